@@ -58,7 +58,7 @@ pub(crate) use backup::{
 };
 pub(crate) use ca::{CaArgs, CaCommand, CaLogArgs};
 pub(crate) use container::Registry;
-pub(crate) use container_values::{capability, parse_port};
+pub(crate) use container_values::{normalize_capability, parse_port};
 pub(crate) use duration::parse as parse_duration;
 pub(crate) use external::ExternalCa;
 pub(crate) use import::{ImportArgs, ImportCommand, ImportDockerArgs, ImportVaultArgs};

@@ -95,7 +95,7 @@ pub(crate) struct UnlockKeys {
 pub(crate) enum CallError {
     #[error("cannot reach cofferd at {host}: {reason}; {advice}")]
     Unreachable { host: Host, reason: String, advice: &'static str },
-    #[error("no valid response from {host}: {reason}; {}", broken_advice(.host))]
+    #[error("no valid response from {host}: {reason}; {}", broken_connection_hint(.host))]
     Broken { host: Host, reason: String },
     #[error(
         "no response from {host} within {} seconds; make sure cofferd is listening there, and check its log",
@@ -166,7 +166,8 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the daemon. Errors include a hint for the user.
     pub(crate) async fn connect(host: &Host) -> Result<Self, CallError> {
-        let stream = waiting::response(Box::pin(dial(host)), waiting::warn_slow_connect()).await?;
+        let stream =
+            waiting::await_with_notice(Box::pin(dial(host)), waiting::warn_slow_connect()).await?;
         Self::from_stream(host, stream).await
     }
 
@@ -195,7 +196,8 @@ impl Client {
                 self.warn_slow_response().await;
             }
         };
-        match timeout(time_limit, waiting::response(Box::pin(call), Box::pin(warn))).await {
+        match timeout(time_limit, waiting::await_with_notice(Box::pin(call), Box::pin(warn))).await
+        {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(call_error_from_status(&self.host, &status)),
             Err(_) => Err(CallError::TimedOut { host: self.host.clone(), time_limit }),
@@ -233,7 +235,9 @@ impl Client {
     }
 
     pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
-        join_tokens(self.request(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
+        validate_join_tokens(
+            self.request(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?,
+        )
     }
 
     /// Returns the root certificate as PEM.
@@ -251,7 +255,7 @@ impl Client {
     /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
         let response = self.request(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
-        key_status(response.status)
+        require_key_status(response.status)
     }
 
     /// Streams the progress of the data key rotation, starting with the current status.
@@ -259,7 +263,9 @@ impl Client {
         &self,
     ) -> Result<ResponseStream<v1::KeyStatusResponse, KeyStatus>, CallError> {
         let stream = self.request(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
-        Ok(ResponseStream::new(&self.host, stream, true, |response| key_status(response.status)))
+        Ok(ResponseStream::new(&self.host, stream, true, |response| {
+            require_key_status(response.status)
+        }))
     }
 
     /// Updates the cluster's settings, including autolock. If this turns autolock on, returns the
@@ -349,7 +355,7 @@ async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
             Ok(Box::new(stream.map_err(|error| unreachable_host(host, &error))?))
         }
         DaemonAddr::Context(context) => {
-            let session = Session::load(&context.name).ok_or_else(|| logged_out(context))?;
+            let session = Session::load(&context.name).ok_or_else(|| logged_out_error(context))?;
             let root = RootDigest::of(&context.root);
             let connection = remote::connect(&context.addrs, root, &session).await;
             Ok(Box::new(connection.map_err(|error| unreachable_managers(host, error))?.stream))
@@ -357,7 +363,7 @@ async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
     }
 }
 
-fn logged_out(context: &Context) -> CallError {
+fn logged_out_error(context: &Context) -> CallError {
     CallError::LoggedOut(LoginRequired::of(context))
 }
 
@@ -365,7 +371,7 @@ fn unreachable_managers(host: &Host, error: remote::ConnectError) -> CallError {
     CallError::Unreachable { host: host.clone(), reason: error.reason, advice: error.advice }
 }
 
-fn broken_advice(host: &Host) -> &'static str {
+fn broken_connection_hint(host: &Host) -> &'static str {
     match host.addr() {
         DaemonAddr::Socket(_) => "make sure this is cofferd's socket, and check its log",
         DaemonAddr::Context(_) => {
@@ -400,7 +406,7 @@ fn call_error_from_status(host: &Host, status: &Status) -> CallError {
     // From a remote manager, `Unauthenticated` means that the session is no longer valid. On the
     // local socket it means that the unlock key was wrong, so it is reported like any other error.
     if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
-        return logged_out(context);
+        return logged_out_error(context);
     }
     let message = match status.message() {
         "" => status.code().description().to_owned(),
@@ -460,7 +466,7 @@ fn validate_init(
 }
 
 /// Validates a join token response. The manager token is withheld from everyone but root.
-fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallError> {
+fn validate_join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallError> {
     if tokens.manager_withheld.is_empty() {
         require(&tokens.manager, "the manager token")?;
     }
@@ -469,7 +475,7 @@ fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallErr
     Ok(tokens)
 }
 
-fn key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
+fn require_key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
     status.ok_or_else(|| invalid_response("the key status is missing"))
 }
 

@@ -103,7 +103,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Doctor(args) => doctor::run(&selection.socket()?, &args).await,
         #[cfg(not(target_os = "linux"))]
         Command::Doctor(_) => Err(crate::platform::LinuxOnly::Doctor.into()),
-        Command::Completion { shell } => completion::script(shell),
+        Command::Completion { shell } => completion::print_script(shell),
         Command::Complete { typed: words } => completion::complete(&host()?, &words).await,
         Command::Man { directory } => man::write(&directory),
         Command::Version(format) => version::show(selection, format).await,
@@ -177,13 +177,20 @@ async fn cluster_command(
 async fn node_command(host: &Host, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::Ls { list, filter, read: consistency } => {
-            node::list(&host.reading(consistency), &list, &filter).await
+            node::list(&host.with_consistency(consistency), &list, &filter).await
         }
         NodeCommand::Ps { list, read: consistency, references } => {
-            tasks::list(&host.reading(consistency), &list, TaskScope::Nodes(&references)).await
+            tasks::list(&host.with_consistency(consistency), &list, TaskScope::Nodes(&references))
+                .await
         }
         NodeCommand::Inspect { pretty, format, read: consistency, references } => {
-            node::inspect(&host.reading(consistency), pretty, format.as_deref(), &references).await
+            node::inspect(
+                &host.with_consistency(consistency),
+                pretty,
+                format.as_deref(),
+                &references,
+            )
+            .await
         }
         NodeCommand::Promote { references } => node::promote(host, &references).await,
         NodeCommand::Demote { references } => node::demote(host, &references).await,
@@ -208,14 +215,24 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
             service::rollback(host, wait, &reference).await
         }
         ServiceCommand::Ls { list, filter, read: consistency } => {
-            service::list(&host.reading(consistency), &list, &filter).await
+            service::list(&host.with_consistency(consistency), &list, &filter).await
         }
         ServiceCommand::Ps { list, read: consistency, references } => {
-            tasks::list(&host.reading(consistency), &list, TaskScope::Services(&references)).await
+            tasks::list(
+                &host.with_consistency(consistency),
+                &list,
+                TaskScope::Services(&references),
+            )
+            .await
         }
         ServiceCommand::Inspect { pretty, format, read: consistency, references } => {
-            service::inspect(&host.reading(consistency), pretty, format.as_deref(), &references)
-                .await
+            service::inspect(
+                &host.with_consistency(consistency),
+                pretty,
+                format.as_deref(),
+                &references,
+            )
+            .await
         }
         ServiceCommand::Rm { kill: false, references } => service::remove(host, &references).await,
         ServiceCommand::Rm { kill: true, references } => {

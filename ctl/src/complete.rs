@@ -41,7 +41,7 @@ const KINDS: [(&str, Kind); 8] = [
 
 /// Returns the completions for the words after the program name. The last word is incomplete and
 /// may be empty.
-pub(crate) fn next(root: &Command, command_line: &[String]) -> Completion {
+pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Completion {
     let Some((last, before)) = command_line.split_last() else { return Completion::Other };
     let mut command = root;
     let mut position = 1;
@@ -50,9 +50,9 @@ pub(crate) fn next(root: &Command, command_line: &[String]) -> Completion {
         if word == "--" {
             return Completion::Other;
         }
-        if let Some(option) = option_of(command, root, word) {
+        if let Some(option) = find_option(command, root, word) {
             if option.get_action().takes_values() && !word.contains('=') && words.next().is_none() {
-                return value_of(option);
+                return complete_value(option);
             }
         } else if let Some(subcommand) = command.find_subcommand(word) {
             (command, position) = (subcommand, 1);
@@ -76,10 +76,10 @@ pub(crate) fn next(root: &Command, command_line: &[String]) -> Completion {
     // The last positional argument absorbs any remaining words.
     let count = command.get_positionals().count().max(1);
     let arg = command.get_positionals().nth(position.min(count) - 1);
-    arg.map_or(Completion::Other, value_of)
+    arg.map_or(Completion::Other, complete_value)
 }
 
-fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<&'a Arg> {
+fn find_option<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<&'a Arg> {
     let name = word.split('=').next().unwrap_or_default();
     let mut options = command.get_arguments().chain(root.get_arguments());
     options.find(|option| match name.strip_prefix("--") {
@@ -90,7 +90,7 @@ fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<
     })
 }
 
-fn value_of(arg: &Arg) -> Completion {
+fn complete_value(arg: &Arg) -> Completion {
     let values: Vec<_> =
         arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     if !values.is_empty() {
@@ -108,8 +108,9 @@ mod tests {
     #[test]
     fn completions_follow_clap_definition() {
         let root = crate::args::command();
-        let complete =
-            |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        let complete = |line: &str| {
+            complete_last_word(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        };
         for (line, kind) in [
             ("secret rm ", Kind::Secret),
             ("secret inspect --pretty a b", Kind::Secret),

@@ -61,7 +61,7 @@ pub(crate) struct Stack {
 ///
 /// Relative paths are resolved against `dir`. Set `is_shown` if the document will be printed.
 /// Variables in a secret's `content` are then left unexpanded, so that the value is not revealed.
-pub(crate) fn merged(
+pub(crate) fn merge_files(
     files: &[File],
     dir: &Path,
     variables: &dyn Fn(&str) -> Option<String>,
@@ -71,7 +71,7 @@ pub(crate) fn merged(
     let mut merged = Value::Object(Map::new());
     for file in files {
         let mut document = parse(file)?;
-        variables.fill(&mut document)?;
+        variables.expand_document(&mut document)?;
         merge::normalize(&mut document);
         merge::overlay(&mut merged, document);
     }
@@ -150,7 +150,7 @@ fn checked_labels(
 ) -> Result<coffer_core::labels::Labels, ComposeError> {
     let node = labels.clone();
     coffer_core::labels::Labels::parse(stack_labels(labels, stack)?).map_err(|error| match node {
-        Some(node) => node.refused(error),
+        Some(node) => node.value_error(error),
         None => ComposeError::Refused { path: stack.to_owned(), reason: error.to_string() },
     })
 }

@@ -172,7 +172,7 @@ pub(crate) fn create_contexts_dir() -> Result<PathBuf, ContextError> {
 }
 
 fn contexts_dir() -> Result<PathBuf, ContextError> {
-    let base = env_dir("XDG_CONFIG_HOME").or_else(|| in_home(".config"));
+    let base = env_dir("XDG_CONFIG_HOME").or_else(|| home_path(".config"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer/contexts"))
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn env_dir(variable: &str) -> Option<PathBuf> {
 }
 
 /// Returns a path inside the user's home directory.
-pub(crate) fn in_home(path: &str) -> Option<PathBuf> {
+pub(crate) fn home_path(path: &str) -> Option<PathBuf> {
     env_dir("HOME").map(|home| home.join(path))
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn resolve(
 ) -> Vec<String> {
     let mut env: Vec<String> = Vec::new();
     for (name, value) in variables {
-        env.retain(|existing| name_of(existing) != name);
+        env.retain(|existing| variable_name(existing) != name);
         let value = value.or_else(|| lookup(&name));
         env.extend(value.map(|value| format!("{name}={value}")));
     }
@@ -78,12 +78,12 @@ pub(crate) fn resolve(
 }
 
 /// Returns the part before the `=`.
-pub(crate) fn name_of(entry: &str) -> &str {
+pub(crate) fn variable_name(entry: &str) -> &str {
     entry.split('=').next().unwrap_or_default()
 }
 
 /// Looks up a variable in this process's environment.
-pub(crate) fn inherited(name: &str) -> Option<String> {
+pub(crate) fn lookup_env(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 

@@ -71,21 +71,21 @@ impl<E: Error + 'static> From<E> for Failure {
             Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::silent(0),
             // A bare `io::Error` always comes from writing the output.
             Some(error) => Self::new(format_args!("cannot write the output: {error}")),
-            None => Self::new(&error).with_code(code_of(&error)),
+            None => Self::new(&error).with_code(exit_code_for(&error)),
         }
     }
 }
 
 /// Returns the exit code for an error. An expired login has its own code, so that scripts can
 /// detect it.
-fn code_of(error: &dyn Error) -> u8 {
+fn exit_code_for(error: &dyn Error) -> u8 {
     let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
     if causes.any(<dyn Error>::is::<LoginRequired>) { CODE_LOGIN_ENDED } else { CODE_FAILURE }
 }
 
 /// Combines several errors into one failure, or succeeds if there are none.
-pub(crate) fn all(errors: Vec<impl Error>) -> Result<(), Failure> {
-    let Some(code) = errors.iter().map(|error| code_of(error)).max() else { return Ok(()) };
+pub(crate) fn combine_errors(errors: Vec<impl Error>) -> Result<(), Failure> {
+    let Some(code) = errors.iter().map(|error| exit_code_for(error)).max() else { return Ok(()) };
     let text = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     Err(Failure::new(text).with_code(code))
 }
@@ -101,7 +101,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
 
 /// Handles a clap error. `--help`, `--version` and a command group without a subcommand print their
 /// text and succeed. Parse errors are printed with the usage.
-pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
+pub(crate) fn handle_clap_error(mut error: clap::Error) -> ExitCode {
     suggest_read(&mut error);
     let text = error.render().to_string();
     match error.kind() {

@@ -1,6 +1,6 @@
 //! `--filter` for lists that are filtered on the client.
 
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 
 /// The error for an unsupported filter key. The first part of the message matches Docker Swarm's.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -11,8 +11,9 @@ pub(crate) struct UnknownFilter(String, String);
 pub(crate) fn parse_filters(
     filters: &[(String, String)],
     supported: &[&str],
-) -> Result<Pairs, UnknownFilter> {
-    Pairs::of(filters.to_vec(), supported).map_err(|key| UnknownFilter(key, supported.join(", ")))
+) -> Result<KeyValueFilters, UnknownFilter> {
+    KeyValueFilters::new(filters.to_vec(), supported)
+        .map_err(|key| UnknownFilter(key, supported.join(", ")))
 }
 
 #[cfg(test)]

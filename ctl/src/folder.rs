@@ -46,7 +46,7 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
     let mut values = Vec::with_capacity(files.len());
     let mut read_bytes = 0_u64;
     for (name, _) in files {
-        let value = Plaintext::obtain(class, &name, Some(&dir.join(&name)))?;
+        let value = Plaintext::read_or_prompt(class, &name, Some(&dir.join(&name)))?;
         // Check the total size again, since a file may have grown or reported the wrong size.
         read_bytes += u64::try_from(value.size_bytes()).unwrap_or(u64::MAX);
         if read_bytes > limit {

@@ -121,7 +121,7 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
         return Err(GrantError::SourceMissing);
     }
     if let Some(field) = request.field.as_ref().filter(|_| request.target.is_empty()) {
-        request.target = target_of(field)?;
+        request.target = default_field_target(field)?;
     }
     if request.target.is_empty() {
         request.target = last_segment(&request.source);
@@ -166,7 +166,7 @@ pub(crate) fn last_segment(name: &str) -> String {
 }
 
 /// Returns the default target for a field, which is its name.
-pub(crate) fn target_of(field: &FieldName) -> Result<String, GrantError> {
+pub(crate) fn default_field_target(field: &FieldName) -> Result<String, GrantError> {
     let is_file_name = !field.as_str().contains('/') && Target::parse(field.as_str()).is_ok();
     if is_file_name { Ok(field.to_string()) } else { Err(GrantError::FieldAsTarget(field.clone())) }
 }

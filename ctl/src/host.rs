@@ -88,7 +88,7 @@ impl Host {
     }
 
     /// Returns the host for a context's managers.
-    pub(crate) fn of(context: Context) -> Self {
+    pub(crate) fn from_context(context: Context) -> Self {
         Self {
             addr: DaemonAddr::Context(Arc::new(context)),
             reading: ReadConsistency::Newest,
@@ -117,7 +117,7 @@ impl Host {
     }
 
     /// Returns a copy with the given read consistency, for commands that support `--stale`.
-    pub(crate) fn reading(&self, reading: impl Into<ReadConsistency>) -> Self {
+    pub(crate) fn with_consistency(&self, reading: impl Into<ReadConsistency>) -> Self {
         Self { addr: self.addr.clone(), reading: reading.into(), may_be_stale: true }
     }
 

@@ -47,7 +47,7 @@ pub(crate) fn rfc3339(ns: i64) -> String {
 }
 
 /// Formats a time in whole seconds, as used for expiry times: `2026-11-20T20:31:12Z`.
-pub(crate) fn to_the_second(ns: i64) -> String {
+pub(crate) fn rfc3339_seconds(ns: i64) -> String {
     timestamp(ns).to_second()
 }
 

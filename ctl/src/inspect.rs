@@ -27,7 +27,7 @@ impl InspectFormat {
     /// Renders all objects.
     pub(crate) fn render(&self, objects: Vec<Value>) -> Result<String, TemplateError> {
         match self {
-            Self::Indented => Ok(indented(&objects.into(), "") + "\n"),
+            Self::Indented => Ok(pretty_print(&objects.into(), "") + "\n"),
             Self::OneLine => Ok(Value::from(objects).to_string() + "\n"),
             Self::Lines(template) => objects
                 .iter()
@@ -38,16 +38,17 @@ impl InspectFormat {
 }
 
 /// Pretty-prints JSON, keeping empty arrays and objects on one line.
-fn indented(value: &Value, margin: &str) -> String {
+fn pretty_print(value: &Value, margin: &str) -> String {
     let inner = format!("{margin}{INDENT}");
     let lines: Vec<String> = match value {
-        Value::Array(elements) => {
-            elements.iter().map(|element| format!("{inner}{}", indented(element, &inner))).collect()
-        }
+        Value::Array(elements) => elements
+            .iter()
+            .map(|element| format!("{inner}{}", pretty_print(element, &inner)))
+            .collect(),
         Value::Object(fields) => fields
             .iter()
             .map(|(key, field)| {
-                format!("{inner}{}: {}", Value::from(key.as_str()), indented(field, &inner))
+                format!("{inner}{}: {}", Value::from(key.as_str()), pretty_print(field, &inner))
             })
             .collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),

@@ -45,7 +45,7 @@ use crate::exit::Failure;
 pub fn main() -> ExitCode {
     let (command, choice) = match args::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
-        Err(error) => return exit::usage(error),
+        Err(error) => return exit::handle_clap_error(error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     exit::report(match runtime {

@@ -28,7 +28,7 @@ pub(crate) struct Column {
 
 impl Column {
     /// Shows the column only if one of its cells is not empty.
-    pub(crate) const fn if_used(self) -> Self {
+    pub(crate) const fn hide_if_empty(self) -> Self {
         Self { needs_content: true, ..self }
     }
 
@@ -137,7 +137,7 @@ impl Listing {
                 .fold(String::new(), |ids, id| ids + id + "\n")),
             Format::Json => self.lines(&Template::parse("{{json .}}")?),
             Format::Lines(template) => self.lines(template),
-            Format::TableOf(cells) => self.table_of(cells),
+            Format::TableOf(cells) => self.render_table_template(cells),
         }
     }
 
@@ -164,27 +164,27 @@ impl Listing {
     }
 
     fn lines(&self, template: &Template) -> Result<String, TemplateError> {
-        let lines = self.rows.iter().map(|row| Ok(self.fill(template, row)? + "\n"));
+        let lines = self.rows.iter().map(|row| Ok(self.render_row(template, row)? + "\n"));
         lines.collect()
     }
 
     /// Renders `table TEMPLATE`. The header row comes from applying the template to the column
     /// headings.
-    fn table_of(&self, cells: &str) -> Result<String, TemplateError> {
+    fn render_table_template(&self, cells: &str) -> Result<String, TemplateError> {
         let template = Template::parse(cells)?;
         let names = self.columns.iter().map(|column| (column.field, column.header));
         let fields: Map<String, Value> =
             names.map(|(field, header)| (field.to_owned(), header.into())).collect();
         let header = template
             .render(&TemplateData { fields: &fields.into(), labels: Some(&Labels::new()) })?;
-        let rows = self.rows.iter().map(|row| self.fill(&template, row));
+        let rows = self.rows.iter().map(|row| self.render_row(&template, row));
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
         let lines: Vec<_> = std::iter::once(Ok(header)).chain(rows).collect::<Result<_, _>>()?;
         Ok(table::layout(&lines.into_iter().map(split).collect::<Vec<_>>()))
     }
 
     /// Applies a template to one row. Fields are sorted by name, as in Go's JSON output.
-    fn fill(&self, template: &Template, row: &Row) -> Result<String, TemplateError> {
+    fn render_row(&self, template: &Template, row: &Row) -> Result<String, TemplateError> {
         let mut pairs: Vec<_> = self.columns.iter().zip(&row.cells).collect();
         pairs.sort_by_key(|(column, _)| column.field);
         let fields: Map<String, Value> = pairs

@@ -141,20 +141,20 @@ pub(crate) fn prompt(text: &str) {
 /// that could deadlock.
 fn write(writer: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<()> {
     if writer.is_terminal() {
-        let print = || fmt::write(&mut Screen(writer), format_args!("{text}"));
+        let print = || fmt::write(&mut SanitizingWriter(writer), format_args!("{text}"));
         return progress::suspend(print).map_err(io::Error::other);
     }
     write!(writer, "{text}")
 }
 
 /// A terminal writer that replaces control and text-direction characters with spaces.
-struct Screen<W>(W);
+struct SanitizingWriter<W>(W);
 
 fn is_harmless(c: char) -> bool {
     is_printable(c) || matches!(c, '\n' | '\t')
 }
 
-impl<W: Write> fmt::Write for Screen<W> {
+impl<W: Write> fmt::Write for SanitizingWriter<W> {
     /// Writes the text without copying it, because it may be a secret key and a copy would not be
     /// wiped.
     fn write_str(&mut self, text: &str) -> fmt::Result {
@@ -203,7 +203,7 @@ mod tests {
             ("gpj\u{202e}exe", "gpj exe"),
             ("\u{e4}\u{1f600}", "\u{e4}\u{1f600}"),
         ] {
-            let mut screen = Screen(Vec::new());
+            let mut screen = SanitizingWriter(Vec::new());
             screen.write_str(text).unwrap();
             assert_eq!(String::from_utf8(screen.0).unwrap(), expected, "{text:?}");
         }

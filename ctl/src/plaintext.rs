@@ -44,11 +44,15 @@ pub(crate) enum ReadError {
 impl Plaintext {
     /// Reads a value from a file, or from standard input for `-`. Without a file, prompts for a
     /// secret on the terminal.
-    pub(crate) fn obtain(class: Class, name: &str, file: Option<&Path>) -> Result<Self, ReadError> {
+    pub(crate) fn read_or_prompt(
+        class: Class,
+        name: &str,
+        file: Option<&Path>,
+    ) -> Result<Self, ReadError> {
         let Some(path) = file else {
             return match class {
                 Class::Secret if io::stdin().is_terminal() => {
-                    Self::sized(class, "the terminal", prompt::ask_twice(name)?)
+                    Self::with_size_check(class, "the terminal", prompt::ask_twice(name)?)
                 }
                 Class::Secret | Class::Config => Err(ReadError::FileMissing(class)),
             };
@@ -81,12 +85,16 @@ impl Plaintext {
         let size_hint = source.metadata().map_or(0, |metadata| metadata.len().saturating_add(1));
         let bytes_max = READ_LIMIT_FACTOR * (value_bytes_max(class) + 1);
         match read_bounded(source, usize::try_from(size_hint).unwrap_or(usize::MAX), bytes_max) {
-            Ok(bytes) => Self::sized(class, name, bytes),
+            Ok(bytes) => Self::with_size_check(class, name, bytes),
             Err(error) => Err(ReadError::Read { file, reason: os_error(&error) }),
         }
     }
 
-    fn sized(class: Class, name: &str, bytes: Zeroizing<Vec<u8>>) -> Result<Self, ReadError> {
+    fn with_size_check(
+        class: Class,
+        name: &str,
+        bytes: Zeroizing<Vec<u8>>,
+    ) -> Result<Self, ReadError> {
         match bytes.len() {
             0 => Err(ReadError::Empty(name.to_owned())),
             length if length > value_bytes_max(class) => Err(ReadError::TooLarge(class)),
@@ -95,7 +103,7 @@ impl Plaintext {
     }
 
     /// Takes ownership of a buffer from a decoded response.
-    pub(crate) fn received(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_response(bytes: Vec<u8>) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
@@ -134,7 +142,7 @@ impl Plaintext {
         source: &str,
         bytes: Zeroizing<Vec<u8>>,
     ) -> Result<Self, ReadError> {
-        Self::sized(class, source, bytes)
+        Self::with_size_check(class, source, bytes)
     }
 
     /// Returns an empty placeholder for a value that comes from elsewhere, such as a driver.
@@ -231,7 +239,7 @@ mod tests {
                 (limit + 1, Err(ReadError::TooLarge(class))),
             ] {
                 let bytes = read_bounded(source(length), 0, 2 * limit).unwrap();
-                let sized = Plaintext::sized(class, "F", bytes);
+                let sized = Plaintext::with_size_check(class, "F", bytes);
                 let sized = sized.map(|value| value.danger_into_bytes().len());
                 assert_eq!(sized, expected, "{length} bytes of a {class}");
             }

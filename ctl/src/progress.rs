@@ -15,14 +15,14 @@ const BAR: &str = "{spinner} [{bar:12}] {msg}";
 
 /// Returns the progress bar that is currently on the screen, if any. It must be hidden while other
 /// output is printed.
-fn visible() -> MutexGuard<'static, Option<ProgressBar>> {
+fn visible_bar() -> MutexGuard<'static, Option<ProgressBar>> {
     static VISIBLE: Mutex<Option<ProgressBar>> = Mutex::new(None);
     VISIBLE.lock().expect("no holder of this lock panics")
 }
 
 /// Runs `print` with the progress display hidden, and then redraws the display below its output.
 pub(crate) fn suspend<T>(print: impl FnOnce() -> T) -> T {
-    let bar = visible().clone();
+    let bar = visible_bar().clone();
     match bar {
         Some(bar) => bar.suspend(print),
         None => print(),
@@ -70,7 +70,7 @@ impl ProgressLine {
         message.clone_into(&mut self.message);
         if self.is_on_terminal() {
             self.bar.set_message(out::printable(message));
-            if visible().replace(self.bar.clone()).is_none() {
+            if visible_bar().replace(self.bar.clone()).is_none() {
                 self.bar.enable_steady_tick(REDRAW_INTERVAL);
             }
         } else if self.uses_stdout {
@@ -84,7 +84,7 @@ impl ProgressLine {
 
 impl Drop for ProgressLine {
     fn drop(&mut self) {
-        *visible() = None;
+        *visible_bar() = None;
         self.bar.finish_and_clear();
     }
 }

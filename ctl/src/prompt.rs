@@ -23,7 +23,7 @@ pub(crate) enum PromptError {
 
 /// Prompts for a secret twice, since a typo in hidden input would go unnoticed.
 pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    let terminal = QuietTerminal::enter()?;
+    let terminal = NoEchoTerminal::enter()?;
     let first = ask(&terminal, &format!("Enter a value for secret {secret} (hidden): "))?;
     if first.is_empty() {
         return Ok(first);
@@ -35,12 +35,12 @@ pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError>
 /// Prompts once for hidden input. Use this for input that is validated later, so that a typo is
 /// caught without a second prompt.
 pub(crate) fn ask_once(text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    ask(&QuietTerminal::enter()?, text)
+    ask(&NoEchoTerminal::enter()?, text)
 }
 
 /// Prompts twice for a new backup's passphrase, since a typo would make the backup unrecoverable.
 pub(crate) fn ask_passphrase_twice() -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    let terminal = QuietTerminal::enter()?;
+    let terminal = NoEchoTerminal::enter()?;
     let first = ask(&terminal, "Enter the backup passphrase (hidden): ")?;
     if first.is_empty() {
         return Ok(first);
@@ -51,10 +51,10 @@ pub(crate) fn ask_passphrase_twice() -> Result<Zeroizing<Vec<u8>>, PromptError> 
 
 /// Prompts for an existing backup's passphrase.
 pub(crate) fn ask_passphrase() -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    ask(&QuietTerminal::enter()?, "Enter the backup passphrase (hidden): ")
+    ask(&NoEchoTerminal::enter()?, "Enter the backup passphrase (hidden): ")
 }
 
-fn ask(terminal: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
+fn ask(terminal: &NoEchoTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     out::prompt(text);
     let line = read_line(RawStdin(&terminal.stdin));
     out::prompt("\n");
@@ -72,12 +72,12 @@ impl Read for RawStdin<'_> {
 
 /// A terminal with echo, line editing and signal keys disabled. `read_line` handles Ctrl-C itself,
 /// because SIGINT would kill the process and leave echo turned off.
-struct QuietTerminal {
+struct NoEchoTerminal {
     stdin: Stdin,
     before: Termios,
 }
 
-impl QuietTerminal {
+impl NoEchoTerminal {
     fn enter() -> Result<Self, PromptError> {
         let stdin = io::stdin();
         let to_error = |error: rustix::io::Errno| PromptError::Terminal(error.to_string());
@@ -89,7 +89,7 @@ impl QuietTerminal {
     }
 }
 
-impl Drop for QuietTerminal {
+impl Drop for NoEchoTerminal {
     /// Restores the terminal and discards pending input, so that the shell does not run the rest of
     /// a paste.
     fn drop(&mut self) {

@@ -43,7 +43,7 @@ pub(crate) struct LoginRequired {
 impl LoginRequired {
     pub(crate) fn of(context: &Context) -> Self {
         let when = if (1..=clock::now_ns()).contains(&context.session_until) {
-            format!("expired at {}", human::to_the_second(context.session_until))
+            format!("expired at {}", human::rfc3339_seconds(context.session_until))
         } else {
             "is no longer valid".to_owned()
         };
@@ -58,7 +58,8 @@ impl Session {
         let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
         let signing_key = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
         let now_secs = u64::try_from(clock::now_ns() / human::NS_PER_SEC).unwrap_or(0);
-        let pem = IssueParams { now_secs, serial: random::bytes() }.session(&signing_key).ok();
+        let pem =
+            IssueParams { now_secs, serial: random::bytes() }.issue_session(&signing_key).ok();
         let certificate = pem.and_then(|pem| pem_to_der(&pem).ok()?.pop()).ok_or(GenerateError)?;
         Ok((Self { key, certificate }, signing_key.public_key().digest()))
     }
@@ -85,7 +86,7 @@ impl Session {
 /// Returns the session directory. Prefers `XDG_RUNTIME_DIR`, which is in memory and is cleared when
 /// the user logs out of this machine.
 pub(crate) fn directory(name: &ContextName) -> Result<PathBuf, ContextError> {
-    let base = context::env_dir("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
+    let base = context::env_dir("XDG_RUNTIME_DIR").or_else(|| context::home_path(".cache"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn append(page: &mut Page, rows: &[Vec<String>]) {
 
 /// Returns whether a table fits a terminal without wrapping.
 pub(crate) fn fits(rows: &[Vec<String>], width: usize) -> bool {
-    total(&widths(rows, measure_text_width)) <= width
+    total_width(&widths(rows, measure_text_width)) <= width
 }
 
 /// Returns whether `append` can show the rows as a table rather than as a list.
@@ -82,7 +82,7 @@ fn widths(rows: &[Vec<String>], measure: impl Fn(&str) -> usize) -> Vec<usize> {
     (0..columns).map(|column| cells(column).map(|cell| measure(cell)).max().unwrap_or(0)).collect()
 }
 
-fn total(widths: &[usize]) -> usize {
+fn total_width(widths: &[usize]) -> usize {
     widths.iter().sum::<usize>() + GAP * widths.len().saturating_sub(1)
 }
 
@@ -91,7 +91,7 @@ fn shrink(rows: &[Vec<String>], width: usize) -> Option<Vec<usize>> {
     let minimums = widths(rows, |cell| cell.split(' ').map(measure_text_width).max().unwrap_or(0));
     let body_widths = widths(&rows[1..], measure_text_width);
     let mut widths = widths(rows, measure_text_width);
-    while total(&widths) > width {
+    while total_width(&widths) > width {
         // Prefer to narrow a column whose header is wider than its cells. Wrapping the header adds
         // one line, but wrapping the cells can add one line per row.
         let priority =

@@ -67,20 +67,20 @@ impl Template {
 }
 
 fn parse_action(action: &str) -> Option<Part> {
-    if let Some(path) = after_word(action, "json") {
+    if let Some(path) = strip_keyword(action, "json") {
         return parse_path(path).map(Part::Json);
     }
-    if let Some(key) = after_word(action, ".Label") {
+    if let Some(key) = strip_keyword(action, ".Label") {
         return parse_quoted(key).map(Part::Label);
     }
-    if let Some(arguments) = after_word(action, "index") {
+    if let Some(arguments) = strip_keyword(action, "index") {
         let (path, key) = arguments.split_once(char::is_whitespace)?;
         return Some(Part::Index(parse_path(path)?, parse_quoted(key.trim())?));
     }
     parse_path(action).map(Part::Field)
 }
 
-fn after_word<'a>(action: &'a str, word: &str) -> Option<&'a str> {
+fn strip_keyword<'a>(action: &'a str, word: &str) -> Option<&'a str> {
     let rest = action.strip_prefix(word)?;
     rest.starts_with(char::is_whitespace).then(|| rest.trim())
 }
@@ -107,10 +107,10 @@ fn parse_quoted(text: &str) -> Option<String> {
 fn render_part(part: &Part, data: &TemplateData<'_>) -> Result<String, TemplateError> {
     Ok(match part {
         Part::Literal(text) => text.clone(),
-        Part::Field(path) => plain(path.find(data.fields)?),
+        Part::Field(path) => format_value(path.find(data.fields)?),
         Part::Json(path) => path.find(data.fields)?.to_string(),
         Part::Index(path, key) => {
-            path.find(data.fields)?.get(key.as_str()).map(plain).unwrap_or_default()
+            path.find(data.fields)?.get(key.as_str()).map(format_value).unwrap_or_default()
         }
         Part::Label(key) => {
             let labels = data.labels.ok_or(TemplateError::NoLabels)?;
@@ -140,18 +140,20 @@ fn known_fields(value: &Value) -> String {
 }
 
 /// Formats a value the way Go prints it.
-fn plain(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
         Value::Bool(flag) => flag.to_string(),
         Value::Number(number) => number.to_string(),
         Value::String(text) => text.clone(),
         Value::Array(elements) => {
-            format!("[{}]", elements.iter().map(plain).collect::<Vec<_>>().join(" "))
+            format!("[{}]", elements.iter().map(format_value).collect::<Vec<_>>().join(" "))
         }
         Value::Object(fields) => {
-            let mut pairs: Vec<_> =
-                fields.iter().map(|(key, value)| format!("{key}:{}", plain(value))).collect();
+            let mut pairs: Vec<_> = fields
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", format_value(value)))
+                .collect();
             pairs.sort();
             format!("map[{}]", pairs.join(" "))
         }
@@ -164,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    fn filled(format: &str) -> Result<String, TemplateError> {
+    fn render_sample(format: &str) -> Result<String, TemplateError> {
         let fields = json!({
             "ID": "abc", "Name": "db", "Version": {"Index": 7}, "Empty": {},
             "Spec": {"Labels": {"b": "2", "a": "1"}, "Env": ["x", "y"]}, "Self": true, "No": null,
@@ -192,7 +194,7 @@ mod tests {
             ("{{json .Name}}", "\"db\""),
             ("{{.Self}} {{.No}} {{.Empty}}", "true <no value> map[]"),
         ] {
-            assert_eq!(filled(format), Ok(expected.to_owned()), "format {format:?}");
+            assert_eq!(render_sample(format), Ok(expected.to_owned()), "format {format:?}");
         }
     }
 
@@ -211,27 +213,27 @@ mod tests {
             "{{index .ID}}",
             "{{- .ID}}",
         ] {
-            let is_rejected = matches!(filled(format), Err(TemplateError::Unsupported(_)));
-            assert!(is_rejected, "format {format:?} gave {:?}", filled(format));
+            let is_rejected = matches!(render_sample(format), Err(TemplateError::Unsupported(_)));
+            assert!(is_rejected, "format {format:?} gave {:?}", render_sample(format));
         }
     }
 
     #[test]
     fn unclosed_action_is_rejected() {
-        assert_eq!(filled("id {{.ID"), Err(TemplateError::Unclosed("id ".to_owned())));
+        assert_eq!(render_sample("id {{.ID"), Err(TemplateError::Unclosed("id ".to_owned())));
     }
 
     #[test]
     fn unknown_field_error_lists_known_fields() {
-        let message = filled("{{.Version.Number}}").unwrap_err().to_string();
+        let message = render_sample("{{.Version.Number}}").unwrap_err().to_string();
         assert_eq!(message, "template: there is no field .Version.Number; try .Index");
-        let message = filled("{{.ID.Deep}}").unwrap_err().to_string();
+        let message = render_sample("{{.ID.Deep}}").unwrap_err().to_string();
         assert_eq!(message, "template: there is no field .ID.Deep; try {{json .}}");
     }
 
     #[test]
     fn parse_error_lists_supported_syntax() {
-        let message = filled("{{if .X}}").unwrap_err().to_string();
+        let message = render_sample("{{if .X}}").unwrap_err().to_string();
         assert_eq!(
             message,
             "template parsing error: '{{if .X}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text"

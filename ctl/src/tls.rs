@@ -45,7 +45,7 @@ pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
 
 /// Builds a connector that trusts the certificates in `pem`. `source` identifies them in errors.
 pub(crate) fn connector_from_pem(pem: &[u8], source: &str) -> Result<TlsConnector, TlsError> {
-    let roots = roots(pem).ok_or_else(|| TlsError::Empty(source.to_owned()))?;
+    let roots = load_roots(pem).ok_or_else(|| TlsError::Empty(source.to_owned()))?;
     let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| TlsError::Rustls(error.to_string()))?
@@ -56,7 +56,7 @@ pub(crate) fn connector_from_pem(pem: &[u8], source: &str) -> Result<TlsConnecto
 
 /// Loads the usable certificates and skips the rest, since system bundles may contain unsupported
 /// ones.
-fn roots(pem: &[u8]) -> Option<RootCertStore> {
+fn load_roots(pem: &[u8]) -> Option<RootCertStore> {
     let mut roots = RootCertStore::empty();
     let certificates = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
     let (usable, _) = roots.add_parsable_certificates(certificates);
@@ -69,8 +69,10 @@ mod tests {
 
     #[test]
     fn file_without_certificates_is_rejected() {
-        assert!(roots(b"").is_none());
-        assert!(roots(b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n").is_none());
+        assert!(load_roots(b"").is_none());
+        assert!(
+            load_roots(b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n").is_none()
+        );
         let missing = connector(Some(Path::new("/nowhere/ca.pem"))).err();
         let file = "/nowhere/ca.pem".to_owned();
         let reason = "no such file or directory".to_owned();

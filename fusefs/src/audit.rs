@@ -42,7 +42,7 @@ pub struct OpenRecord {
 
 /// Whether the observer managed to store a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Recorded {
+pub enum RecordStatus {
     /// The record was stored.
     Kept,
     /// The record was lost. An open that would otherwise be allowed fails with an I/O error.
@@ -53,19 +53,19 @@ pub enum Recorded {
 /// must not block, because the task that opens the file is waiting.
 pub trait OpenObserver: Send + Sync {
     /// Records one attempt to open a file.
-    fn opened(&self, record: OpenRecord) -> Recorded;
+    fn opened(&self, record: OpenRecord) -> RecordStatus;
 
     /// Called each time a process starts polling `..events`, with the kernel's poll handles for all
     /// such processes. The observer should save them, so that the next daemon can put them in a
     /// [`crate::SavedFileSystem`]. Returns `false` if they were not saved and should be reported
     /// again.
-    fn waiting(&self, waiters: &[u64]) -> bool {
+    fn save_waiters(&self, waiters: &[u64]) -> bool {
         let _ = waiters;
         true
     }
 }
 
 /// Notifies the observer. If it panics, the record counts as lost and the serving thread continues.
-pub(crate) fn notify(observer: &dyn OpenObserver, record: OpenRecord) -> Recorded {
-    catch_unwind(AssertUnwindSafe(|| observer.opened(record))).unwrap_or(Recorded::Lost)
+pub(crate) fn notify(observer: &dyn OpenObserver, record: OpenRecord) -> RecordStatus {
+    catch_unwind(AssertUnwindSafe(|| observer.opened(record))).unwrap_or(RecordStatus::Lost)
 }

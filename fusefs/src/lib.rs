@@ -18,7 +18,7 @@ mod server;
 mod system;
 mod tree;
 
-pub use audit::{OpenObserver, OpenOutcome, OpenRecord, Recorded};
+pub use audit::{OpenObserver, OpenOutcome, OpenRecord, RecordStatus};
 pub use name::{FileName, FileNameError, SubtreeId};
 pub use namespace::{AccessScope, PidNamespace};
 pub use probe::{NoFuse, probe};

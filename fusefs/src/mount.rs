@@ -41,7 +41,10 @@ pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
 /// Creates the superblock served through `device`. On return, the kernel's `FUSE_INIT` request is
 /// queued on the device and the context is not yet mounted. If `owner` is set, only processes with
 /// that user and group have access, which excludes even root.
-pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
+pub(crate) fn create_superblock(
+    device: &OwnedFd,
+    owner: Option<(u32, u32)>,
+) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let current_ids = || {
         let uid = rustix::process::geteuid();
@@ -73,7 +76,7 @@ pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Res
 }
 
 /// Creates a detached, read-only mount of a superblock.
-pub(crate) fn detached(context: &OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn mount_detached(context: &OwnedFd) -> io::Result<OwnedFd> {
     let attributes = RESTRICTED | MountAttrFlags::MOUNT_ATTR_RDONLY;
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
 }
@@ -87,7 +90,7 @@ pub(crate) fn empty_tmpfs() -> io::Result<OwnedFd> {
 
 /// Attaches a detached mount in a new mount namespace, and returns the namespace. A thread that
 /// [`enter`]s it can clone the mount's directories.
-pub(crate) fn anchor(root: &OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn attach_in_new_namespace(root: &OwnedFd) -> io::Result<OwnedFd> {
     in_private_namespace(|| {
         let namespace = File::open("/proc/thread-self/ns/mnt")?;
         let base = empty_tmpfs()?;
@@ -113,7 +116,7 @@ pub(crate) fn enter(namespace: &OwnedFd) -> io::Result<()> {
 
 /// Clones one directory of a mount in the caller's namespace, keeping its attributes. Paths cannot
 /// escape from the clone.
-pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> {
+pub(crate) fn clone_subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_SYMLINK_NOFOLLOW;
@@ -138,7 +141,7 @@ pub(crate) fn attach_and_clone(root: &OwnedFd) -> io::Result<OwnedFd> {
 }
 
 /// Turns a detached mount into a read-only one. Other mounts of its file system stay writable.
-pub(crate) fn read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
+pub(crate) fn make_read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
     match sys::make_mount_read_only(tree.as_fd()) {
         // `mount_setattr` was added in Linux 5.12.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOSYS) => {
@@ -256,7 +259,7 @@ impl AbortHandle {
     /// Opens the abort handle for a mount's connection. The kernel reuses a connection's number as
     /// soon as the connection is gone, so the handle must be opened while the mount is still held.
     /// It then stays bound to that connection.
-    pub(crate) fn of(root: &OwnedFd) -> io::Result<Self> {
+    pub(crate) fn open(root: &OwnedFd) -> io::Result<Self> {
         // With an empty mask, the kernel reports the device even for a superblock that this process
         // cannot access. `STATX_DONT_SYNC` stops older kernels from querying the server anyway.
         let flags = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;

@@ -50,14 +50,14 @@ impl AccessScope {
             Self::Namespace(namespace) => namespace.covers(tid),
             Self::Container(_) if tid == 0 => false,
             Self::Container(id) => fs::read_to_string(format!("/proc/{tid}/cgroup"))
-                .is_ok_and(|cgroups| is_group_of(id, &cgroups)),
+                .is_ok_and(|cgroups| is_container_cgroup(id, &cgroups)),
         }
     }
 }
 
 /// Returns whether the contents of a `cgroup` file name the container, as `0::/docker/ID`,
 /// `0::/system.slice/docker-ID.scope`, or a child of either.
-fn is_group_of(container: &str, cgroups: &str) -> bool {
+fn is_container_cgroup(container: &str, cgroups: &str) -> bool {
     let is_container = |part: &str| {
         let scope = part.strip_prefix("docker-").and_then(|part| part.strip_suffix(".scope"));
         scope.unwrap_or(part) == container
@@ -89,7 +89,7 @@ impl AsFd for PidNamespace {
 impl PidNamespace {
     /// Opens the PID namespace of a process. The caller must ensure that the PID is not reused
     /// during the call, for example by not reaping the process.
-    pub fn of(pid: u32) -> io::Result<Self> {
+    pub fn for_process(pid: u32) -> io::Result<Self> {
         Self::from_file(fs::File::open(format!("/proc/{pid}/ns/pid"))?)
     }
 
@@ -160,12 +160,13 @@ fn ancestry_is_unchanged(ancestry: &[u32]) -> io::Result<bool> {
 fn parent_of(tid: u32) -> io::Result<u32> {
     // A process name can contain arbitrary bytes.
     let status = fs::read(format!("/proc/{tid}/status"))?;
-    parent_in(&String::from_utf8_lossy(&status)).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    parse_parent_pid(&String::from_utf8_lossy(&status))
+        .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// Extracts the parent PID from a `status` file. A process cannot forge the line through its name,
 /// because the kernel escapes newlines there.
-fn parent_in(status: &str) -> Option<u32> {
+fn parse_parent_pid(status: &str) -> Option<u32> {
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
@@ -187,14 +188,14 @@ mod tests {
 
     #[test]
     fn process_is_inside_its_own_namespace() {
-        let namespace = PidNamespace::of(std::process::id()).unwrap();
+        let namespace = PidNamespace::for_process(std::process::id()).unwrap();
         assert!(namespace.covers(std::process::id()));
-        assert_eq!(namespace, PidNamespace::of(std::process::id()).unwrap());
+        assert_eq!(namespace, PidNamespace::for_process(std::process::id()).unwrap());
     }
 
     #[test]
     fn invisible_thread_is_outside_the_namespace() {
-        let namespace = PidNamespace::of(std::process::id()).unwrap();
+        let namespace = PidNamespace::for_process(std::process::id()).unwrap();
         for tid in [0, u32::MAX] {
             assert!(!namespace.covers(tid), "{tid}");
         }
@@ -210,9 +211,9 @@ mod tests {
             ("0::/docker-0af1\n", false),
             ("0::/\n", false),
         ] {
-            assert_eq!(is_group_of("0af1", cgroups), expected, "{cgroups}");
+            assert_eq!(is_container_cgroup("0af1", cgroups), expected, "{cgroups}");
         }
-        assert!(!is_group_of("", "0::/\n"));
+        assert!(!is_container_cgroup("", "0::/\n"));
         assert!(!AccessScope::Container("".into()).covers(std::process::id()));
     }
 
@@ -224,7 +225,7 @@ mod tests {
             ("Name:\tx\n", None),
             ("PPid:\tx\n", None),
         ] {
-            assert_eq!(parent_in(status), expected, "{status:?}");
+            assert_eq!(parse_parent_pid(status), expected, "{status:?}");
         }
     }
 

@@ -60,7 +60,7 @@ impl NodeIds {
 
     /// Hashes `parts`. Each part is prefixed with its length, so that different lists never produce
     /// the same input.
-    pub(crate) fn value(&self, domain: Domain, parts: &[&[u8]]) -> u64 {
+    pub(crate) fn hash_parts(&self, domain: Domain, parts: &[&[u8]]) -> u64 {
         #[expect(deprecated, reason = "the output of `SipHasher` is stable across releases")]
         let mut hasher = SipHasher::new_with_keys(self.key.0, self.key.1);
         hasher.write(&[domain.tag()]);
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn part_boundaries_and_domain_affect_the_hash() {
         let ids = NodeIds::new([7; 16]);
-        let joined = ids.value(Domain::TopFile, &[b"ab", b"c"]);
-        assert_ne!(joined, ids.value(Domain::TopFile, &[b"a", b"bc"]));
-        assert_ne!(joined, ids.value(Domain::SetFile, &[b"ab", b"c"]));
+        let joined = ids.hash_parts(Domain::TopFile, &[b"ab", b"c"]);
+        assert_ne!(joined, ids.hash_parts(Domain::TopFile, &[b"a", b"bc"]));
+        assert_ne!(joined, ids.hash_parts(Domain::SetFile, &[b"ab", b"c"]));
     }
 
     #[test]
@@ -92,6 +92,6 @@ mod tests {
         let ids = NodeIds::new([7; 16]);
         // Computed independently as SipHash-2-4 over 03 and the two parts with their eight-byte
         // lengths.
-        assert_eq!(ids.value(Domain::TopFile, &[b"ab", b"c"]), 1_920_339_562_076_738_283);
+        assert_eq!(ids.hash_parts(Domain::TopFile, &[b"ab", b"c"]), 1_920_339_562_076_738_283);
     }
 }

@@ -48,13 +48,13 @@ impl KernelNotifier {
     }
 
     /// Invalidates all cached names in the superblock. Fails if the kernel is too old.
-    pub(crate) fn forget_names(&self) -> io::Result<()> {
+    pub(crate) fn invalidate_names(&self) -> io::Result<()> {
         mount::notify(&self.device, NOTIFY_INC_EPOCH, &[])
     }
 
     /// Drops the cached pages and attributes of `nodes`, and waits for completion. Errors are
     /// ignored, because nothing is cached for an unknown node or an aborted connection.
-    pub(crate) fn forget_pages(&self, nodes: &[Ino]) {
+    pub(crate) fn invalidate_pages(&self, nodes: &[Ino]) {
         for nodes in nodes.chunks(NODES_PER_MESSAGE) {
             let message: Vec<u8> = nodes.iter().flat_map(|ino| ino.0.to_ne_bytes()).collect();
             let socket = self.pages.lock();
@@ -64,8 +64,8 @@ impl KernelNotifier {
         }
     }
 
-    /// Drops a node's cached attributes. Errors are ignored, as in `forget_pages`.
-    pub(crate) fn forget_attributes(&self, ino: Ino) {
+    /// Drops a node's cached attributes. Errors are ignored, as in `invalidate_pages`.
+    pub(crate) fn invalidate_attributes(&self, ino: Ino) {
         drop(self.notifier.inval_inode(INodeNo(ino.0), -1, 0));
     }
 
@@ -77,10 +77,10 @@ impl KernelNotifier {
     /// Notifies the kernel of a change to the tree.
     pub(crate) fn notify_change(&self, change: &Change) {
         // This fails on older kernels, where the server gives names a short TTL instead.
-        drop(self.forget_names());
-        self.forget_pages(&change.pages);
+        drop(self.invalidate_names());
+        self.invalidate_pages(&change.pages);
         for ino in &change.attributes {
-            self.forget_attributes(*ino);
+            self.invalidate_attributes(*ino);
         }
     }
 }

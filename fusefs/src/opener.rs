@@ -71,7 +71,8 @@ fn serve([root, namespace, socket]: [OwnedFd; 3]) {
         // An empty message means that the other end has closed, because the file system was
         // dropped.
         let Some(name) = received.ok().and_then(|(_, length)| name.get(..length)) else { return };
-        let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
+        let clone =
+            || entered.map_err(io::Error::from).and_then(|()| mount::clone_subtree(&root, name));
         if name.is_empty() || send_reply(&socket, clone()).is_err() {
             return;
         }

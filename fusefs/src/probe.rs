@@ -32,9 +32,9 @@ pub fn probe() -> Result<(), NoFuse> {
 fn clone_directory() -> io::Result<()> {
     let root = mount::empty_tmpfs()?;
     rustix::fs::mkdirat(&root, "part", Mode::RWXU)?;
-    let namespace = mount::anchor(&root)?;
+    let namespace = mount::attach_in_new_namespace(&root)?;
     mount::on_new_thread(|| {
         mount::enter(&namespace)?;
-        mount::subtree(&root, "part").map(drop)
+        mount::clone_subtree(&root, "part").map(drop)
     })
 }

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags};
 
 use crate::mount::{self, RESTRICTED};
-use crate::tree::{File, SET_DIRECTORY, in_pages};
+use crate::tree::{File, SET_DIRECTORY, round_up_to_pages};
 
 /// The temporary symlink that is renamed over [`SET_DIRECTORY`].
 const NEXT_SET: &str = "..next";
@@ -57,7 +57,7 @@ impl RamFiles {
     /// If the user namespace does not map a file's owner or group, the file keeps the caller's
     /// owner and group. Its mode is still set.
     pub fn publish(files: &[File]) -> io::Result<Self> {
-        let published = Self { root: writable()?, revisions: Mutex::default() };
+        let published = Self { root: create_writable_mount()?, revisions: Mutex::default() };
         published.replace(files)?;
         Ok(published)
     }
@@ -88,7 +88,7 @@ impl RamFiles {
 
     /// Returns a detached, read-only mount of the files with `nosuid`, `nodev` and `noexec`.
     pub fn tree(&self) -> io::Result<OwnedFd> {
-        mount::read_only(mount::clone_mount(&self.root)?)
+        mount::make_read_only(mount::clone_mount(&self.root)?)
     }
 
     /// Replaces all files atomically. Open descriptors keep their old contents.
@@ -108,7 +108,7 @@ impl RamFiles {
         revisions.replaced.push_back((previous, Instant::now()));
         let is_expired =
             |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > REPLACED_RETENTION;
-        let bytes = files.iter().map(|file| in_pages(file.content.len())).sum();
+        let bytes = files.iter().map(|file| round_up_to_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
         let max_kept = (REPLACED_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, REPLACED_MAX);
         while revisions.replaced.len() > max_kept
@@ -131,12 +131,12 @@ impl RamFiles {
 
     /// Returns whether there are no visible files.
     pub fn is_empty(&self) -> io::Result<bool> {
-        Ok(names(self.root.as_fd())?.is_empty())
+        Ok(list_names(self.root.as_fd())?.is_empty())
     }
 
     /// Truncates the files after the task has stopped, so that open descriptors read nothing.
     /// Descriptors into revisions that were already removed are not affected.
-    pub fn empty(&self) {
+    pub fn truncate_all(&self) {
         let revisions = self.revisions.lock();
         let replaced = revisions.replaced.iter().map(|(number, _)| *number);
         for number in replaced.chain([revisions.current]) {
@@ -166,7 +166,7 @@ impl RamFiles {
     /// Creates a symlink for each top-level name and removes all others. Each link gets the owner
     /// of the first file under that name.
     fn link(&self, files: &[File]) -> io::Result<()> {
-        let mut stale: BTreeSet<String> = names(self.root.as_fd())?;
+        let mut stale: BTreeSet<String> = list_names(self.root.as_fd())?;
         let mut linked = BTreeSet::new();
         for file in files {
             let name = file.name.directories().next().unwrap_or(file.name.as_str());
@@ -239,7 +239,7 @@ fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<usize> {
     let removed = rustix::fs::unlinkat(parent, name, AtFlags::empty());
     let is_pinned = watch.is_some_and(|(watcher, id)| inotify::remove_watch(watcher, id).is_ok());
     removed?;
-    Ok(if is_pinned { in_pages(stat.st_size.try_into().unwrap_or(0)) } else { 0 })
+    Ok(if is_pinned { round_up_to_pages(stat.st_size.try_into().unwrap_or(0)) } else { 0 })
 }
 
 fn for_each_in<T>(
@@ -248,7 +248,7 @@ fn for_each_in<T>(
     action: fn(BorrowedFd<'_>, &str) -> io::Result<T>,
 ) -> io::Result<Vec<T>> {
     let directory = open_directory(parent, name)?;
-    names(directory.as_fd())?.iter().map(|name| action(directory.as_fd(), name)).collect()
+    list_names(directory.as_fd())?.iter().map(|name| action(directory.as_fd(), name)).collect()
 }
 
 fn revision_directory(number: u64) -> String {
@@ -256,7 +256,7 @@ fn revision_directory(number: u64) -> String {
 }
 
 /// Lists a directory, skipping the file system's internal names.
-fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
+fn list_names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let mut names = BTreeSet::new();
     for entry in Dir::new(rustix::fs::openat(directory, ".", flags, Mode::empty())?)? {
@@ -271,7 +271,7 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
 /// Creates an unlinked file that contains `bytes` and is never swapped.
 pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
     // On Linux 5.10, ramfs does not support `O_TMPFILE`.
-    let root = writable()?;
+    let root = create_writable_mount()?;
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
     let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
     rustix::fs::unlinkat(&root, "file", AtFlags::empty())?;
@@ -280,17 +280,17 @@ pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
 }
 
 /// Creates a new, detached file system.
-fn writable() -> io::Result<OwnedFd> {
-    let context = match superblock("tmpfs", &["noswap"]) {
+fn create_writable_mount() -> io::Result<OwnedFd> {
+    let context = match create_superblock("tmpfs", &["noswap"]) {
         Ok(context) => context,
         // Older kernels do not support `noswap`, and it is not allowed in a user namespace.
-        Err(Errno::INVAL | Errno::PERM) => superblock("ramfs", &[])?,
+        Err(Errno::INVAL | Errno::PERM) => create_superblock("ramfs", &[])?,
         Err(errno) => return Err(errno.into()),
     };
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, RESTRICTED)?)
 }
 
-fn superblock(kind: &str, flags: &[&str]) -> Result<OwnedFd, Errno> {
+fn create_superblock(kind: &str, flags: &[&str]) -> Result<OwnedFd, Errno> {
     let context = rustix::mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_set_string(context.as_fd(), "source", "fusefs")?;
     rustix::mount::fsconfig_set_string(context.as_fd(), "mode", "0755")?;

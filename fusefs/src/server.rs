@@ -102,14 +102,16 @@ impl Server {
     /// Translates the kernel's node ID to the ID that the tree uses. They differ only for the root
     /// of a superblock that serves a single subtree.
     fn node(&self, ino: INodeNo) -> Ino {
-        let top =
-            self.single_subtree.filter(|_| ino.0 == ROOT.0).and_then(|id| self.gate.tree().top(id));
+        let top = self
+            .single_subtree
+            .filter(|_| ino.0 == ROOT.0)
+            .and_then(|id| self.gate.tree().top_directory(id));
         top.unwrap_or(Ino(ino.0))
     }
 
     /// Opens `..events`, or returns `None` if `ino` is a different node.
     fn watch(&self, request: &Request, ino: Ino) -> Option<Result<u64, FsError>> {
-        let change_state = self.gate.watch(Caller::of(request), ino)?;
+        let change_state = self.gate.watch(Caller::from_request(request), ino)?;
         Some(change_state.and_then(|change_state| {
             let handle = self.fresh_handle();
             let is_registered =
@@ -133,7 +135,7 @@ impl Server {
 
     fn find(&self, request: &Request, parent: Ino, name: &OsStr) -> Result<LookupResult, FsError> {
         if parent != ROOT {
-            return self.gate.lookup(Caller::of(request), parent, name.as_bytes());
+            return self.gate.lookup(Caller::from_request(request), parent, name.as_bytes());
         }
         if name.len() > NAME_BYTES_MAX {
             return Err(FsError::NameTooLong);
@@ -143,7 +145,7 @@ impl Server {
         if !is_own_thread(request.pid()) {
             return Err(FsError::NoEntry);
         }
-        self.gate.tree().subtree_named(name.as_bytes())
+        self.gate.tree().lookup_subtree(name.as_bytes())
     }
 
     fn entry_ttl(&self, entry: &LookupResult) -> Duration {
@@ -213,7 +215,7 @@ impl Filesystem for Server {
             watch_result
         } else {
             // The node ID already identifies the version, so no file handle is needed.
-            self.gate.open(Caller::of(request), ino).map(|()| 0)
+            self.gate.open(Caller::from_request(request), ino).map(|()| 0)
         };
         match result {
             Ok(handle) => reply.opened(FileHandle(handle), OPEN_FLAGS),
@@ -271,7 +273,7 @@ impl Filesystem for Server {
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let ino = self.node(ino);
-        match self.gate.listing(Caller::of(request), ino) {
+        match self.gate.listing(Caller::from_request(request), ino) {
             Ok(listing) => {
                 let handle = self.fresh_handle();
                 self.listings.lock().insert(handle, (ino, listing));
@@ -360,8 +362,8 @@ impl Filesystem for Server {
         let ino = Ino(ino.0);
         // Register the waiter before checking for changes, so that a concurrent change wakes it.
         if flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY) {
-            let report = |waiters: &[u64]| self.gate.waiting(waiters);
-            self.watches.wait(handle.0, waiter.handle().0, report);
+            let report = |waiters: &[u64]| self.gate.save_waiters(waiters);
+            self.watches.register_waiter(handle.0, waiter.handle().0, report);
         }
         let change_state = self.gate.tree().change_count(ino);
         reply.poll(match change_state {

@@ -1,7 +1,7 @@
 //! The lifecycle of a FUSE superblock: starting it, publishing and changing subtrees, and stopping
 //! it.
 //!
-//! This module does not attach any mounts. [`FileSystem::tree_of`] returns detached mounts for the
+//! This module does not attach any mounts. [`FileSystem::mount_subtree`] returns detached mounts for the
 //! caller to attach.
 
 use std::num::NonZeroUsize;
@@ -132,14 +132,14 @@ impl FileSystem {
         let device = mount::open_device().map_err(StartError::Device)?;
         let device_copy = device.try_clone().map_err(StartError::Device)?;
         let owner = options.owner.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
-        let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
-        let parts = ServerParts::of(Tree::new(NodeIds::new(options.key)), &options);
+        let context = mount::create_superblock(&device, owner).map_err(StartError::Mount)?;
+        let parts = ServerParts::new(Tree::new(NodeIds::new(options.key)), &options);
         // `FUSE_INIT` is already queued on the device, so this does not block.
         let session = perform_handshake(parts.server(), device, options.threads)?;
         if !can_resend(parts.handshake.capabilities.load(Ordering::Relaxed)) {
             serve_on_clone(&session, &device_copy).map_err(StartError::Device)?;
         }
-        let root = mount::detached(&context).map_err(StartError::Mount)?;
+        let root = mount::mount_detached(&context).map_err(StartError::Mount)?;
         Self::serve(session, parts, device_copy, root, None)
     }
 
@@ -165,7 +165,7 @@ impl FileSystem {
             tree.admit(id, namespace).ok();
             tree.hold_open(id);
         }
-        let parts = ServerParts::of(tree, &options);
+        let parts = ServerParts::new(tree, &options);
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
         let (fake_device, kernel) =
@@ -198,12 +198,13 @@ impl FileSystem {
         let kernel = Arc::new(
             KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
         );
-        handshake.forgets_names.store(kernel.forget_names().is_ok(), Ordering::Relaxed);
+        handshake.forgets_names.store(kernel.invalidate_names().is_ok(), Ordering::Relaxed);
         let session = session.spawn().map_err(StartError::Thread)?;
-        let abort_handle = Arc::new(AbortHandle::of(&root));
+        let abort_handle = Arc::new(AbortHandle::open(&root));
         start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
-        let shared = single_subtree.is_none().then(|| share(&root, namespace)).transpose()?;
+        let shared =
+            single_subtree.is_none().then(|| prepare_shared_root(&root, namespace)).transpose()?;
         let capabilities = handshake.capabilities.load(Ordering::Relaxed);
         Ok(Self {
             gate,
@@ -263,7 +264,7 @@ impl FileSystem {
     /// Returns a detached mount of one subtree, to be moved into the task's mount namespace. The
     /// mount is read-only, `nosuid`, `nodev` and `noexec`. Each call creates a new mount, but a
     /// file system with an `ExclusiveOwner` may support only one.
-    pub fn tree_of(&self, id: SubtreeId) -> io::Result<OwnedFd> {
+    pub fn mount_subtree(&self, id: SubtreeId) -> io::Result<OwnedFd> {
         if !self.gate.tree().has(id) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -298,7 +299,7 @@ impl FileSystem {
 
     /// Returns whether requests that are in flight when a server dies are resent to its successor.
     /// Otherwise they fail with `ECONNABORTED`.
-    pub fn resends(&self) -> bool {
+    pub fn supports_resend(&self) -> bool {
         can_resend(self.capabilities)
     }
 
@@ -334,7 +335,7 @@ impl FileSystem {
     fn notify_change(&self, change: &Change, subtree: Option<SubtreeId>) {
         self.kernel.notify_change(change);
         if self.single_subtree.is_some() {
-            self.kernel.forget_attributes(ROOT);
+            self.kernel.invalidate_attributes(ROOT);
         }
         self.watches.waiters(subtree).into_iter().for_each(|waiter| self.kernel.wake(waiter));
     }
@@ -350,7 +351,7 @@ struct ServerParts {
 }
 
 impl ServerParts {
-    fn of(tree: Tree, options: &Options) -> Self {
+    fn new(tree: Tree, options: &Options) -> Self {
         let invalidations = Arc::<InvalidationQueue>::default();
         Self {
             gate: Arc::new(Gate::new(
@@ -392,8 +393,13 @@ fn serve_on_clone(session: &Session<Server>, device: &OwnedFd) -> io::Result<()>
 }
 
 /// Prepares a shared file system for creating mounts of its subtrees.
-fn share(root: &OwnedFd, inherited: Option<OwnedFd>) -> Result<(OwnedFd, Opener), StartError> {
-    let namespace = inherited.map_or_else(|| mount::anchor(root), Ok).map_err(StartError::Mount)?;
+fn prepare_shared_root(
+    root: &OwnedFd,
+    inherited: Option<OwnedFd>,
+) -> Result<(OwnedFd, Opener), StartError> {
+    let namespace = inherited
+        .map_or_else(|| mount::attach_in_new_namespace(root), Ok)
+        .map_err(StartError::Mount)?;
     let opener = Opener::start(root, &namespace).map_err(StartError::Thread)?;
     Ok((namespace, opener))
 }
@@ -413,7 +419,7 @@ fn start_notifier(
 ) -> io::Result<()> {
     let run = move || {
         while let Some(ino) = invalidations.next() {
-            kernel.forget_pages(&[ino]);
+            kernel.invalidate_pages(&[ino]);
         }
         // The server has stopped. If its threads failed, our copy of the device would block readers
         // forever, so abort the connection. After a normal stop it is already closed.
@@ -434,20 +440,20 @@ mod tests {
     use rustix::process::Signal;
 
     use super::*;
-    use crate::audit::{OpenRecord, Recorded};
+    use crate::audit::{OpenRecord, RecordStatus};
 
     const HANGS: &str = "FUSEFS_TEST_HANGS";
 
     struct AcceptAll;
 
     impl OpenObserver for AcceptAll {
-        fn opened(&self, _: OpenRecord) -> Recorded {
-            Recorded::Kept
+        fn opened(&self, _: OpenRecord) -> RecordStatus {
+            RecordStatus::Kept
         }
     }
 
     /// Returns the number of the system call that each thread of this process is in.
-    fn calls() -> Vec<String> {
+    fn current_syscalls() -> Vec<String> {
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
         let calls =
             threads.filter_map(|thread| fs::read_to_string(thread.path().join("syscall")).ok());
@@ -457,7 +463,7 @@ mod tests {
     /// Returns whether the server has picked up the lookup, meaning that one thread is in
     /// `open_tree` and only the calling thread is in `read`.
     fn is_lookup_in_flight() -> bool {
-        let calls = calls();
+        let calls = current_syscalls();
         let count = |number| calls.iter().filter(|call| *call == number).count();
         (count("428"), count("0")) == (1, 1)
     }

@@ -35,7 +35,7 @@ pub const SUBTREE_FILES_MAX: usize = 10_000;
 const OLD_BYTES_MAX: u64 = 4 << 20;
 
 /// Returns the memory used by a file of this size, rounded up to at least one whole page.
-pub(crate) fn in_pages(bytes: usize) -> usize {
+pub(crate) fn round_up_to_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(rustix::param::page_size())
 }
 
@@ -319,12 +319,12 @@ impl Tree {
     }
 
     /// Returns a subtree's top-level directory.
-    pub(crate) fn top(&self, id: SubtreeId) -> Option<Ino> {
+    pub(crate) fn top_directory(&self, id: SubtreeId) -> Option<Ino> {
         self.subtrees.get(&id).map(|subtree| subtree.top)
     }
 
     /// Looks up a subtree by its name under the hidden root. Only the daemon may see the result.
-    pub(crate) fn subtree_named(&self, segment: &[u8]) -> Result<LookupResult, FsError> {
+    pub(crate) fn lookup_subtree(&self, segment: &[u8]) -> Result<LookupResult, FsError> {
         let id = SubtreeId::from_segment(segment).ok_or(FsError::NoEntry)?;
         let subtree = self.subtrees.get(&id).ok_or(FsError::NoEntry)?;
         Ok(LookupResult { attributes: self.attributes(subtree.top)?, cacheable: false })
@@ -344,7 +344,7 @@ impl Tree {
         };
         let name = str::from_utf8(name).map_err(|_| FsError::NoEntry)?;
         if name == SET_DIRECTORY {
-            return self.set_directory(parent, directory.subtree);
+            return self.lookup_revision_directory(parent, directory.subtree);
         }
         if name == EVENTS {
             let subtree = self.subtrees.get(&directory.subtree);
@@ -360,7 +360,11 @@ impl Tree {
         self.leaves.contains_key(&ino) || self.events.contains_key(&ino)
     }
 
-    fn set_directory(&self, parent: Ino, id: SubtreeId) -> Result<LookupResult, FsError> {
+    fn lookup_revision_directory(
+        &self,
+        parent: Ino,
+        id: SubtreeId,
+    ) -> Result<LookupResult, FsError> {
         let subtree = self.subtrees.get(&id).filter(|subtree| subtree.top == parent);
         let set = subtree.ok_or(FsError::NoEntry)?.set;
         // Disable caching, so that paths through this directory always reach the newest revision.
@@ -445,7 +449,7 @@ impl Tree {
 
     /// Returns a subtree's current files.
     fn current_files(&self, id: SubtreeId) -> impl Iterator<Item = &Leaf> {
-        self.files_below(self.top(id)).filter_map(|ino| self.leaves.get(&ino))
+        self.files_below(self.top_directory(id)).filter_map(|ino| self.leaves.get(&ino))
     }
 
     /// Returns the given directories and all their subdirectories, recursively.
@@ -475,7 +479,7 @@ impl Tree {
     /// Returns the information needed to authorize an open. A superseded node is stale unless it is
     /// pinned for the caller, so the kernel repeats the lookup and opens the new version.
     pub(crate) fn open_target(&self, ino: Ino, is_pinned: bool) -> Result<OpenTarget, FsError> {
-        let leaf = self.openable(ino, is_pinned)?;
+        let leaf = self.openable_leaf(ino, is_pinned)?;
         let subtree = self.subtrees.get(&leaf.subtree).ok_or(FsError::Stale)?;
         Ok(OpenTarget {
             subtree: leaf.subtree,
@@ -486,7 +490,7 @@ impl Tree {
         })
     }
 
-    fn openable(&self, ino: Ino, is_pinned: bool) -> Result<&Leaf, FsError> {
+    fn openable_leaf(&self, ino: Ino, is_pinned: bool) -> Result<&Leaf, FsError> {
         if ino == ROOT || self.directories.contains_key(&ino) {
             return Err(FsError::IsADirectory);
         }
@@ -500,7 +504,7 @@ impl Tree {
 
     /// Increments a node's open count, so that its version stays readable after being superseded.
     pub(crate) fn open(&mut self, ino: Ino) -> Result<(), FsError> {
-        self.openable(ino, false)?;
+        self.openable_leaf(ino, false)?;
         if let Some(leaf) = self.leaves.get_mut(&ino) {
             leaf.opens = leaf.opens.saturating_add(1);
         }

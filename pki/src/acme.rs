@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 pub use account_key::{AccountKey, Algorithm};
 pub use jws::{Binding, Jws, REQUEST_BYTES_MAX, Sender};
 pub use nonce::Nonce;
-pub use payload::{Identifier, NewOrder, Operation, certificate_id};
+pub use payload::{Identifier, NewOrder, Operation, parse_certificate_id};
 pub use problem::{Problem, ProblemKind};
 
 use crate::jwt::json;
@@ -53,13 +53,13 @@ fn as_bytes(value: &Value) -> Option<Vec<u8>> {
 }
 
 fn parse_object(description: &str, bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
-    json::object(bytes).ok_or_else(|| {
+    json::parse_object(bytes).ok_or_else(|| {
         malformed(format!("{description} must be a JSON object without duplicate keys"))
     })
 }
 
 fn malformed(detail: impl Into<String>) -> Problem {
-    ProblemKind::Malformed.because(detail)
+    ProblemKind::Malformed.with_detail(detail)
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl From<PublicKey> for AuthorityKey {
 
 impl AuthorityKey {
     /// Extracts a certificate's key, accepting only its canonical encoding.
-    pub(crate) fn of(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, PublicKeyError> {
+    pub(crate) fn from_spki(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, PublicKeyError> {
         if let Ok(key) = PublicKey::from_der(info.raw) {
             return Ok(Self::P256(key));
         }
@@ -137,7 +137,7 @@ const NO_PARAMETERS: [u8; 2] = [5, 0];
 
 impl SignatureScheme {
     /// Accepts ECDSA with SHA-256 or SHA-384, and RSA PKCS #1 with SHA-256, SHA-384 or SHA-512.
-    pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
+    pub(crate) fn from_identifier(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
         let [_, _, _, _, ecdsa @ ..] = ECDSA_WITH;
         let [_, _, _, _, rsa @ ..] = RSA_WITH;
         let oid = algorithm.algorithm.as_bytes();

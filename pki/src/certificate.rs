@@ -82,9 +82,9 @@ impl<'a> Certificate<'a> {
         if !is_serial(parsed.raw_serial()) {
             return Err(CertificateError::Serial);
         }
-        let key = AuthorityKey::of(parsed.public_key()).map_err(CertificateError::Key)?;
-        let scheme =
-            SignatureScheme::of(&parsed.signature_algorithm).ok_or(CertificateError::Algorithm)?;
+        let key = AuthorityKey::from_spki(parsed.public_key()).map_err(CertificateError::Key)?;
+        let scheme = SignatureScheme::from_identifier(&parsed.signature_algorithm)
+            .ok_or(CertificateError::Algorithm)?;
         let signed = parsed.tbs_certificate.as_ref();
         if !scheme.is_canonical(der, signed, &parsed.signature_value.data) {
             return Err(CertificateError::Malformed);

@@ -88,7 +88,7 @@ impl ClientCertificate {
             key: KeyDigest::from_bytes(key.as_ref().try_into().ok()?),
             not_after_secs: u64::try_from(not_after_secs).unwrap_or(0),
             has_purpose: parsed.extended_key_usage().ok()?.is_some(),
-            is_node: Claim::of(der).is_ok(),
+            is_node: Claim::from_der(der).is_ok(),
         })
     }
 }
@@ -101,10 +101,10 @@ fn name_of(certificate: &X509Certificate<'_>) -> String {
     }
     let alt_names = certificate.subject_alternative_name().ok().flatten();
     let mut alt_names = alt_names.iter().flat_map(|names| &names.value.general_names);
-    alt_names.find_map(text_of).unwrap_or_default()
+    alt_names.find_map(format_general_name).unwrap_or_default()
 }
 
-fn text_of(name: &GeneralName<'_>) -> Option<String> {
+fn format_general_name(name: &GeneralName<'_>) -> Option<String> {
     if let GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) =
         name
     {
@@ -134,7 +134,11 @@ mod tests {
         ClientCertificate::read(params.self_signed(&key).unwrap().der()).unwrap()
     }
 
-    fn named(params: &mut CertificateParams, common_name: Option<&str>, alt_names: Vec<SanType>) {
+    fn set_names(
+        params: &mut CertificateParams,
+        common_name: Option<&str>,
+        alt_names: Vec<SanType>,
+    ) {
         params.subject_alt_names = alt_names;
         if let Some(common_name) = common_name {
             params.distinguished_name.push(DnType::CommonName, common_name);
@@ -151,7 +155,7 @@ mod tests {
             (Some(" "), vec![ip()], "10.0.0.7"),
             (None, vec![], ""),
         ] {
-            let holder = read(|params| named(params, common_name, alt_names)).holder;
+            let holder = read(|params| set_names(params, common_name, alt_names)).holder;
             let actual = (holder.name(), holder.serial_text());
             assert_eq!(actual, (expected, "4A3F".to_owned()), "{common_name:?}");
         }

@@ -98,12 +98,12 @@ mod tests {
     use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
     use super::*;
-    use crate::pem::blocks;
+    use crate::pem::decode_blocks;
     use crate::tests::fixture::{DAY, NOW, ROOT_END, Root, new_key, single_der};
 
-    fn list(root: &Root, plan: &CrlPlan<'_>) -> Vec<u8> {
+    fn encode_list(root: &Root, plan: &CrlPlan<'_>) -> Vec<u8> {
         let pem = issue_crl(plan, &root.pem, &root.key).unwrap();
-        let mut bodies = blocks(&pem, "X509 CRL").unwrap();
+        let mut bodies = decode_blocks(&pem, "X509 CRL").unwrap();
         assert_eq!(bodies.len(), 1);
         bodies.pop().unwrap()
     }
@@ -116,7 +116,7 @@ mod tests {
         let revoked: Vec<_> =
             serials.iter().map(|serial| CrlEntry { serial, at_secs: NOW + 5 }).collect();
         for revoked in [&revoked[..], &[]] {
-            let der = list(&root, &CrlPlan { now_secs: NOW + DAY, number: 300, revoked });
+            let der = encode_list(&root, &CrlPlan { now_secs: NOW + DAY, number: 300, revoked });
             let (rest, crl) = CertificateRevocationList::from_der(&der).unwrap();
             assert!(rest.is_empty());
             let listed_serials: Vec<_> =
@@ -130,7 +130,9 @@ mod tests {
             let issuer = Certificate::read(&root_der).unwrap();
             assert_eq!(crl.issuer().as_raw(), issuer.parsed.subject().as_raw());
             let signed = crl.tbs_cert_list.as_ref();
-            let scheme = crate::authority::SignatureScheme::of(&crl.signature_algorithm).unwrap();
+            let scheme =
+                crate::authority::SignatureScheme::from_identifier(&crl.signature_algorithm)
+                    .unwrap();
             assert!(issuer.key.has_signed(scheme, signed, &crl.signature_value.data));
         }
     }
@@ -139,7 +141,7 @@ mod tests {
     fn crl_expires_with_root_and_requires_its_key() {
         let root = Root::new();
         let plan = CrlPlan { now_secs: ROOT_END - DAY, number: 1, revoked: &[] };
-        let der = list(&root, &plan);
+        let der = encode_list(&root, &plan);
         let (_, crl) = CertificateRevocationList::from_der(&der).unwrap();
         assert_eq!(crl.next_update().unwrap().timestamp(), i64::try_from(ROOT_END).unwrap());
         let late_plan = CrlPlan { now_secs: ROOT_END + 1, ..plan.clone() };

@@ -72,7 +72,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     if subject.parsed.subject().as_raw() == issuer.parsed.subject().as_raw() {
         return Err(CrossError::SameName);
     }
-    let mut params = params_like(&subject).ok_or(CrossError::Name)?;
+    let mut params = params_from_root(&subject).ok_or(CrossError::Name)?;
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
     let expiry_secs = subject.not_after_secs.min(issuer.not_after_secs);
@@ -92,7 +92,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
 }
 
 /// Returns parameters that reproduce a root certificate, or `None` if its name cannot be encoded.
-pub(crate) fn params_like(root: &Certificate<'_>) -> Option<CertificateParams> {
+pub(crate) fn params_from_root(root: &Certificate<'_>) -> Option<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     for attribute in root.parsed.subject().iter_attributes() {
@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn cross_certificate_keeps_subject_and_changes_issuer() {
-        let old = Root::of(1, NOW);
-        let new = Root::of(2, NOW + 30 * DAY);
+        let old = Root::with_generation(1, NOW);
+        let new = Root::with_generation(2, NOW + 30 * DAY);
         let now = NOW + 40 * DAY;
         for (subject, issuer) in [(&new, &old), (&old, &new)] {
             let cross_cert = cross(subject, issuer, now).unwrap();
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn unsuitable_roots_are_rejected_with_specific_errors() {
-        let old = Root::of(1, NOW);
-        let new = Root::of(2, NOW + 30 * DAY);
+        let old = Root::with_generation(1, NOW);
+        let new = Root::with_generation(2, NOW + 30 * DAY);
         let now = NOW + 30 * DAY;
         let error_for =
             |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(error_for(&new, &old, ROOT_END + 1), "root certificate expired 1 s ago");
         let too_early = error_for(&new, &old, now - HOUR - 1);
         assert_eq!(too_early, "root certificate is not valid for another 1 s");
-        let wrong_key = error_for(&new, &mismatched(&old, Root::of(3, NOW)), now);
+        let wrong_key = error_for(&new, &mismatched(&old, Root::with_generation(3, NOW)), now);
         assert_eq!(wrong_key, "signing key does not match the issuing root certificate");
         assert_eq!(error_for(&old, &old, now), "both root certificates have the same key");
         let same_name = Root { pem: old.forged_twin(), key: fixture::new_key() };

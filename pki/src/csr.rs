@@ -51,11 +51,11 @@ impl KeyAndCsr {
     pub fn generate(random: &dyn SecureRandom) -> Result<Self, CreateCsrError> {
         let to_error = |_| CreateCsrError(rcgen::Error::RingUnspecified);
         let document = KeyDocument::generate(random).map_err(to_error)?;
-        let (public, request) = {
+        let (public_key, request) = {
             let key = SigningKey::parse(document.expose(), random).map_err(to_error)?;
-            (key.public_key(), make(&key)?)
+            (key.public_key(), create(&key)?)
         };
-        Ok(Self { key: document, public, request })
+        Ok(Self { key: document, public: public_key, request })
     }
 }
 
@@ -69,7 +69,7 @@ pub fn read(bytes: &[u8]) -> Result<PublicKey, CsrError> {
         return read_der(bytes);
     }
     let text = std::str::from_utf8(bytes).map_err(|_| CsrError::Malformed)?;
-    match pem::blocks(text, KIND).map_err(CsrError::Pem)?.as_slice() {
+    match pem::decode_blocks(text, KIND).map_err(CsrError::Pem)?.as_slice() {
         [der] => read_der(der),
         blocks => Err(CsrError::Count { count: blocks.len() }),
     }
@@ -86,7 +86,8 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
         return Err(CsrError::Malformed);
     }
     let key = PublicKey::from_der(info.subject_pki.raw).map_err(CsrError::Key)?;
-    let scheme = SignatureScheme::of(&request.signature_algorithm).ok_or(CsrError::Algorithm)?;
+    let scheme = SignatureScheme::from_identifier(&request.signature_algorithm)
+        .ok_or(CsrError::Algorithm)?;
     if !scheme.is_canonical(der, info.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
@@ -96,7 +97,7 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
 }
 
 /// Creates a PEM request that contains only the public key.
-pub fn make(key: &SigningKey<'_>) -> Result<String, CreateCsrError> {
+pub fn create(key: &SigningKey<'_>) -> Result<String, CreateCsrError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(key).map_err(CreateCsrError)?;

@@ -78,7 +78,7 @@ pub enum CaResponseError {
 }
 
 /// Builds the JSON signing request around the node's CSR, which may be PEM or DER.
-pub fn sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> String {
+pub fn build_sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> String {
     let request = match std::str::from_utf8(request) {
         Ok(text) if text.starts_with("-----") => text.to_owned(),
         Ok(_) | Err(_) => pem::format("CERTIFICATE REQUEST", request),
@@ -99,7 +99,7 @@ pub fn sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> String
 
 /// Builds a request for the CA to cross-sign another root. As in Swarm, it contains that root's CSR
 /// and a separate CA extension. Returns `None` if the protocol cannot express the subject.
-pub fn cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
+pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
     let der = single_der(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
     let mut subject = serde_json::Map::new();
@@ -112,7 +112,7 @@ pub fn cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Op
         target.insert(field.to_owned(), text);
     }
     subject.insert("names".to_owned(), json!([names]));
-    let mut params = cross::params_like(&root)?;
+    let mut params = cross::params_from_root(&root)?;
     params.is_ca = IsCa::NoCa;
     params.key_usages.clear();
     let request = params.serialize_request(subject_key).ok()?.pem().ok()?;
@@ -138,7 +138,7 @@ pub fn parse_cross_response(
     now_secs: u64,
 ) -> Result<String, CaResponseError> {
     let root_error = |error| CaResponseError::Certificate(IdentityError::Root(error));
-    let cross_der = certificate_in(response)?;
+    let cross_der = extract_certificate(response)?;
     let subject_der = single_der(subject_pem)?;
     let issuer_der = single_der(issuer_pem)?;
     let cross = Certificate::read_authority(&cross_der).map_err(root_error)?;
@@ -177,7 +177,7 @@ pub fn parse_response(
     root_pem: &str,
     now_secs: u64,
 ) -> Result<String, CaResponseError> {
-    let der = certificate_in(response)?;
+    let der = extract_certificate(response)?;
     let claim = identity::verify_chain(&[&der], root_pem, now_secs)
         .map_err(CaResponseError::Certificate)?;
     if claim.key != public_key.digest() {
@@ -195,14 +195,14 @@ pub fn parse_response(
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
         return Err(CaResponseError::Lifetime { left_secs });
     }
-    if renewal::due(&claim, 0, now_secs) <= now_secs {
+    if renewal::due_secs(&claim, 0, now_secs) <= now_secs {
         return Err(CaResponseError::Due);
     }
     Ok(pem::format(pem::CERTIFICATE, &der))
 }
 
 /// Returns the only certificate in a response, as DER.
-fn certificate_in(response: &[u8]) -> Result<Vec<u8>, CaResponseError> {
+fn extract_certificate(response: &[u8]) -> Result<Vec<u8>, CaResponseError> {
     let response: Value = serde_json::from_slice(response).map_err(|_| CaResponseError::Form)?;
     match response.get("success").and_then(Value::as_bool) {
         Some(true) => {}

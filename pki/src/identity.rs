@@ -91,7 +91,7 @@ impl Claim {
 
     /// Extracts the claim from a DER certificate, without checking its signature or validity
     /// period.
-    pub fn of(certificate_der: &[u8]) -> Result<Self, IdentityError> {
+    pub fn from_der(certificate_der: &[u8]) -> Result<Self, IdentityError> {
         let leaf = Certificate::read(certificate_der).map_err(IdentityError::Certificate)?;
         Self::from_certificate(&leaf)
     }
@@ -159,7 +159,7 @@ pub fn verify_chain_denying(
     let intermediates =
         intermediates.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
     let intermediates: Vec<_> = intermediates.collect();
-    anchor(&leaf, &intermediates.iter().collect::<Vec<_>>(), &roots, now_secs)?;
+    verify_path_to_root(&leaf, &intermediates.iter().collect::<Vec<_>>(), &roots, now_secs)?;
     leaf.check_validity(now_secs).map_err(|error| match error {
         ValidityError::Early { secs } => IdentityError::NotYetValid { secs },
         ValidityError::Late { secs } => IdentityError::Expired { secs },
@@ -169,7 +169,7 @@ pub fn verify_chain_denying(
 
 /// Searches for a path from a certificate to a root. The search terminates because each
 /// intermediate is used at most once, and there are fewer than `CHAIN_MAX` of them.
-fn anchor(
+fn verify_path_to_root(
     certificate: &Certificate<'_>,
     intermediates: &[&Certificate<'_>],
     roots: &[Certificate<'_>],
@@ -187,7 +187,7 @@ fn anchor(
         let remaining =
             intermediates.iter().enumerate().filter(|(other_index, _)| *other_index != index);
         let remaining: Vec<_> = remaining.map(|(_, other)| *other).collect();
-        is_issuer && anchor(link, &remaining, roots, now_secs).is_ok()
+        is_issuer && verify_path_to_root(link, &remaining, roots, now_secs).is_ok()
     });
     if is_linked { Ok(()) } else { Err(error) }
 }

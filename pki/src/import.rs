@@ -97,7 +97,7 @@ pub enum ImportError {
 }
 
 /// The root CA to import, and the current root that it replaces.
-pub struct Import<'a> {
+pub struct ImportRequest<'a> {
     pub certificate_pem: &'a str,
     /// The private key as PKCS #8 PEM, or `None` if an external CA does the signing.
     pub key_pem: Option<&'a str>,
@@ -109,7 +109,7 @@ pub struct Import<'a> {
 
 /// Validates a root certificate, and returns its parsed key if one was supplied.
 pub fn import(
-    request: &Import<'_>,
+    request: &ImportRequest<'_>,
     random: &dyn SecureRandom,
 ) -> Result<Option<KeyDocument>, ImportError> {
     let der = single_der(request.certificate_pem)?;
@@ -145,7 +145,7 @@ pub fn import(
 
 /// Parses the key, and checks that it matches the root and can issue a valid certificate.
 fn validate_key(
-    request: &Import<'_>,
+    request: &ImportRequest<'_>,
     key_pem: &str,
     public_key: &AuthorityKey,
     random: &dyn SecureRandom,
@@ -198,7 +198,7 @@ fn require_form(root: &X509Certificate<'_>) -> Result<(), ImportError> {
         return Err(ImportError::WeakHash { hash });
     }
     let key = root.public_key();
-    if AuthorityKey::of(key).is_ok() {
+    if AuthorityKey::from_spki(key).is_ok() {
         return Ok(());
     }
     let description = match key.parsed() {

@@ -24,10 +24,10 @@ pub struct Digest(pub [u8; DIGEST_BYTES]);
 
 impl Digest {
     pub fn of(bytes: &[u8]) -> Self {
-        Self::finished(digest::digest(&SHA256, bytes))
+        Self::from_ring(digest::digest(&SHA256, bytes))
     }
 
-    fn finished(digest: digest::Digest) -> Self {
+    fn from_ring(digest: digest::Digest) -> Self {
         let mut bytes = [0; DIGEST_BYTES];
         for (to, from) in bytes.iter_mut().zip(digest.as_ref()) {
             *to = *from;
@@ -66,7 +66,7 @@ pub struct CertificateSummary {
 impl CertificateSummary {
     /// Summarizes the first certificate in `pem`. Invalid input still produces a summary with the
     /// text's digest.
-    pub fn of(pem: &str) -> Self {
+    pub fn from_pem(pem: &str) -> Self {
         let der = pem_to_der(pem).ok().and_then(|certificates| certificates.into_iter().next());
         der.and_then(|der| Self::from_der(&der).ok()).unwrap_or_else(|| Self {
             subject: Subject::Unread,
@@ -80,7 +80,7 @@ impl CertificateSummary {
 
     fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = Certificate::read_any(der)?;
-        let subject = match Claim::of(der) {
+        let subject = match Claim::from_der(der) {
             Ok(claim) => Subject::Node { id: claim.node, role: claim.role },
             Err(_) if certificate.is_authority() == Some(true) => Subject::Authority,
             Err(_) => Subject::Unread,
@@ -123,18 +123,23 @@ pub enum ChainError {
 
 impl Record {
     /// Creates the record that follows the given sequence number and chain digest.
-    pub fn after(number: u64, chain: Digest, at_secs: u64, summary: CertificateSummary) -> Self {
+    pub fn new_after(
+        number: u64,
+        chain: Digest,
+        at_secs: u64,
+        summary: CertificateSummary,
+    ) -> Self {
         let unchained = Self { number: number.saturating_add(1), at_secs, summary, chain };
-        Self { chain: unchained.chained(chain), ..unchained }
+        Self { chain: unchained.chain_digest(chain), ..unchained }
     }
 
     /// Returns the chain digest after appending this record to `previous`.
-    fn chained(&self, previous: Digest) -> Digest {
+    fn chain_digest(&self, previous: Digest) -> Digest {
         let mut context = digest::Context::new(&SHA256);
         context.update(CONTEXT);
         context.update(&previous.0);
         context.update(&self.body());
-        Digest::finished(context.finish())
+        Digest::from_ring(context.finish())
     }
 
     fn body(&self) -> Vec<u8> {
@@ -251,7 +256,7 @@ pub fn verify<'a>(
         if number != next {
             return Err(ChainError::Missing { number: next });
         }
-        if record.chain != record.chained(previous.1) {
+        if record.chain != record.chain_digest(previous.1) {
             return Err(ChainError::Changed { number });
         }
         previous = (number, record.chain);

@@ -44,9 +44,13 @@ impl Jwk {
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
         let key = match (text("kty")?, text("crv")) {
             ("RSA", _) => Self::Rsa { n: number("n")?, e: number("e")? },
-            ("EC", Some("P-256")) => Self::P256 { x: sized(bytes("x"))?, y: sized(bytes("y"))? },
-            ("EC", Some("P-384")) => Self::P384 { x: sized(bytes("x"))?, y: sized(bytes("y"))? },
-            ("OKP", Some("Ed25519")) => Self::Ed25519 { x: sized(bytes("x"))? },
+            ("EC", Some("P-256")) => {
+                Self::P256 { x: to_array(bytes("x"))?, y: to_array(bytes("y"))? }
+            }
+            ("EC", Some("P-384")) => {
+                Self::P384 { x: to_array(bytes("x"))?, y: to_array(bytes("y"))? }
+            }
+            ("OKP", Some("Ed25519")) => Self::Ed25519 { x: to_array(bytes("x"))? },
             _ => return None,
         };
         (!members.contains_key("d")).then_some(key)
@@ -58,6 +62,6 @@ pub(crate) fn uncompressed_point(x: &[u8], y: &[u8]) -> Vec<u8> {
     [&[4], x, y].concat()
 }
 
-fn sized<const LENGTH: usize>(bytes: Option<Vec<u8>>) -> Option<[u8; LENGTH]> {
+fn to_array<const LENGTH: usize>(bytes: Option<Vec<u8>>) -> Option<[u8; LENGTH]> {
     bytes?.try_into().ok()
 }

@@ -93,7 +93,7 @@ impl<'a> Jwt<'a> {
         if text.len() > JWT_BYTES_MAX {
             return Err(JwtError::TooLarge);
         }
-        let parse_object = |part| json::object(&pem::decode_url(part)?);
+        let parse_object = |part| json::parse_object(&pem::decode_url(part)?);
         let parts = text.rsplit_once('.').and_then(|(signed, signature)| {
             let (header, claims) = signed.split_once('.')?;
             Some((
@@ -250,12 +250,12 @@ pub fn discovery_url(issuer: &str) -> String {
 
 /// Extracts a URL from a discovery document, after checking that the document names the configured
 /// issuer.
-pub fn discovered_url(
+pub fn parse_discovery_url(
     document: &[u8],
     issuer: &str,
     field: &str,
 ) -> Result<String, DiscoveryError> {
-    let document = json::object(document).ok_or(DiscoveryError::Malformed)?;
+    let document = json::parse_object(document).ok_or(DiscoveryError::Malformed)?;
     let text = |name| document.get(name).and_then(Value::as_str).ok_or(DiscoveryError::Malformed);
     match text("issuer")? {
         reported if reported == issuer => Ok(text(field)?.to_owned()),

@@ -52,7 +52,7 @@ impl KeyDocument {
     /// Decodes a single unencrypted PKCS #8 key from PEM. The contents are validated only when the
     /// key is used.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
-        let mut keys = pem::blocks(pem, "PRIVATE KEY").map_err(|_| KeyError)?;
+        let mut keys = pem::decode_blocks(pem, "PRIVATE KEY").map_err(|_| KeyError)?;
         let der = Zeroizing::new(keys.pop().ok_or(KeyError)?);
         keys.iter_mut().for_each(Zeroize::zeroize);
         if keys.is_empty() {

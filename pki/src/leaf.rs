@@ -67,7 +67,7 @@ pub enum LeafError {
 /// Signs a node certificate with the root's key, and returns it as one PEM block.
 pub fn issue_leaf(
     plan: &LeafPlan<'_>,
-    public: &PublicKey,
+    public_key: &PublicKey,
     root_pem: &str,
     root_key: &SigningKey<'_>,
 ) -> Result<String, LeafError> {
@@ -86,15 +86,15 @@ pub fn issue_leaf(
     if root.key != root_key.authority_key() {
         return Err(LeafError::RootKey);
     }
-    if root.key == AuthorityKey::from(*public) {
+    if root.key == AuthorityKey::from(*public_key) {
         return Err(LeafError::SameKeyAsRoot);
     }
 
     let expiry_secs = plan.now_secs.saturating_add(plan.lifetime_secs).min(root.not_after_secs);
-    let params = params(plan, public, expiry_secs).map_err(LeafError::Make)?;
+    let params = params(plan, public_key, expiry_secs).map_err(LeafError::Make)?;
     let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
     let issuer = issuer.map_err(LeafError::Make)?;
-    let certificate = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
+    let certificate = params.signed_by(public_key, &issuer).map_err(LeafError::Make)?;
     // Check that the issuer name still matches the root. rcgen decodes and re-encodes it, which
     // alters some names.
     let leaf = Certificate::read(certificate.der()).ok().filter(|leaf| leaf.names_issuer(&root));
@@ -112,7 +112,7 @@ fn only_root(root_pem: &str) -> Result<Vec<u8>, LeafError> {
 
 pub(crate) fn params(
     plan: &LeafPlan<'_>,
-    public: &PublicKey,
+    public_key: &PublicKey,
     expiry_secs: u64,
 ) -> Result<CertificateParams, rcgen::Error> {
     let mut subject = DistinguishedName::new();
@@ -132,7 +132,7 @@ pub(crate) fn params(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
+    params.key_identifier_method = KeyIdMethod::PreSpecified(public_key.identifier());
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);

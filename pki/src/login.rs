@@ -69,7 +69,10 @@ impl LoginLine {
 
     /// Finds the pinned root among the certificates that a manager presented, and returns it as
     /// PEM.
-    pub fn root_among<'a>(&self, presented: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
+    pub fn find_pinned_root<'a>(
+        &self,
+        presented: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Option<String> {
         let mut presented = presented.into_iter().map(certificate_pem);
         presented.find(|pem| RootDigest::of(pem) == self.root)
     }
@@ -97,7 +100,7 @@ pub fn parse_code(text: &str) -> Option<TokenSecret> {
 /// builds it locally, so that a server cannot substitute a different key.
 pub fn message(cluster: &str, challenge: &[u8], session: &KeyDigest) -> Vec<u8> {
     let parts = [b"coffer login v1", cluster.as_bytes(), challenge, session.bytes()];
-    parts.into_iter().flat_map(ssh::with_length).collect()
+    parts.into_iter().flat_map(ssh::encode_string).collect()
 }
 
 /// Returns the audience for a JWT that the client requests automatically.
@@ -127,31 +130,31 @@ pub struct IssueError(#[from] rcgen::Error);
 
 impl IssueParams {
     /// Issues a cluster's API root certificate, as PEM.
-    pub fn api_root(self, cluster: &str, key: &SigningKey<'_>) -> Result<String, IssueError> {
+    pub fn issue_api_root(self, cluster: &str, key: &SigningKey<'_>) -> Result<String, IssueError> {
         let certificate = self.root_params(cluster, key).self_signed(key)?;
         Ok(certificate_pem(certificate.der()))
     }
 
     /// Issues a manager's certificate for the given host names and addresses, as DER.
-    pub fn server(
+    pub fn issue_server(
         self,
         names: &[String],
-        public: &PublicKey,
+        public_key: &PublicKey,
         cluster: &str,
         root_key: &SigningKey<'_>,
     ) -> Result<Vec<u8>, IssueError> {
         let names = [SERVER_NAME.to_owned()].into_iter().chain(names.iter().cloned());
         let san_params = CertificateParams::new(names.collect::<Vec<_>>())?;
-        let mut params = self.params(SERVER_NAME, public, LIFETIME_SECS);
+        let mut params = self.params(SERVER_NAME, public_key, LIFETIME_SECS);
         params.subject_alt_names = san_params.subject_alt_names;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
         let issuer = Issuer::new(self.root_params(cluster, root_key), root_key);
-        Ok(params.signed_by(public, &issuer)?.der().to_vec())
+        Ok(params.signed_by(public_key, &issuer)?.der().to_vec())
     }
 
     /// Issues a self-signed certificate for a session key, as PEM.
-    pub fn session(self, key: &SigningKey<'_>) -> Result<String, IssueError> {
+    pub fn issue_session(self, key: &SigningKey<'_>) -> Result<String, IssueError> {
         let mut params = self.params("coffer session", &key.public_key(), LIFETIME_SECS);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         Ok(certificate_pem(params.self_signed(key)?.der()))
@@ -165,13 +168,13 @@ impl IssueParams {
         params
     }
 
-    fn params(self, name: &str, public: &PublicKey, lifetime_secs: u64) -> CertificateParams {
+    fn params(self, name: &str, public_key: &PublicKey, lifetime_secs: u64) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
+        params.key_identifier_method = KeyIdMethod::PreSpecified(public_key.identifier());
         let begin_secs = self.now_secs.saturating_sub(BACKDATE_SECS);
         let expiry_secs = self.now_secs.saturating_add(lifetime_secs);
         profile::set_serial_and_validity(&mut params, self.serial, begin_secs, expiry_secs);
@@ -215,8 +218,8 @@ mod tests {
     #[test]
     fn only_the_pinned_root_is_accepted() {
         let line = line(None);
-        assert_eq!(line.root_among([&b"leaf"[..], b"root"]), Some(certificate_pem(b"root")));
-        assert_eq!(line.root_among([&b"leaf"[..]]), None);
+        assert_eq!(line.find_pinned_root([&b"leaf"[..], b"root"]), Some(certificate_pem(b"root")));
+        assert_eq!(line.find_pinned_root([&b"leaf"[..]]), None);
     }
 
     #[test]

@@ -31,11 +31,11 @@ const LINE: usize = 64;
 
 /// Decodes a non-empty certificate bundle to DER. Accepts both LF and CRLF line endings.
 pub fn pem_to_der(pem: &str) -> Result<Vec<Vec<u8>>, PemError> {
-    blocks(pem, CERTIFICATE)
+    decode_blocks(pem, CERTIFICATE)
 }
 
 /// Decodes all blocks, each of which must have the label `kind`.
-pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
+pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let begin = format!("-----BEGIN {kind}-----");
     let end = format!("-----END {kind}-----");
     let mut bodies = Vec::new();
@@ -62,7 +62,7 @@ pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
 
 /// Decodes the blocks with the label `kind`, and ignores everything around them, such as the
 /// descriptions that other tools print. Yields `None` for a damaged block.
-pub(crate) fn embedded(text: &str, kind: &str) -> impl Iterator<Item = Option<Vec<u8>>> {
+pub(crate) fn decode_embedded(text: &str, kind: &str) -> impl Iterator<Item = Option<Vec<u8>>> {
     let begin = format!("-----BEGIN {kind}-----");
     let end = format!("-----END {kind}-----");
     let blocks: Vec<&str> = text.split(&begin).skip(1).collect();

@@ -17,7 +17,7 @@ pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
 
 /// Returns the renewal time for a node certificate. One that is not valid yet is due at once,
 /// because it was issued by a clock that has since been set back.
-pub fn due(claim: &Claim, draw: u32, now_secs: u64) -> u64 {
+pub fn due_secs(claim: &Claim, draw: u32, now_secs: u64) -> u64 {
     if now_secs < claim.not_before_secs {
         return now_secs;
     }
@@ -41,7 +41,7 @@ mod tests {
             let key = KeyDigest::from_bytes([1; 32]);
             let claim = Claim { cluster, node, role, key, not_before_secs, not_after_secs };
             assert_eq!(
-                due(&claim, 0, not_before_secs),
+                due_secs(&claim, 0, not_before_secs),
                 expected,
                 "{not_before_secs} {not_after_secs}"
             );
@@ -58,7 +58,7 @@ mod tests {
             not_before_secs: 5_000,
             not_after_secs: 9_600,
         };
-        assert_eq!(due(&claim, 0, 4_999), 4_999);
+        assert_eq!(due_secs(&claim, 0, 4_999), 4_999);
     }
 
     #[test]

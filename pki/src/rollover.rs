@@ -49,7 +49,7 @@ impl Rollover {
         [self.from.point().as_slice(), self.to.bytes(), &self.signature].concat()
     }
 
-    /// Decodes the output of `encode`. The signature is verified later, in `follow`.
+    /// Decodes the output of `encode`. The signature is verified later, in `is_key_trusted`.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (point, rest) = bytes.split_first_chunk::<POINT_BYTES>()?;
         let (to, signature) = rest.split_first_chunk::<KEY_DIGEST_BYTES>()?;
@@ -61,7 +61,7 @@ impl Rollover {
 
 /// Returns whether `presented` is one of the `trusted` keys, or is linked to one by the node's
 /// rollovers. The rollovers must be ordered oldest first.
-pub fn follow(
+pub fn is_key_trusted(
     trusted: &[KeyDigest],
     rollovers: &[Rollover],
     (cluster, node): (&str, &str),
@@ -113,22 +113,22 @@ mod tests {
             (keys[0], unrelated_keys[1], false),
         ] {
             assert_eq!(
-                follow(&[trusted], &rollovers, NODE, presented),
+                is_key_trusted(&[trusted], &rollovers, NODE, presented),
                 expected,
                 "{trusted:?} {presented:?}"
             );
         }
         let mixed = [rollovers.clone(), unrelated_chain].concat();
         assert!(
-            !follow(&keys, &mixed, NODE, unrelated_keys[1]),
+            !is_key_trusted(&keys, &mixed, NODE, unrelated_keys[1]),
             "an unrelated chain must not be trusted"
         );
         assert!(
-            !follow(&keys[..1], &rollovers[1..], NODE, keys[3]),
+            !is_key_trusted(&keys[..1], &rollovers[1..], NODE, keys[3]),
             "a chain with a gap must not be trusted"
         );
         for other in [("cluster", "other"), ("other", "node")] {
-            assert!(!follow(&keys[..1], &rollovers, other, keys[3]), "{other:?}");
+            assert!(!is_key_trusted(&keys[..1], &rollovers, other, keys[3]), "{other:?}");
         }
     }
 
@@ -141,7 +141,7 @@ mod tests {
             let mut altered = bytes.clone();
             altered[position] ^= 1;
             let decoded: Vec<_> = Rollover::decode(&altered).into_iter().collect();
-            assert!(!follow(&keys[..1], &decoded, NODE, keys[1]), "byte {position}");
+            assert!(!is_key_trusted(&keys[..1], &decoded, NODE, keys[1]), "byte {position}");
         }
         for length in [0, 64, 96, 97, 200] {
             let resized: Vec<u8> = bytes.iter().copied().cycle().take(length).collect();

@@ -135,9 +135,9 @@ mod tests {
         assert_eq!(expiry_secs("no root"), None);
         assert_eq!(key_digest(&pem), Some(key.public_key().digest()));
         assert_eq!((key_digest("no root"), key_digest(&pem.repeat(2))), (None, None));
-        let Issuer { subject, key: public } = issuer(&pem).unwrap();
+        let Issuer { subject, key: public_key } = issuer(&pem).unwrap();
         assert!(
-            public.ends_with(key.public_key().point()),
+            public_key.ends_with(key.public_key().point()),
             "the key should be encoded as in the certificate"
         );
         assert_eq!(subject.first(), Some(&0x30), "the subject should be a DER sequence");
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn root_certificate_encoding_is_stable() {
         let random = SystemRandom::new();
-        let document = fixture::bytes_of(fixture::KEY);
+        let document = fixture::decode_hex(fixture::KEY);
         let key = SigningKey::parse(&document, &random).unwrap();
         let plan = RootPlan {
             cluster: "0123456789abcdefghijklmno",

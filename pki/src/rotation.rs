@@ -106,12 +106,12 @@ pub enum RotationAction<N> {
     /// Wait for the remaining nodes.
     Wait,
     /// Complete the rotation.
-    Finish(Finish),
+    Finish(RotationOutcome),
 }
 
 /// The outcome of a completed rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Finish {
+pub struct RotationOutcome {
     /// The root that signs new certificates. It is now the only trusted root.
     pub signer: Generation,
     /// The root whose key is destroyed.
@@ -123,7 +123,7 @@ pub struct Finish {
 
 /// The progress of a rotation, and its next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RotationOutlook<N> {
+pub struct RotationEvaluation<N> {
     pub step: RotationAction<N>,
     /// The number of nodes that the rotation waits for. Of these, `trusting` have the current trust
     /// bundle, and `certified` have a certificate from the current signer.
@@ -161,7 +161,7 @@ pub enum AbortError {
 /// An error for a transition that no longer matches the rotation's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the rotation has already advanced")]
-pub struct OutOfStep;
+pub struct StaleTransition;
 
 /// How long to wait for all nodes to trust the new root before reissuing starts. After that, slower
 /// nodes rely on the cross certificate.
@@ -227,7 +227,7 @@ impl Rotation {
 
     /// Returns the acknowledgment expected from nodes that have saved the current trust bundle, or
     /// `None` before it is distributed.
-    pub fn turn(&self) -> Option<Ack> {
+    pub fn expected_ack(&self) -> Option<Ack> {
         let turn = match self.phase {
             Phase::Prepared => return None,
             Phase::Trusting | Phase::Reissuing => 1,
@@ -237,15 +237,15 @@ impl Rotation {
     }
 
     /// Advances to the next phase. Fails if another caller has already changed the rotation.
-    pub fn enter(&self, id: u64, phase: Phase, now_secs: u64) -> Result<Self, OutOfStep> {
+    pub fn enter(&self, id: u64, phase: Phase, now_secs: u64) -> Result<Self, StaleTransition> {
         let next = match self.phase {
             Phase::Prepared => Phase::Trusting,
             Phase::Trusting => Phase::Reissuing,
             Phase::Reissuing => Phase::Retiring,
-            Phase::Retiring | Phase::Withdrawing => return Err(OutOfStep),
+            Phase::Retiring | Phase::Withdrawing => return Err(StaleTransition),
         };
         if id != self.id || phase != next {
-            return Err(OutOfStep);
+            return Err(StaleTransition);
         }
         Ok(Self { phase, since_secs: now_secs.max(self.since_secs), ..*self })
     }
@@ -282,18 +282,18 @@ impl Rotation {
         nodes: &BTreeMap<N, NodeProgress>,
         options: &Options,
         now_secs: u64,
-    ) -> RotationOutlook<N> {
+    ) -> RotationEvaluation<N> {
         let is_counted = |node: &NodeProgress| {
             let silent_secs = now_secs.saturating_sub(node.seen_secs);
             options.waits_for_all || silent_secs <= options.grace_secs
         };
         let (counted, stale): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|(_, node)| is_counted(node));
-        let has_trust = |node: &NodeProgress| node.ack >= self.turn();
+        let has_trust = |node: &NodeProgress| node.ack >= self.expected_ack();
         let trusting = counted.iter().filter(|(_, node)| has_trust(node)).count();
         let signer = self.signer();
         let certified = counted.iter().filter(|(_, node)| node.issuer == signer).count();
-        let step = self.step(&counted, trusting, certified, now_secs);
+        let step = self.next_action(&counted, trusting, certified, now_secs);
         let is_missing = |node: &NodeProgress| match self.phase {
             Phase::Prepared => false,
             Phase::Trusting | Phase::Withdrawing => !has_trust(node),
@@ -303,10 +303,10 @@ impl Rotation {
         let missing = counted.iter().filter(|(_, node)| is_missing(node));
         let missing = missing.map(|(id, _)| (*id).clone()).collect();
         let stale = stale.into_iter().map(|(id, _)| id.clone()).collect();
-        RotationOutlook { step, counted: counted.len(), trusting, certified, missing, stale }
+        RotationEvaluation { step, counted: counted.len(), trusting, certified, missing, stale }
     }
 
-    fn step<N: Clone + Ord>(
+    fn next_action<N: Clone + Ord>(
         &self,
         counted: &[(&N, &NodeProgress)],
         trusting: usize,
@@ -326,30 +326,30 @@ impl Rotation {
             // Renew in both phases, because a node may reconnect late with a certificate from the
             // old root.
             Phase::Reissuing | Phase::Retiring if certified < total && !has_timed_out => {
-                self.renewals(counted, now_secs)
+                self.select_renewals(counted, now_secs)
             }
-            Phase::Retiring if trusting == total || has_timed_out => self.last_step(),
-            Phase::Withdrawing if trusting == total => self.last_step(),
+            Phase::Retiring if trusting == total || has_timed_out => self.final_action(),
+            Phase::Withdrawing if trusting == total => self.final_action(),
             Phase::Trusting | Phase::Reissuing | Phase::Retiring | Phase::Withdrawing => {
                 RotationAction::Wait
             }
         }
     }
 
-    fn last_step<N>(&self) -> RotationAction<N> {
+    fn final_action<N>(&self) -> RotationAction<N> {
         self.finish().map_or(RotationAction::Wait, RotationAction::Finish)
     }
 
     /// Returns the result of finishing the rotation now, or `None` if it is not in a final phase.
-    pub fn finish(&self) -> Option<Finish> {
+    pub fn finish(&self) -> Option<RotationOutcome> {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Reissuing => None,
             Phase::Retiring => {
                 let is_denied = self.mode != RotationMode::Careful;
-                Some(Finish { signer: self.to, dropped: self.from, is_denied })
+                Some(RotationOutcome { signer: self.to, dropped: self.from, is_denied })
             }
             Phase::Withdrawing => {
-                Some(Finish { signer: self.from, dropped: self.to, is_denied: true })
+                Some(RotationOutcome { signer: self.from, dropped: self.to, is_denied: true })
             }
         }
     }
@@ -367,7 +367,7 @@ impl Rotation {
 
     /// Picks the next batch of nodes to renew. Managers go first, and the leader goes last in a
     /// batch of its own.
-    fn renewals<N: Clone + Ord>(
+    fn select_renewals<N: Clone + Ord>(
         &self,
         counted: &[(&N, &NodeProgress)],
         now_secs: u64,

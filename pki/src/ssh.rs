@@ -51,14 +51,14 @@ pub fn verify(
     namespace: &str,
     message: &[u8],
 ) -> Result<Fingerprint, SignatureError> {
-    let blocks = pem::blocks(armored, "SSH SIGNATURE").map_err(|_| SignatureError)?;
+    let blocks = pem::decode_blocks(armored, "SSH SIGNATURE").map_err(|_| SignatureError)?;
     let [bytes] = blocks.as_slice() else { return Err(SignatureError) };
-    signer(bytes, namespace, message).ok_or(SignatureError)
+    verify_blob(bytes, namespace, message).ok_or(SignatureError)
 }
 
-fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> {
+fn verify_blob(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> {
     let body = bytes.strip_prefix(MAGIC)?.strip_prefix(&VERSION)?;
-    let ([key, signed_namespace, reserved, hash, signature], []) = fields(body)? else {
+    let ([key, signed_namespace, reserved, hash, signature], []) = parse_fields(body)? else {
         return None;
     };
     let hashed = match hash {
@@ -68,7 +68,7 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
     };
     let parts = [namespace.as_bytes(), reserved, hash, hashed.as_ref()];
     let signed: Vec<u8> =
-        MAGIC.iter().copied().chain(parts.into_iter().flat_map(with_length)).collect();
+        MAGIC.iter().copied().chain(parts.into_iter().flat_map(encode_string)).collect();
     let is_valid = signed_namespace == namespace.as_bytes() && is_valid(key, signature, &signed)?;
     digest(&SHA256, key).as_ref().try_into().ok().filter(|_| is_valid).map(Fingerprint)
 }
@@ -76,36 +76,36 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
 /// Checks a signature. The algorithm named in the signature must match the key's type. For RSA
 /// keys, it also selects the hash function.
 fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
-    let ([kind], key) = fields(key)?;
-    let ([algorithm, signature], token) = fields(signature)?;
+    let ([kind], key) = parse_fields(key)?;
+    let ([algorithm, signature], token) = parse_fields(signature)?;
     if kind != b"ssh-rsa" && algorithm != kind {
         return None;
     }
     match (kind, token) {
         (b"ssh-ed25519", []) => {
-            let ([point], []) = fields(key)? else { return None };
-            Some(ed25519(point, signature, signed))
+            let ([point], []) = parse_fields(key)? else { return None };
+            Some(verify_ed25519(point, signature, signed))
         }
         (b"ecdsa-sha2-nistp256", []) => {
-            let ([b"nistp256", point], []) = fields(key)? else { return None };
-            p256(point, signature, signed)
+            let ([b"nistp256", point], []) = parse_fields(key)? else { return None };
+            verify_p256(point, signature, signed)
         }
         (b"sk-ssh-ed25519@openssh.com", _) => {
-            let ([point, application], []) = fields(key)? else { return None };
-            Some(ed25519(point, signature, &hardware_message(application, token, signed)?))
+            let ([point, application], []) = parse_fields(key)? else { return None };
+            Some(verify_ed25519(point, signature, &hardware_message(application, token, signed)?))
         }
         (b"sk-ecdsa-sha2-nistp256@openssh.com", _) => {
-            let ([b"nistp256", point, application], []) = fields(key)? else { return None };
-            p256(point, signature, &hardware_message(application, token, signed)?)
+            let ([b"nistp256", point, application], []) = parse_fields(key)? else { return None };
+            verify_p256(point, signature, &hardware_message(application, token, signed)?)
         }
         (b"ssh-rsa", []) => {
-            let ([e, n], []) = fields(key)? else { return None };
+            let ([e, n], []) = parse_fields(key)? else { return None };
             let hash = match algorithm {
                 b"rsa-sha2-256" => &RSA_PKCS1_2048_8192_SHA256,
                 b"rsa-sha2-512" => &RSA_PKCS1_2048_8192_SHA512,
                 _ => return None,
             };
-            let key = RsaPublicKeyComponents { n: unsigned(n), e: unsigned(e) };
+            let key = RsaPublicKeyComponents { n: strip_sign_byte(n), e: strip_sign_byte(e) };
             Some(key.verify(hash, signed, signature).is_ok())
         }
         _ => None,
@@ -121,14 +121,14 @@ fn hardware_message(application: &[u8], token: &[u8], signed: &[u8]) -> Option<V
     (flags & USER_PRESENT != 0).then(|| [application.as_ref(), token, signed.as_ref()].concat())
 }
 
-fn ed25519(point: &[u8], signature: &[u8], signed: &[u8]) -> bool {
+fn verify_ed25519(point: &[u8], signature: &[u8], signed: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, point).verify(signed, signature).is_ok()
 }
 
-fn p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
-    let ([r, s], []) = fields(signature)? else { return None };
+fn verify_p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
+    let ([r, s], []) = parse_fields(signature)? else { return None };
     let mut fixed = Vec::new();
-    for scalar in [unsigned(r), unsigned(s)] {
+    for scalar in [strip_sign_byte(r), strip_sign_byte(s)] {
         fixed.extend(std::iter::repeat_n(0, SCALAR_BYTES.checked_sub(scalar.len())?));
         fixed.extend_from_slice(scalar);
     }
@@ -136,12 +136,12 @@ fn p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
 }
 
 /// Strips the leading zero that keeps an integer positive.
-fn unsigned(number: &[u8]) -> &[u8] {
+fn strip_sign_byte(number: &[u8]) -> &[u8] {
     number.strip_prefix(&[0]).unwrap_or(number)
 }
 
 /// Parses `COUNT` length-prefixed SSH strings, and returns them with the remaining bytes.
-fn fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8])> {
+fn parse_fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8])> {
     let mut fields = [&[][..]; COUNT];
     for field in &mut fields {
         let (length, rest) = bytes.split_first_chunk()?;
@@ -151,7 +151,7 @@ fn fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8]
 }
 
 /// Encodes bytes as a length-prefixed SSH string.
-pub(crate) fn with_length(bytes: &[u8]) -> impl Iterator<Item = u8> {
+pub(crate) fn encode_string(bytes: &[u8]) -> impl Iterator<Item = u8> {
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     length.to_be_bytes().into_iter().chain(bytes.iter().copied())
 }

@@ -48,7 +48,7 @@ impl HttpsUrl {
             Some((authority, path)) => (authority, format!("/{path}")),
             None => (rest, "/".to_owned()),
         };
-        let (host, port) = parts(authority).ok_or(UrlError::Port)?;
+        let (host, port) = split_host_port(authority).ok_or(UrlError::Port)?;
         let is_host_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
         if host.is_empty() || !host.bytes().all(is_host_char) {
             return Err(UrlError::Host);
@@ -105,7 +105,7 @@ pub fn percent_decoded(text: &str) -> Option<String> {
 }
 
 /// Splits an authority into host and port. Returns `None` if the port is invalid.
-fn parts(authority: &str) -> Option<(&str, u16)> {
+fn split_host_port(authority: &str) -> Option<(&str, u16)> {
     let (host, port) = match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, "")) => (host, None),
         Some((host, rest)) => (host, Some(rest.strip_prefix(':')?)),

@@ -22,7 +22,7 @@ pub struct Validity {
 impl Validity {
     /// Returns the validity of the first PEM certificate in `text`, which is the leaf in a server's
     /// chain. Returns `None` if it is missing or malformed.
-    pub fn of_first(text: &[u8]) -> Option<Self> {
+    pub fn from_first_certificate(text: &[u8]) -> Option<Self> {
         let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         lines.find(|line| *line == BEGIN)?;
         let count = lines.clone().position(|line| line == END)?;
@@ -56,14 +56,17 @@ mod tests {
             (format!("{FIRST}{SECOND}"), "a chain"),
             (format!("{KEY}subject=CN=a\n{FIRST}"), "after its key"),
         ] {
-            assert_eq!(Validity::of_first(text.as_bytes()), Some(first), "{case}");
+            assert_eq!(Validity::from_first_certificate(text.as_bytes()), Some(first), "{case}");
         }
         let truncated = FIRST.lines().take(3).collect::<Vec<_>>().join("\n");
         for text in
             ["", KEY, "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----", &truncated]
         {
-            assert_eq!(Validity::of_first(text.as_bytes()), None, "{text}");
+            assert_eq!(Validity::from_first_certificate(text.as_bytes()), None, "{text}");
         }
-        assert_eq!(Validity::of_first(b"\xff\n-----BEGIN CERTIFICATE-----\n\xff"), None);
+        assert_eq!(
+            Validity::from_first_certificate(b"\xff\n-----BEGIN CERTIFICATE-----\n\xff"),
+            None
+        );
     }
 }

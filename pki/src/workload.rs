@@ -14,7 +14,7 @@ mod signer;
 
 pub use chain::{CaError, ChainError, Summary};
 pub use fields::{KeyType, Reason, Serial, Usage};
-pub use import::{ImportError, Imported, import};
+pub use import::{ImportError, ImportedChain, import};
 pub use name::{DnsName, DnsPattern, Name, NameError};
 pub use request::{Csr, CsrError, NewKey, SubjectKey, key_matches};
 pub use signer::{

@@ -44,7 +44,7 @@ const MODULES: &[(&str, &str)] = &[
     ("docker.swarmkit.v1", "crate::swarmkit"),
 ];
 
-/// Generates the messages, and `shapes.rs`, which describes their memory use (see
+/// Generates the messages, and `generate_shapes.rs`, which describes their memory use (see
 /// `proto/src/bound.rs`).
 fn main() {
     println!("cargo:rerun-if-changed=../proto");
@@ -52,7 +52,7 @@ fn main() {
     let files = FILES.iter().map(|file| root.join(file));
     let set = protox::compile(files, [&root]).expect("the .proto files should compile");
     let out_dir = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
-    std::fs::write(Path::new(&out_dir).join("shapes.rs"), shapes(&set))
+    std::fs::write(Path::new(&out_dir).join("shapes.rs"), generate_shapes(&set))
         .expect("OUT_DIR should be writable");
     prost_build::Config::new()
         .btree_map(["."])
@@ -93,7 +93,7 @@ macro_rules! fields {
 }
 
 /// Generates `impl Bounded` for each message, with its size and the fields that allocate.
-fn shapes(set: &FileDescriptorSet) -> String {
+fn generate_shapes(set: &FileDescriptorSet) -> String {
     let mut code = String::new();
     for file in &set.file {
         let is_for_peers = file.name().ends_with("/peers.proto");
@@ -103,11 +103,11 @@ fn shapes(set: &FileDescriptorSet) -> String {
             let path = rust_path(&name);
             let maps = message.nested_type.iter().map(|entry| {
                 let fields: Vec<Field> = fields!(entry).collect();
-                (format!("{name}.{}", entry.name()), map_of(&fields))
+                (format!("{name}.{}", entry.name()), generate_map_shape(&fields))
             });
             let maps: BTreeMap<String, String> = maps.collect();
             let fields: String =
-                fields!(message).filter_map(|field| field_of(&field, &maps)).collect();
+                fields!(message).filter_map(|field| generate_field_entry(&field, &maps)).collect();
             writeln!(
                 code,
                 "impl Bounded for {path} {{ const MEMORY_BYTES_MAX: usize = {limit_prefix}_MEMORY_BYTES_MAX; \
@@ -121,13 +121,13 @@ fn shapes(set: &FileDescriptorSet) -> String {
 }
 
 /// Generates the shape entry for a field, or returns `None` if the field does not allocate.
-fn field_of(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
+fn generate_field_entry(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
     let kind = match field.kind {
         GROUP => panic!("protobuf groups are not supported"),
         MESSAGE => match maps.get(&field.type_name) {
             Some(map) => format!("Map({map})"),
-            None if field.is_list => format!("List({})", shape_of(field)),
-            None => format!("One({})", shape_of(field)),
+            None if field.is_list => format!("List({})", generate_shape_reference(field)),
+            None => format!("One({})", generate_shape_reference(field)),
         },
         STRING | BYTES if field.is_list => "Texts".to_owned(),
         STRING | BYTES => "Text".to_owned(),
@@ -138,19 +138,20 @@ fn field_of(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
 }
 
 /// Generates the shape of a map entry, which has no struct of its own.
-fn map_of(entry: &[Field]) -> String {
+fn generate_map_shape(entry: &[Field]) -> String {
     let bytes = entry.iter().map(|field| match field.kind {
-        MESSAGE => format!("{}.bytes", shape_of(field)),
+        MESSAGE => format!("{}.bytes", generate_shape_reference(field)),
         STRING | BYTES => "size_of::<String>()".to_owned(),
         _ => "size_of::<u64>()".to_owned(),
     });
     let bytes = bytes.collect::<Vec<_>>().join(" + ");
     let no_maps = BTreeMap::new();
-    let fields: String = entry.iter().filter_map(|field| field_of(field, &no_maps)).collect();
+    let fields: String =
+        entry.iter().filter_map(|field| generate_field_entry(field, &no_maps)).collect();
     format!("&Shape {{ bytes: {bytes}, fields: &[{fields}] }}")
 }
 
-fn shape_of(field: &Field) -> String {
+fn generate_shape_reference(field: &Field) -> String {
     format!("<{} as Bounded>::SHAPE", rust_path(&field.type_name))
 }
 

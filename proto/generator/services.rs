@@ -7,17 +7,17 @@ pub(crate) struct Services;
 
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
-        code.push_str(&client(&service));
-        code.push_str(&server(&service));
+        code.push_str(&generate_client(&service));
+        code.push_str(&generate_server(&service));
     }
 }
 
-fn client(service: &Service) -> String {
+fn generate_client(service: &Service) -> String {
     let name = &service.name;
     let module = snake_case(name);
     let comments = doc(&service.comments);
     let methods: String =
-        service.methods.iter().map(|method| client_method(service, method)).collect();
+        service.methods.iter().map(|method| generate_client_method(service, method)).collect();
     format!(
         "pub mod {module}_client {{
             use tonic::codegen::http::uri::PathAndQuery;
@@ -46,7 +46,7 @@ fn client(service: &Service) -> String {
     )
 }
 
-fn client_method(service: &Service, method: &Method) -> String {
+fn generate_client_method(service: &Service, method: &Method) -> String {
     let Method { name, input_type, output_type, .. } = method;
     let (input, convert) = if method.client_streaming {
         (format!("IntoStreamingRequest<Message = super::{input_type}>"), "into_streaming_request")
@@ -65,7 +65,7 @@ fn client_method(service: &Service, method: &Method) -> String {
     )
 }
 
-fn server(service: &Service) -> String {
+fn generate_server(service: &Service) -> String {
     let name = &service.name;
     let module = snake_case(name);
     let comments = doc(&service.comments);

@@ -98,18 +98,18 @@ pub fn decode_stored<M: Message + Bounded + Default>(bytes: impl Buf) -> Result<
     if bytes.chunk().len() < bytes.remaining() {
         return Err(BoundError::Malformed);
     }
-    bound::<M>(bytes.chunk(), STORED_MEMORY_BYTES_MAX)?;
+    check_memory_limit::<M>(bytes.chunk(), STORED_MEMORY_BYTES_MAX)?;
     M::decode(bytes).map_err(BoundError::Protobuf)
 }
 
 /// Rejects a message that would use more than `max_bytes`, not counting string and byte contents.
 /// The estimate is never too low.
-pub fn bound<M: Bounded>(bytes: &[u8], max_bytes: usize) -> Result<(), BoundError> {
+pub fn check_memory_limit<M: Bounded>(bytes: &[u8], max_bytes: usize) -> Result<(), BoundError> {
     if bytes.len() <= SMALL_BYTES {
         return Ok(());
     }
     let mut budget = MemoryBudget(max_bytes.saturating_sub(M::SHAPE.bytes));
-    budget.message(M::SHAPE, bytes).map_err(|error| match error {
+    budget.charge_message(M::SHAPE, bytes).map_err(|error| match error {
         BudgetError::Full => BoundError::TooLarge(max_bytes),
         BudgetError::Malformed => BoundError::Malformed,
     })
@@ -124,33 +124,33 @@ enum BudgetError {
 }
 
 impl MemoryBudget {
-    fn take(&mut self, bytes: usize) -> Result<(), BudgetError> {
+    fn charge(&mut self, bytes: usize) -> Result<(), BudgetError> {
         self.0 = self.0.checked_sub(bytes).ok_or(BudgetError::Full)?;
         Ok(())
     }
 
-    fn message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
+    fn charge_message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
         // A bit set of the maps that already have an entry, indexed by field position.
         let mut started_maps = 0_u64;
         while !rest.is_empty() {
-            let key = varint(&mut rest)?;
+            let key = read_varint(&mut rest)?;
             let number = u32::try_from(key >> 3).map_err(|_| BudgetError::Malformed)?;
             let index = shape.fields.iter().position(|(candidate, _)| *candidate == number);
             let kind = index.map(|index| (index, shape.fields[index].1));
             match key & 7 {
                 0 => {
-                    varint(&mut rest)?;
+                    read_varint(&mut rest)?;
                 }
                 1 => drop(take_bytes(&mut rest, 8)?),
                 5 => drop(take_bytes(&mut rest, 4)?),
                 2 => {
-                    let length = varint(&mut rest)?;
+                    let length = read_varint(&mut rest)?;
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = take_bytes(&mut rest, length)?;
                     if let Some((index, kind)) = kind {
                         let is_first = started_maps >> index & 1 == 0;
                         started_maps |= 1 << index;
-                        self.field(kind, is_first, bytes)?;
+                        self.charge_field(kind, is_first, bytes)?;
                     }
                     continue;
                 }
@@ -160,42 +160,49 @@ impl MemoryBudget {
                 _ => return Err(BudgetError::Malformed),
             }
             if let Some((_, Kind::Numbers)) = kind {
-                self.take(LIST_CAPACITY * size_of::<u64>())?;
+                self.charge(LIST_CAPACITY * size_of::<u64>())?;
             }
         }
         Ok(())
     }
 
-    fn field(&mut self, kind: Kind, is_first: bool, bytes: &[u8]) -> Result<(), BudgetError> {
+    fn charge_field(
+        &mut self,
+        kind: Kind,
+        is_first: bool,
+        bytes: &[u8],
+    ) -> Result<(), BudgetError> {
         match kind {
-            Kind::One(shape) => self.message(shape, bytes),
+            Kind::One(shape) => self.charge_message(shape, bytes),
             Kind::List(shape) => {
-                self.take(LIST_CAPACITY * shape.bytes + BLOCK_BYTES)?;
-                self.message(shape, bytes)
+                self.charge(LIST_CAPACITY * shape.bytes + BLOCK_BYTES)?;
+                self.charge_message(shape, bytes)
             }
             Kind::Map(shape) => {
                 let capacity = if is_first { MAP_CAPACITY_FIRST } else { MAP_CAPACITY };
-                self.take(capacity * shape.bytes + BLOCK_BYTES)?;
-                self.message(shape, bytes)
+                self.charge(capacity * shape.bytes + BLOCK_BYTES)?;
+                self.charge_message(shape, bytes)
             }
-            Kind::Text => self.text(bytes),
+            Kind::Text => self.charge_text(bytes),
             Kind::Texts => {
-                self.take(LIST_CAPACITY * size_of::<String>())?;
-                self.text(bytes)
+                self.charge(LIST_CAPACITY * size_of::<String>())?;
+                self.charge_text(bytes)
             }
             Kind::Numbers => {
                 let varints = bytes.iter().filter(|byte| **byte < 0x80).count();
-                self.take(LIST_CAPACITY * size_of::<u64>().saturating_mul(varints).max(bytes.len()))
+                self.charge(
+                    LIST_CAPACITY * size_of::<u64>().saturating_mul(varints).max(bytes.len()),
+                )
             }
         }
     }
 
-    fn text(&mut self, bytes: &[u8]) -> Result<(), BudgetError> {
-        if bytes.is_empty() { Ok(()) } else { self.take(BLOCK_BYTES) }
+    fn charge_text(&mut self, bytes: &[u8]) -> Result<(), BudgetError> {
+        if bytes.is_empty() { Ok(()) } else { self.charge(BLOCK_BYTES) }
     }
 }
 
-fn varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
+fn read_varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
         let (byte, remaining) = rest.split_first().ok_or(BudgetError::Malformed)?;

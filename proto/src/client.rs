@@ -31,7 +31,7 @@ pub async fn unary<Out: Decode>(
     path: PathAndQuery,
     request: Request<impl Encode>,
 ) -> Reply<Out> {
-    decoded(unary_undecoded(grpc, path, request.map(Outgoing::new)).await?)
+    decode_response(unary_undecoded(grpc, path, request.map(Outgoing::new)).await?)
 }
 
 pub async fn server_streaming<Out: Decode>(
@@ -50,7 +50,7 @@ pub async fn client_streaming<Out: Decode>(
 ) -> Reply<Out> {
     ready(grpc).await?;
     let request = request.map(|stream| stream.map(Outgoing::new));
-    decoded(grpc.client_streaming(request, path, UNDECODED).await?)
+    decode_response(grpc.client_streaming(request, path, UNDECODED).await?)
 }
 
 pub async fn streaming<Out: Decode>(
@@ -76,7 +76,7 @@ async fn ready(grpc: &mut Grpc<impl Transport>) -> Result<(), Status> {
     grpc.ready().await.map_err(|error| Status::from_error(error.into()))
 }
 
-fn decoded<M: Decode>(response: Response<Bytes>) -> Reply<M> {
+fn decode_response<M: Decode>(response: Response<Bytes>) -> Reply<M> {
     let (metadata, bytes, extensions) = response.into_parts();
     Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
 }

@@ -44,11 +44,11 @@ impl<M: Message + Bounded + Default + 'static> Decode for M {}
 
 /// Decodes a message, unless it would exceed its memory limit.
 pub(crate) fn decode<M: Decode>(bytes: Bytes) -> Result<M, Status> {
-    bound::bound::<M>(&bytes, M::MEMORY_BYTES_MAX).map_err(status_of)?;
+    bound::check_memory_limit::<M>(&bytes, M::MEMORY_BYTES_MAX).map_err(to_status)?;
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn status_of(error: BoundError) -> Status {
+fn to_status(error: BoundError) -> Status {
     match error {
         BoundError::TooLarge(_) => Status::out_of_range(error.to_string()),
         BoundError::Malformed | BoundError::Protobuf(_) => Status::internal(error.to_string()),

@@ -109,14 +109,14 @@ impl Call {
         self,
         method: impl FnOnce(Request<In>) -> F + Send + 'static,
     ) -> ResponseFuture {
-        self.serve_unary(Method::decoding(method))
+        self.serve_unary(Method::with_decoder(method))
     }
 
     pub(crate) fn server_streaming<In: Decode, F: ReplyFuture<BoxStream<Outgoing>>>(
         self,
         method: impl FnOnce(Request<In>) -> F + Send + 'static,
     ) -> ResponseFuture {
-        self.serve_stream(Method::decoding(method))
+        self.serve_stream(Method::with_decoder(method))
     }
 
     pub(crate) fn client_streaming<In: Decode, F: ReplyFuture<Outgoing>>(
@@ -193,7 +193,7 @@ impl<In, Out> Method<In, Out> {
 }
 
 impl<Out: 'static> Method<Bytes, Out> {
-    fn decoding<In: Decode, F: ReplyFuture<Out>>(
+    fn with_decoder<In: Decode, F: ReplyFuture<Out>>(
         method: impl FnOnce(Request<In>) -> F + Send + 'static,
     ) -> Self {
         Self::new(|request| {

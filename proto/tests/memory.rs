@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use coffer_proto::bound::{BoundError, Bounded, STORED_MEMORY_BYTES_MAX, bound};
+use coffer_proto::bound::{BoundError, Bounded, STORED_MEMORY_BYTES_MAX, check_memory_limit};
 use coffer_proto::{stored, v1};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -49,12 +49,12 @@ struct Row {
 }
 
 impl Row {
-    fn of<M: Message + Bounded + Default>(
+    fn new<M: Message + Bounded + Default>(
         name: &'static str,
         element: &[u8],
         wrap: fn(Vec<u8>) -> Vec<u8>,
     ) -> Self {
-        let bound = |bytes: &[u8]| bound::<M>(bytes, STORED_MEMORY_BYTES_MAX);
+        let bound = |bytes: &[u8]| check_memory_limit::<M>(bytes, STORED_MEMORY_BYTES_MAX);
         let read =
             |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
         Self { name, element: element.to_vec(), wrap, bound, read }
@@ -85,24 +85,24 @@ fn rows() -> Vec<Row> {
     use stored::{Entry, SnapshotRecord};
     let report = field(2, &field(3, &field(1, b"")));
     vec![
-        Row::of::<Entry>("values", &field(2, b""), |elements| field(2, &field(11, &elements))),
+        Row::new::<Entry>("values", &field(2, b""), |elements| field(2, &field(11, &elements))),
         // A map allocates space for eleven entries when its first entry is inserted.
-        Row::of::<Entry>("values with a label", &field(2, &field(3, b"")), |elements| {
+        Row::new::<Entry>("values with a label", &field(2, &field(3, b"")), |elements| {
             field(2, &field(11, &elements))
         }),
-        Row::of::<Entry>("texts", &field(2, b"a"), |elements| field(2, &field(19, &elements))),
-        Row::of::<Entry>("reports with one held version each", &report, |elements| {
+        Row::new::<Entry>("texts", &field(2, b"a"), |elements| field(2, &field(19, &elements))),
+        Row::new::<Entry>("reports with one held version each", &report, |elements| {
             field(2, &field(16, &elements))
         }),
-        Row::of::<Entry>("numbers", &[1], |elements| field(3, &field(1, &field(1, &elements)))),
-        Row::of::<SnapshotRecord>("versions", &field(5, b""), |elements| field(4, &elements)),
-        Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |elements| {
+        Row::new::<Entry>("numbers", &[1], |elements| field(3, &field(1, &field(1, &elements)))),
+        Row::new::<SnapshotRecord>("versions", &field(5, b""), |elements| field(4, &elements)),
+        Row::new::<SnapshotRecord>("names in an outcome", &field(1, b""), |elements| {
             field(7, &field(2, &field(2, &elements)))
         }),
-        Row::of::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |elements| {
+        Row::new::<v1::CreateSecretsRequest>("values in a request", &field(1, b""), |elements| {
             elements
         }),
-        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |elements| {
+        Row::new::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |elements| {
             elements
         }),
     ]

@@ -104,7 +104,7 @@ impl Authority {
     }
 
     /// Returns the number of certificates issued through the `/sign` path.
-    pub fn signed(&self) -> usize {
+    pub fn signed_count(&self) -> usize {
         self.signed.load(Ordering::Relaxed)
     }
 }

@@ -113,7 +113,7 @@ pub struct BadDisk {
 
 impl BadDisk {
     /// Mounts a healthy disk for a node that has not started yet.
-    pub fn under(node: &Node) -> Self {
+    pub fn mount_for(node: &Node) -> Self {
         needs::root();
         needs::fuse();
         let device = File::options().read(true).write(true).open("/dev/fuse").unwrap();
@@ -184,7 +184,7 @@ impl BadDisk {
     /// Restores power, leaving only the data that survived. No file on the disk may be open.
     pub fn power_on(&self, rng: &mut SeededRng) {
         lock(&self.shared.countdown).clear();
-        lock(&self.shared.files).after_outage(rng);
+        lock(&self.shared.files).simulate_power_loss(rng);
         self.set(|faults| *faults = DiskFaults::default());
     }
 }

@@ -51,7 +51,7 @@ fn link_programs() -> PathBuf {
 }
 
 /// Copies both binaries to a location where any user can run them.
-pub fn installed(scratch: &Scratch) -> (PathBuf, PathBuf) {
+pub fn install_binaries(scratch: &Scratch) -> (PathBuf, PathBuf) {
     (install(&coffer(), scratch), install(&cofferd(), scratch))
 }
 

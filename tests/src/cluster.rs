@@ -27,7 +27,7 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
         let joined = join(node, first, &token);
         // On a busy machine, the join may time out and finish in the background.
         if !joined.stderr.contains("Timeout was reached before node joined.") {
-            assert_eq!(joined.word(), "This node joined a cluster as a manager.");
+            assert_eq!(joined.assert_ok_trimmed(), "This node joined a cluster as a manager.");
         }
     }
     wait_until("all managers are voters", || voters(first) == nodes.len());
@@ -37,7 +37,7 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
 /// Returns the default join token for a role.
 #[track_caller]
 pub fn token(node: &Node, role: &str) -> String {
-    node.coffer(&["cluster", "join-token", "-q", role]).word()
+    node.coffer(&["cluster", "join-token", "-q", role]).assert_ok_trimmed()
 }
 
 /// Joins `node` to the cluster through `other`.
@@ -51,7 +51,7 @@ pub fn join(node: &Node, other: &Node, token: &str) -> Run {
 pub fn add_worker(node: &Node, manager: &Node) -> String {
     join(node, manager, &token(manager, "worker")).assert_ok();
     let node_id = id(node);
-    wait_listed(manager, &node_id, "Ready");
+    wait_for_listed_status(manager, &node_id, "Ready");
     node_id
 }
 
@@ -64,7 +64,7 @@ pub fn has_session(node: &Node) -> bool {
 #[track_caller]
 pub fn wait_for_write(node: &Node) {
     wait_until("a write is accepted", || {
-        node.coffer_reading(&["config", "create", &random_name(), "-"], b"value").code == Some(0)
+        node.coffer_with_input(&["config", "create", &random_name(), "-"], b"value").code == Some(0)
     });
 }
 
@@ -86,7 +86,7 @@ pub fn text(response: &Value, field: &str) -> String {
 
 /// Returns the index of the node that reports itself as leader, which implies that it heard from a
 /// majority recently.
-pub fn leader_of(nodes: &[&Node]) -> Option<usize> {
+pub fn find_leader(nodes: &[&Node]) -> Option<usize> {
     nodes.iter().position(|node| {
         status(node).is_some_and(|status| {
             let node_id = text(&status, "NodeID");
@@ -98,7 +98,7 @@ pub fn leader_of(nodes: &[&Node]) -> Option<usize> {
 /// Waits for a leader and returns its index.
 #[track_caller]
 pub fn leader(nodes: &[&Node]) -> usize {
-    wait_for("a leader", || leader_of(nodes))
+    wait_for("a leader", || find_leader(nodes))
 }
 
 /// Returns the number of voters, as seen by `node`.
@@ -120,7 +120,7 @@ pub fn demote(manager: &Node, id: &str) {
 
 /// Returns a node's status as listed by `manager`, such as "Ready Reachable". Empty if the node is
 /// not listed.
-pub fn listed(manager: &Node, id: &str) -> String {
+pub fn listed_status(manager: &Node, id: &str) -> String {
     let format = "{{.ID}} {{.Status}} {{.ManagerStatus}}";
     let lines = manager.coffer(&["node", "ls", "--format", format]).stdout;
     let line = lines.lines().find_map(|line| line.strip_prefix(id));
@@ -129,8 +129,8 @@ pub fn listed(manager: &Node, id: &str) -> String {
 
 /// Waits until `manager` lists a node with the expected status.
 #[track_caller]
-pub fn wait_listed(manager: &Node, id: &str, expected: &str) {
-    wait_until(&format!("{id} is {expected:?}"), || listed(manager, id) == expected);
+pub fn wait_for_listed_status(manager: &Node, id: &str, expected: &str) {
+    wait_until(&format!("{id} is {expected:?}"), || listed_status(manager, id) == expected);
 }
 
 /// Returns a manager's data key status, or `None` if it does not respond.

@@ -31,7 +31,7 @@ impl Console {
 
     /// Starts a `coffer console` command, and opens its link.
     pub fn run(command: Command) -> Self {
-        let mut console = Self::unopened(command);
+        let mut console = Self::start_without_opening(command);
         let response = console.open(&console.link, "");
         assert_eq!(response.status, 303, "{response:?}");
         console.base = response.header("location").unwrap().replace("overview", "");
@@ -40,7 +40,7 @@ impl Console {
     }
 
     /// Starts a `coffer console` command, and leaves its link unused.
-    pub fn unopened(mut command: Command) -> Self {
+    pub fn start_without_opening(mut command: Command) -> Self {
         if command.get_envs().all(|(name, _)| name != "BROWSER") {
             command.env_remove("DISPLAY").env_remove("WAYLAND_DISPLAY");
         }
@@ -62,7 +62,7 @@ impl Console {
 
     fn read_link(&mut self) -> String {
         let mut line = String::new();
-        assert!(self.links.read_line(&mut line).unwrap() > 0, "{:?}", self.exited());
+        assert!(self.links.read_line(&mut line).unwrap() > 0, "{:?}", self.wait_for_exit());
         line.trim().to_owned()
     }
 
@@ -71,7 +71,7 @@ impl Console {
     }
 
     /// Waits for the console to exit, and returns its exit code and standard error.
-    pub fn exited(&mut self) -> (Option<i32>, String) {
+    pub fn wait_for_exit(&mut self) -> (Option<i32>, String) {
         let status = wait_for("the console to exit", || self.child.try_wait().unwrap());
         (status.code(), std::io::read_to_string(self.child.stderr.take().unwrap()).unwrap())
     }
@@ -167,7 +167,7 @@ pub struct EventStream {
 
 impl EventStream {
     /// Returns the next event, or `None` at the end. The first one includes the response's headers.
-    pub fn event(&mut self) -> Option<String> {
+    pub fn next_event(&mut self) -> Option<String> {
         let mut event = String::new();
         while !event.ends_with("\n\n") && self.reader.read_line(&mut event).unwrap() > 0 {}
         self.received.push_str(&event);
@@ -178,7 +178,7 @@ impl EventStream {
     #[track_caller]
     pub fn wait_for(&mut self, needle: &str) -> String {
         let start = Instant::now();
-        while let Some(event) = self.event().filter(|_| start.elapsed() < WAIT_TIMEOUT) {
+        while let Some(event) = self.next_event().filter(|_| start.elapsed() < WAIT_TIMEOUT) {
             if event.contains(needle) || text(&event.replace("\ndata:", "\n")).contains(needle) {
                 return event;
             }

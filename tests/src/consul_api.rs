@@ -2,14 +2,14 @@
 
 use crate::Node;
 use crate::scratch::random_name;
-pub use crate::vault_api::{Client, Connection, Reply, token};
+pub use crate::vault_api::{Client, Connection, Reply, create_token_with_role};
 
 /// Makes every manager serve Consul's API over plain HTTP, and returns an admin's client.
 #[track_caller]
 pub fn enable(node: &Node) -> Client {
     let run = node.coffer(&["cluster", "update", "--consul-addr", "http://8500"]);
     assert_eq!(run.code, Some(0), "{run:?}");
-    with_role(node, &format!("admin-{}", random_name()), "admin", "*")
+    client_with_role(node, &format!("admin-{}", random_name()), "admin", "*")
 }
 
 /// Returns the address at which a manager serves Consul's API.
@@ -25,8 +25,8 @@ pub fn client(node: &Node) -> Client {
 
 /// Grants `role` over `names` to an identity, and returns a client with a new token.
 #[track_caller]
-pub fn with_role(node: &Node, identity: &str, role: &str, names: &str) -> Client {
-    client(node).with_token(&token(node, identity, role, names))
+pub fn client_with_role(node: &Node, identity: &str, role: &str, names: &str) -> Client {
+    client(node).with_token(&create_token_with_role(node, identity, role, names))
 }
 
 impl Client {
@@ -46,7 +46,7 @@ impl Reply {
 
     /// Asserts the status, and that the body contains `text`.
     #[track_caller]
-    pub fn failed(&self, status: u16, text: &str) {
+    pub fn assert_failed(&self, status: u16, text: &str) {
         assert!(self.status == status && self.text().contains(text), "expected {text:?}: {self:?}");
     }
 }

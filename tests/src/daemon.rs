@@ -46,14 +46,14 @@ impl<'a> StartingDaemon<'a> {
 
     /// Waits for the daemon's systemd readiness notification.
     #[track_caller]
-    pub fn ready(self) -> Daemon<'a> {
-        match self.try_ready() {
+    pub fn wait_until_ready(self) -> Daemon<'a> {
+        match self.try_wait_until_ready() {
             Ok(daemon) => daemon,
             Err(exited) => panic!("cofferd exited: {}\n{}", exited.status, exited.log),
         }
     }
 
-    fn try_ready(self) -> Result<Daemon<'a>, ExitedDaemon> {
+    fn try_wait_until_ready(self) -> Result<Daemon<'a>, ExitedDaemon> {
         let Self { mut daemon, systemd } = self;
         let start = Instant::now();
         let mut message = [0; 64];
@@ -82,12 +82,12 @@ impl<'a> Daemon<'a> {
     /// Starts the daemon and waits for its systemd readiness notification.
     #[track_caller]
     pub fn start(node: &'a Node, command: Command) -> Self {
-        Self::spawn(node, command).ready()
+        Self::spawn(node, command).wait_until_ready()
     }
 
     /// Starts the daemon. Returns its exit status and log if it exits before becoming ready.
     pub fn try_start(node: &'a Node, command: Command) -> Result<Self, ExitedDaemon> {
-        Self::spawn(node, command).try_ready()
+        Self::spawn(node, command).try_wait_until_ready()
     }
 
     /// Starts the daemon without waiting for it.
@@ -147,8 +147,8 @@ impl<'a> Daemon<'a> {
     }
 
     /// Returns the daemon and all its descendants, including helpers, init processes and tasks.
-    pub fn family(&self) -> BTreeSet<Process> {
-        processes::family(self.pid())
+    pub fn process_tree(&self) -> BTreeSet<Process> {
+        processes::process_tree(self.pid())
     }
 
     /// Sends `SIGKILL`, and waits until the daemon and its descendants are gone.
@@ -161,7 +161,7 @@ impl<'a> Daemon<'a> {
     /// Stops the daemon with a signal, and waits until it and its descendants are gone.
     #[track_caller]
     pub fn stop_with(mut self, signal: Signal) -> ExitedDaemon {
-        let family = self.family();
+        let family = self.process_tree();
         kill_process(Pid::from_child(&self.child), signal).expect("the daemon should be running");
         let mut status = None;
         wait_until("cofferd exits", || {
@@ -191,7 +191,7 @@ impl<'a> Daemon<'a> {
 
     #[track_caller]
     fn kill_all(&mut self) {
-        let family = self.family();
+        let family = self.process_tree();
         self.child.kill().expect("the child process should be killable");
         self.child.wait().expect("the child process should be waitable");
         wait_for_exit(&family);

@@ -89,7 +89,10 @@ impl Database {
     }
 
     fn login(&self, user: &str, password: &str) -> Run {
-        Run::of(self.command(&["login", &self.host, PORT, user]).env("PASSWORD", password), b"")
+        Run::execute(
+            self.command(&["login", &self.host, PORT, user]).env("PASSWORD", password),
+            b"",
+        )
     }
 }
 
@@ -111,7 +114,7 @@ pub fn is_refusal(error: &str) -> bool {
 
 /// Returns a command that runs its arguments in a private mount namespace. There, `MOUNT_POINT`
 /// contains the files in `shared`, the recipes, and the clients of these databases.
-pub fn with_clients(databases: &[Database], shared: &Scratch) -> Command {
+pub fn command_with_clients(databases: &[Database], shared: &Scratch) -> Command {
     let mut script = vec![format!("mount --bind \"$0\" {MOUNT_POINT}")];
     script.push(format!("install \"$1\"/* {MOUNT_POINT}"));
     script.extend(

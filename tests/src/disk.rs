@@ -184,13 +184,13 @@ pub struct FaultyDisk {
 
 impl From<Image> for FaultyDisk {
     fn from(image: Image) -> Self {
-        Self::resumed(image.clone(), Vec::new(), image)
+        Self::with_pending(image.clone(), Vec::new(), image)
     }
 }
 
 impl FaultyDisk {
     /// Creates a disk whose `pending` operations have been applied but are not yet durable.
-    pub(crate) fn resumed(base: Image, pending: Vec<Operation>, live: Image) -> Self {
+    pub(crate) fn with_pending(base: Image, pending: Vec<Operation>, live: Image) -> Self {
         let last = [&base, &live].into_iter().filter_map(|image| image.files.keys().last()).max();
         let files = last.map_or(0, |last| last + 1);
         let state = State { base, operations: pending, live, files, ..State::default() };
@@ -261,7 +261,7 @@ impl FaultyDisk {
 
 impl State {
     /// Returns an error if this call is scheduled to fail.
-    fn attempt(&mut self, call: Call) -> io::Result<()> {
+    fn check_failure(&mut self, call: Call) -> io::Result<()> {
         let Some(index) = self.failures.iter().position(|failure| failure.call == call) else {
             return Ok(());
         };
@@ -290,7 +290,7 @@ struct File {
 impl StoredFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
-        let attempt = state.attempt(Call::Write);
+        let attempt = state.check_failure(Call::Write);
         // A failed write may still store part of its data.
         let part = if attempt.is_ok() { bytes } else { &bytes[..bytes.len() / 1024 * 512] };
         let offset = usize::try_from(offset).unwrap();
@@ -306,7 +306,7 @@ impl StoredFile for File {
         let mut state =
             self.disk.shared.changed.wait_while(state, |state| state.is_hanging).unwrap();
         state.hanging -= 1;
-        let attempt = state.attempt(Call::Flush);
+        let attempt = state.check_failure(Call::Flush);
         let file = self.file;
         let operation =
             if attempt.is_ok() { Operation::Flush { file } } else { Operation::Lost { file } };
@@ -350,7 +350,7 @@ impl Dir for FaultyDisk {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
         let mut state = self.state();
-        state.attempt(Call::Create)?;
+        state.check_failure(Call::Create)?;
         let name = self.full_name(name);
         if state.file(&name).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -363,7 +363,7 @@ impl Dir for FaultyDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.attempt(Call::Rename)?;
+        state.check_failure(Call::Rename)?;
         let from = self.full_name(from);
         let to = self.full_name(to);
         let file = state.file(&from)?;
@@ -373,7 +373,7 @@ impl Dir for FaultyDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
-        state.attempt(Call::Remove)?;
+        state.check_failure(Call::Remove)?;
         let name = self.full_name(name);
         let file = state.file(&name)?;
         self.record(state, Operation::Remove { name, file });
@@ -382,7 +382,7 @@ impl Dir for FaultyDisk {
 
     fn flush(&self) -> io::Result<()> {
         let mut state = self.state();
-        state.attempt(Call::FlushNames)?;
+        state.check_failure(Call::FlushNames)?;
         self.record(state, Operation::FlushNames { dir: self.prefix.clone() });
         Ok(())
     }

@@ -155,7 +155,8 @@ impl Engine {
     /// Runs a shell script in the engine's mount namespace.
     pub fn run_inside(&self, script: &str) {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.child.id());
-        let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", script]), b"");
+        let run =
+            Run::execute(Command::new("nsenter").args([&namespace, "sh", "-ec", script]), b"");
         run.assert_ok();
     }
 
@@ -194,7 +195,7 @@ impl Engine {
             symlink("busybox", link).expect("the scratch directory should be writable");
         }
         let archive = archive.to_str().expect("test paths are UTF-8");
-        Run::of(Command::new("tar").args(["-cf", archive, "."]).current_dir(&root), b"")
+        Run::execute(Command::new("tar").args(["-cf", archive, "."]).current_dir(&root), b"")
             .assert_ok();
         let bytes = fs::read(archive).expect("the archive should exist");
         let response = self.send(

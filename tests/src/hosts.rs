@@ -84,7 +84,7 @@ impl Hosts {
     }
 
     /// Disconnects or reconnects a host.
-    pub fn cut(&self, index: usize, is_cut: bool) {
+    pub fn set_disconnected(&self, index: usize, is_cut: bool) {
         let state = if is_cut { "down" } else { "up" };
         ip(&format!("link set {}v {state}", self.host(index)));
     }

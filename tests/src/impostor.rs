@@ -149,8 +149,8 @@ pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
 
 impl Impostor {
     /// Steals a node's current identity from its files.
-    pub fn of(node: &Node) -> Self {
-        let impostor = Self::with(node, &credentials(node));
+    pub fn from_node(node: &Node) -> Self {
+        let impostor = Self::with_credentials(node, &credentials(node));
         match peer_keys(node) {
             Some(keys) => impostor.with_peer_key(&keys.current),
             None => impostor,
@@ -158,7 +158,7 @@ impl Impostor {
     }
 
     /// Impersonates a node using the given credentials, without its peer key.
-    pub fn with(node: &Node, credentials: &Credentials) -> Self {
+    pub fn with_credentials(node: &Node, credentials: &Credentials) -> Self {
         let tls = Arc::new(Tls::new(credentials).expect("the credentials should be valid"));
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
@@ -258,7 +258,7 @@ impl Impostor {
             return connection.map_err(|error| Status::unavailable(error.to_string()));
         }
         let is_for_peers = Call::from_path(path)
-            .is_some_and(|call| call.who() == CallRule::Managers || call == Call::PeersProbe);
+            .is_some_and(|call| call.rule() == CallRule::Managers || call == Call::PeersProbe);
         let peer = self.tls.peer_client().filter(|_| is_for_peers);
         let mut channels = self.channels.lock().expect("the lock should not be poisoned");
         let channel =

@@ -17,7 +17,7 @@ pub struct KeyFiles {
 
 impl KeyFiles {
     /// Reads the keys from the state directory.
-    pub fn of(node: &Node) -> Self {
+    pub fn read(node: &Node) -> Self {
         let read_file = |name| {
             fs::read(node.state_dir().join("cluster").join(name))
                 .expect("the state file should exist")

@@ -55,5 +55,5 @@ pub use run::Run;
 pub use scratch::Scratch;
 pub use stolen_root::StolenRoot;
 pub use trace::Trace;
-pub use wait::{holds_for, wait_for, wait_until, wait_until_lasting, wait_until_none};
+pub use wait::{assert_holds_for, wait_for, wait_until, wait_until_none, wait_until_stable};
 pub use wire::Wire;

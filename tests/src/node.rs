@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// Sets the log segment size.
-    pub fn with_log_segments_of(self, bytes: u32) -> Self {
+    pub fn with_log_segment_size(self, bytes: u32) -> Self {
         Self { log_segment_bytes: Some(bytes), ..self }
     }
 
@@ -95,7 +95,7 @@ impl Node {
     }
 
     /// Uses a different daemon binary, with extra environment variables.
-    pub fn running(self, program: PathBuf, environment: &[(&str, &str)]) -> Self {
+    pub fn with_program(self, program: PathBuf, environment: &[(&str, &str)]) -> Self {
         let to_owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Self { program: Some((program, environment.iter().map(to_owned).collect())), ..self }
     }
@@ -216,12 +216,12 @@ impl Node {
 
     /// Runs `coffer` with nothing on standard input.
     pub fn coffer(&self, args: &[&str]) -> Run {
-        self.coffer_reading(args, b"")
+        self.coffer_with_input(args, b"")
     }
 
     /// Runs `coffer` with `input` on standard input.
-    pub fn coffer_reading(&self, args: &[&str], input: &[u8]) -> Run {
-        Run::of(&mut self.coffer_command(args), input)
+    pub fn coffer_with_input(&self, args: &[&str], input: &[u8]) -> Run {
+        Run::execute(&mut self.coffer_command(args), input)
     }
 
     /// Starts the daemon and waits until it is ready.
@@ -240,23 +240,24 @@ impl Node {
 
     /// Creates a secret and returns its ID.
     #[track_caller]
-    pub fn secret(&self, name: &str, value: &[u8]) -> String {
-        self.coffer_reading(&["secret", "create", name, "-"], value).word()
+    pub fn create_secret(&self, name: &str, value: &[u8]) -> String {
+        self.coffer_with_input(&["secret", "create", name, "-"], value).assert_ok_trimmed()
     }
 
     /// Creates a single-task service that runs a shell script with these secrets, and returns its
     /// ID.
     #[track_caller]
-    pub fn service(&self, name: &str, secrets: &[&str], script: &str) -> String {
+    pub fn create_service(&self, name: &str, secrets: &[&str], script: &str) -> String {
         let grants: Vec<&str> = secrets.iter().flat_map(|secret| ["--secret", *secret]).collect();
         let create_args = ["service", "create", "-q", "-d", "--name", name];
-        self.coffer(&[&create_args[..], &grants, &["--", "sh", "-c", script]].concat()).word()
+        self.coffer(&[&create_args[..], &grants, &["--", "sh", "-c", script]].concat())
+            .assert_ok_trimmed()
     }
 
     /// Waits until a service's logs contain `text`, and returns its standard output and standard
     /// error.
     #[track_caller]
-    pub fn logs_with(&self, service: &str, text: &str) -> (String, String) {
+    pub fn wait_for_logs(&self, service: &str, text: &str) -> (String, String) {
         let mut logs = (String::new(), String::new());
         wait_until(&format!("{service} logs {text}"), || {
             let run = self.coffer(&["service", "logs", service]);
@@ -287,7 +288,7 @@ impl Node {
         let leftovers: Vec<_> =
             leftovers.filter(|file| file.file_name() != "consumers.json").collect();
         assert!(leftovers.is_empty(), "left in the run directory: {leftovers:?}");
-        let running = processes::with_argument(self.scratch.name());
+        let running = processes::find_by_argument(self.scratch.name());
         assert!(running.is_empty(), "processes {running:?} are still running");
         self.assert_no_mount();
     }

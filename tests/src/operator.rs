@@ -22,23 +22,23 @@ pub struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    pub fn of(node: &'a Node) -> Self {
+    pub fn new(node: &'a Node) -> Self {
         let set_mode = |path, mode| {
             fs::set_permissions(path, PermissionsExt::from_mode(mode))
                 .expect("the test should own the path")
         };
         set_mode(node.run_dir(), 0o711);
         set_mode(node.socket(), 0o666);
-        Self { node, coffer: binaries::installed(node.scratch()).0 }
+        Self { node, coffer: binaries::install_binaries(node.scratch()).0 }
     }
 
     pub fn coffer(&self, args: &[&str]) -> Run {
-        self.coffer_reading(args, b"")
+        self.coffer_with_input(args, b"")
     }
 
-    pub fn coffer_reading(&self, args: &[&str], input: &[u8]) -> Run {
+    pub fn coffer_with_input(&self, args: &[&str], input: &[u8]) -> Run {
         let mut command = self.node.coffer_at(&self.coffer, args);
-        Run::of(command.uid(OPERATOR_UID).gid(OPERATOR_UID), input)
+        Run::execute(command.uid(OPERATOR_UID).gid(OPERATOR_UID), input)
     }
 
     /// Runs `work` as this user on a new thread. This works because Linux credentials are per

@@ -66,7 +66,7 @@ pub fn pids() -> Vec<u32> {
 }
 
 /// Returns a process and all its living descendants.
-pub fn family(pid: u32) -> BTreeSet<Process> {
+pub fn process_tree(pid: u32) -> BTreeSet<Process> {
     let stats: Vec<Stat> = pids().into_iter().filter_map(stat).collect();
     let mut family = BTreeSet::new();
     let mut pending = vec![pid];
@@ -78,7 +78,7 @@ pub fn family(pid: u32) -> BTreeSet<Process> {
 }
 
 /// Returns the processes whose command line contains `text`.
-pub fn with_argument(text: &str) -> Vec<u32> {
+pub fn find_by_argument(text: &str) -> Vec<u32> {
     let has_argument = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         String::from_utf8_lossy(&line).contains(text)
@@ -89,8 +89,8 @@ pub fn with_argument(text: &str) -> Vec<u32> {
 /// Returns the oldest process whose command line contains `text`. Child processes are excluded,
 /// because they share their parent's command line until they call `exec`. Age is based on start
 /// time, since PIDs wrap around.
-pub fn first_with_argument(text: &str) -> Option<Process> {
-    oldest(with_argument(text))
+pub fn find_oldest_by_argument(text: &str) -> Option<Process> {
+    oldest(find_by_argument(text))
 }
 
 /// Returns the oldest of the given processes that is not a child of another.

@@ -36,7 +36,7 @@ pub fn consul() -> PathBuf {
 /// Returns a client's command name, and the shell line that starts it.
 fn launcher(name: &str) -> (&str, String) {
     match name {
-        "curl" => (name, exec(&installed(name))),
+        "curl" => (name, exec(&host_program(name))),
         "bao" => (name, exec(&bao())),
         "lego" | "dehydrated" | "caddy" => {
             let root = debian("acme-clients", &["lego", "dehydrated", "caddy"]);
@@ -45,11 +45,11 @@ fn launcher(name: &str) -> (&str, String) {
         "consul" => (name, exec(&consul())),
         "traefik" => (name, exec(&conda("traefik", "3.7.1").join("bin/traefik"))),
         "prometheus" => (name, exec(&conda("prometheus", "2.34.0").join("bin/prometheus"))),
-        "py-consul" => ("python3", python_with(&python(name))),
+        "py-consul" => ("python3", python_command(&python(name))),
         "certbot" => {
             // Debian's certbot is too old to request renewal information.
             let library = python("certbot");
-            (name, format!("{} {}/bin/certbot", python_with(&library), quoted(&library)))
+            (name, format!("{} {}/bin/certbot", python_command(&library), quoted(&library)))
         }
         "mount-unlock-tools" => {
             (name, format!("exec sh -ec '{OVERLAY}' {}", quoted(&UnlockTools::for_test().image)))
@@ -64,10 +64,10 @@ fn launcher(name: &str) -> (&str, String) {
             let lib = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
             (name, format!("LD_LIBRARY_PATH={root}/usr/{lib}:{root}/{lib} {}", exec(&program)))
         }
-        "hvac" => ("python3", python_with(&python("hvac"))),
-        "standardwebhooks" => ("python3", python_with(&python(name))),
+        "hvac" => ("python3", python_command(&python("hvac"))),
+        "standardwebhooks" => ("python3", python_command(&python(name))),
         "ansible" => {
-            let python = python_with(&python("ansible"));
+            let python = python_command(&python("ansible"));
             let part = "ansible_collections/community/hashi_vault/";
             let collections =
                 quoted(&packages::python_part("hashi-vault", "ansible==12.3.0", part));
@@ -78,7 +78,7 @@ fn launcher(name: &str) -> (&str, String) {
         }
         "node-vault" => {
             let modules = quoted(&npm(name, &["node-vault@0.12.0"]).join("node_modules"));
-            ("node", format!("NODE_PATH={modules} {}", exec(&installed("node"))))
+            ("node", format!("NODE_PATH={modules} {}", exec(&host_program("node"))))
         }
         "tofu" => {
             let plugins = conda("terraform-provider-vault", "5.9.0");
@@ -89,14 +89,14 @@ fn launcher(name: &str) -> (&str, String) {
     }
 }
 
-fn python_with(library: &Path) -> String {
+fn python_command(library: &Path) -> String {
     // Ask Python itself, because `python3` may be a version manager's script.
     let interpreter = printed_path("python3 -c 'import sys; print(sys.executable)'")
         .expect("Python should start");
     format!("PYTHONPATH={} {}", quoted(library), exec(&interpreter))
 }
 
-fn installed(name: &str) -> PathBuf {
+fn host_program(name: &str) -> PathBuf {
     needs::programs(&[name]);
     find_on_host(name).expect("the program was just found")
 }

@@ -64,7 +64,7 @@ impl Receiver {
         let [ca, key] = [("ca", self.certificate.as_str()), ("key", KEY)]
             .map(|(name, text)| node.scratch().file(name, text.as_bytes()).display().to_string());
         let args = ["webhook", "set", "--ca", &ca, "--key-file", &key, "-"];
-        node.coffer_reading(&args, format!("{}{PATH}\n", self.origin).as_bytes()).assert_ok()
+        node.coffer_with_input(&args, format!("{}{PATH}\n", self.origin).as_bytes()).assert_ok()
     }
 
     /// Sets the status of further responses. With `None`, the receiver never responds.

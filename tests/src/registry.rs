@@ -30,7 +30,7 @@ type Pages = BTreeMap<String, (&'static str, Vec<u8>)>;
 
 impl Registry {
     /// Exports an image from the engine and serves it.
-    pub fn with(engine: &Engine, image: &str) -> Self {
+    pub fn serve_image(engine: &Engine, image: &str) -> Self {
         let scratch = Scratch::new();
         let archive = scratch.path("image.tar");
         let dir = scratch.path("image");
@@ -39,7 +39,7 @@ impl Registry {
         let socket = format!("unix://{}", engine.socket().display());
         let mut save = engine.client();
         save.env("DOCKER_HOST", socket).args(["save", "-o", archive, image]);
-        Run::of(&mut save, b"").assert_ok();
+        Run::execute(&mut save, b"").assert_ok();
         let status = Command::new("tar").args(["-xf", archive]).current_dir(&dir).status();
         assert!(status.expect("tar should be available").success());
         let read_file =
@@ -77,10 +77,10 @@ impl Registry {
         let manifest = manifest.to_string().into_bytes();
         fs::write(scratch.path("manifest"), &manifest)
             .expect("the scratch directory should be writable");
-        let digest = Command::new("sha256sum").arg(scratch.path("manifest")).output();
-        let digest = String::from_utf8(digest.expect("sha256sum should be available").stdout)
+        let output = Command::new("sha256sum").arg(scratch.path("manifest")).output();
+        let stdout = String::from_utf8(output.expect("sha256sum should be available").stdout)
             .expect("the output should be UTF-8");
-        let digest = digest.split(' ').next().expect("the output should start with the digest");
+        let digest = stdout.split(' ').next().expect("the output should start with the digest");
         let pages = [
             ("/v2/".to_owned(), ("application/json", b"{}".to_vec())),
             ("/v2/private/box/manifests/1".to_owned(), (MANIFEST, manifest.clone())),

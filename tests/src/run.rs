@@ -15,18 +15,18 @@ impl Run {
     /// Runs a command to completion with `input` on standard input. The notices that `coffer`
     /// prints about slow responses are removed, since any response may be slow on a busy machine or
     /// during an election.
-    pub fn of(command: &mut Command, input: &[u8]) -> Self {
+    pub fn execute(command: &mut Command, input: &[u8]) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the program should start");
         let mut stdin = child.stdin.take().expect("standard input is a pipe");
         // A program that ignores its input may already have exited.
         stdin.write_all(input).ok();
         drop(stdin);
-        Self::of_child(child)
+        Self::wait_for_child(child)
     }
 
-    /// Like `of`, for a program that is already running.
-    pub fn of_child(child: Child) -> Self {
+    /// Like `execute`, for a program that is already running.
+    pub fn wait_for_child(child: Child) -> Self {
         let output = child.wait_with_output().expect("the program should be waitable");
         let to_string = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let stdout = to_string(output.stdout);
@@ -44,27 +44,27 @@ impl Run {
 
     /// Like `assert_ok`, but trims trailing whitespace.
     #[track_caller]
-    pub fn word(self) -> String {
+    pub fn assert_ok_trimmed(self) -> String {
         self.assert_ok().trim_end().to_owned()
     }
 
     /// Asserts that the program exited with 0, ignoring any progress output.
     #[track_caller]
-    pub fn succeeded(self) {
+    pub fn assert_success(self) {
         assert_eq!(self.code, Some(0), "{self:?}");
     }
 
     /// Asserts that the program failed with exactly this error line and printed no result.
     #[track_caller]
-    pub fn refused(self, text: &str) {
+    pub fn assert_refused(self, text: &str) {
         let expected = Self { code: Some(1), stdout: String::new(), stderr: format!("{text}\n") };
         assert_eq!(self, expected);
     }
 
     /// Asserts that the daemon rejected the request with this message.
     #[track_caller]
-    pub fn refused_by_daemon(self, text: &str) {
-        self.refused(&format!("Error response from daemon: {text}"));
+    pub fn assert_refused_by_daemon(self, text: &str) {
+        self.assert_refused(&format!("Error response from daemon: {text}"));
     }
 }
 

@@ -20,7 +20,7 @@ pub struct StolenRoot {
 
 impl StolenRoot {
     /// Rotates the node's cluster to a root CA whose key the test knows.
-    pub fn of(node: &Node) -> Self {
+    pub fn install(node: &Node) -> Self {
         let random = coffer_os::entropy::source();
         let key = KeyDocument::generate(&random).expect("key generation should succeed");
         let signing_key =
@@ -42,12 +42,12 @@ impl StolenRoot {
     }
 
     /// Forges a manager's credentials without the cluster's knowledge.
-    pub fn manager(&self, cluster: &str, node: &str) -> Credentials {
-        self.manager_for(cluster, node, LIFETIME_SECS)
+    pub fn forge_manager(&self, cluster: &str, node: &str) -> Credentials {
+        self.forge_expiring_manager(cluster, node, LIFETIME_SECS)
     }
 
-    /// Like `manager`, but the certificate expires in `left_secs`.
-    pub fn manager_for(&self, cluster: &str, node: &str, left_secs: u64) -> Credentials {
+    /// Like `forge_manager`, but the certificate expires in `left_secs`.
+    pub fn forge_expiring_manager(&self, cluster: &str, node: &str, left_secs: u64) -> Credentials {
         let random = coffer_os::entropy::source();
         let root =
             SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
@@ -75,6 +75,6 @@ impl StolenRoot {
 
 /// Encodes a PKCS #8 key as PEM.
 fn pem(der: &[u8]) -> String {
-    let base64 = Run::of(Command::new("base64").arg("-w0"), der).stdout;
+    let base64 = Run::execute(Command::new("base64").arg("-w0"), der).stdout;
     format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n")
 }

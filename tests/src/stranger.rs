@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use coffer_tls::{dial_once, first_contact};
+use coffer_tls::{dial_once, first_contact_config};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -60,8 +60,9 @@ impl Stranger {
     /// name routes the connection to the leader.
     pub async fn handshake(self, addr: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
         let stream = self.connect(addr).await?;
-        let connector =
-            TlsConnector::from(first_contact().expect("the TLS configuration should be valid"));
+        let connector = TlsConnector::from(
+            first_contact_config().expect("the TLS configuration should be valid"),
+        );
         let name = ServerName::try_from("swarm-manager").expect("the server name is valid");
         timeout(HANDSHAKE_TIMEOUT, connector.connect(name, stream)).await?
     }
@@ -107,7 +108,7 @@ pub async fn attack(addr: SocketAddr) {
 
 /// Repeats a call until the server becomes unavailable.
 async fn repeat_call(addr: SocketAddr, path: &'static str) -> io::Result<()> {
-    let config = first_contact().expect("the TLS configuration should be valid");
+    let config = first_contact_config().expect("the TLS configuration should be valid");
     let channel = dial_once(config, &addr.to_string(), "swarm-manager").await;
     let channel = channel.map_err(io::Error::other)?;
     loop {
@@ -129,7 +130,7 @@ async fn repeat_forever<T>(mut attack: impl AsyncFnMut() -> io::Result<T>) {
 }
 
 /// Returns the address of a node's port.
-pub fn port(node: &Node) -> SocketAddr {
+pub fn node_port_addr(node: &Node) -> SocketAddr {
     node.address()
         .expect("the node should have an address")
         .parse()

@@ -4,25 +4,25 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemon::Daemon;
 use crate::node::Node;
-use crate::processes::{self, Process, family, with_argument};
+use crate::processes::{self, Process, find_by_argument, process_tree};
 use crate::wait::{wait_for, wait_until, wait_until_none};
 
 /// Returns the supervised daemon, if one is running.
 fn supervised_daemon(node: &Node) -> Option<Process> {
-    let supervised_pids = with_argument("--held");
-    let node_pids = with_argument(node.scratch().name());
+    let supervised_pids = find_by_argument("--held");
+    let node_pids = find_by_argument(node.scratch().name());
     processes::oldest(node_pids.into_iter().filter(|pid| supervised_pids.contains(pid)).collect())
 }
 
 /// Waits for the supervised daemon and returns it.
 #[track_caller]
-pub fn daemon(node: &Node) -> Process {
+pub fn wait_for_daemon(node: &Node) -> Process {
     wait_for("a daemon", || supervised_daemon(node))
 }
 
 /// Waits until a daemon other than `before` is serving requests.
 #[track_caller]
-pub fn wait_for_another(node: &Node, before: Process) {
+pub fn wait_for_new_daemon(node: &Node, before: Process) {
     wait_until("a new daemon is ready", || {
         supervised_daemon(node).is_some_and(|current| current != before)
             && node.coffer(&["service", "ls"]).code == Some(0)
@@ -32,19 +32,21 @@ pub fn wait_for_another(node: &Node, before: Process) {
 /// Kills the daemon, and waits until its replacement is ready.
 #[track_caller]
 pub fn kill_daemon(node: &Node) {
-    let before = daemon(node);
+    let before = wait_for_daemon(node);
     before.signal(Signal::KILL).expect("the daemon should be running");
-    wait_for_another(node, before);
+    wait_for_new_daemon(node, before);
 }
 
 /// Kills a daemon whose supervisor is gone, and waits for its descendants to exit.
 #[track_caller]
 pub fn kill_orphan(node: &Node) {
-    let supervised_pids = with_argument("--held");
+    let supervised_pids = find_by_argument("--held");
     let node_pids = || {
-        with_argument(node.scratch().name()).into_iter().filter(|pid| supervised_pids.contains(pid))
+        find_by_argument(node.scratch().name())
+            .into_iter()
+            .filter(|pid| supervised_pids.contains(pid))
     };
-    let family: Vec<_> = node_pids().flat_map(family).collect();
+    let family: Vec<_> = node_pids().flat_map(process_tree).collect();
     for pid in node_pids() {
         let pid = Pid::from_raw(pid.try_into().expect("the PID should be valid"));
         kill_process(pid.expect("the PID should be valid"), Signal::KILL).ok();

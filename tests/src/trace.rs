@@ -71,11 +71,11 @@ impl Trace {
         let [first, second] = [random_number(), random_number()].map(u64::to_le_bytes);
         let pattern = [first, second].concat();
         // Use a multiple of 48 bytes, so that the pattern also repeats evenly in base64.
-        Self::of(&pattern.repeat(9))
+        Self::from_bytes(&pattern.repeat(9))
     }
 
     /// Creates a trace from at least 16 known bytes.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn from_bytes(bytes: &[u8]) -> Self {
         assert!(bytes.len() >= PERIOD, "a shorter trace would cause false matches");
         let lower: String = HEXLOWER.encode(bytes);
         let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
@@ -97,7 +97,7 @@ impl Trace {
     }
 
     /// Returns the offset of the first fragment in `bytes`, which must start on a `WORD` boundary.
-    pub fn first_in(&self, bytes: &[u8]) -> Option<usize> {
+    pub fn find_in(&self, bytes: &[u8]) -> Option<usize> {
         let is_match = |chunk: &[u8]| {
             self.first_bytes[usize::from(chunk[0])] && self.words.contains(&word(chunk))
         };
@@ -117,13 +117,13 @@ impl Trace {
     pub fn matches_in(&self, pid: u32) -> io::Result<Vec<MemoryMatch>> {
         let memory = File::open(format!("/proc/{pid}/mem"))?;
         let find_match = |region: Region| {
-            let address = self.first_in_region(&memory, &region)?;
+            let address = self.find_in_region(&memory, &region)?;
             Some(MemoryMatch { address, is_guarded: region.is_guarded(), region: region.line })
         };
         Ok(regions(pid)?.into_iter().filter_map(find_match).collect())
     }
 
-    fn first_in_region(&self, memory: &File, region: &Region) -> Option<u64> {
+    fn find_in_region(&self, memory: &File, region: &Region) -> Option<u64> {
         let mut buffer = vec![0; READ_BYTES];
         let mut address = region.start;
         while address < region.end {
@@ -131,7 +131,7 @@ impl Trace {
             // The region may have been unmapped, or the kernel may not allow reading it.
             let count =
                 memory.read_at(&mut buffer[..length], address).ok().filter(|count| *count > 0)?;
-            if let Some(offset) = self.first_in(&buffer[..count]) {
+            if let Some(offset) = self.find_in(&buffer[..count]) {
                 return Some(address + u64::try_from(offset).ok()?);
             }
             // Reads cover whole pages except at the end, so no word is split between two reads.
@@ -160,7 +160,7 @@ pub fn regions(pid: u32) -> io::Result<Vec<Region>> {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps"))?;
     let mut regions: Vec<Region> = Vec::new();
     for line in text.lines() {
-        if let Some((start, end)) = bounds(line) {
+        if let Some((start, end)) = parse_address_range(line) {
             regions.push(Region { start, end, line: line.to_owned(), flags: Vec::new() });
         } else if let (Some(flags), Some(last)) =
             (line.strip_prefix("VmFlags:"), regions.last_mut())
@@ -175,7 +175,7 @@ pub fn regions(pid: u32) -> io::Result<Vec<Region>> {
     Ok(regions.into_iter().filter(|region| is_readable(region) && !is_kernel(region)).collect())
 }
 
-fn bounds(line: &str) -> Option<(u64, u64)> {
+fn parse_address_range(line: &str) -> Option<(u64, u64)> {
     let (range, _) = line.split_once(' ')?;
     let (start, end) = range.split_once('-')?;
     Some((u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?))

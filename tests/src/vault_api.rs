@@ -10,7 +10,7 @@ pub use openbao::OpenBao;
 
 /// Creates `COUNT` nodes with the API port on.
 pub fn nodes<const COUNT: usize>() -> [Node; COUNT] {
-    cluster::nodes().map(serving)
+    cluster::nodes().map(with_api_port)
 }
 
 /// Returns the address of a node's API port.
@@ -20,14 +20,14 @@ pub fn api_addr(node: &Node) -> String {
 }
 
 /// Returns the node with `--api-addr` set.
-pub fn serving(node: Node) -> Node {
+pub fn with_api_port(node: Node) -> Node {
     let addr = api_addr(&node);
     node.with_environment(vec![("COFFERD_API_ADDR".to_owned(), addr)])
 }
 
 /// Grants `role` over `names` to an identity, which is created if needed, and returns a new token.
 #[track_caller]
-pub fn token(node: &Node, identity: &str, role: &str, names: &str) -> String {
+pub fn create_token_with_role(node: &Node, identity: &str, role: &str, names: &str) -> String {
     let create_args =
         ["access", "token", "create", "-qy", identity, "--role", role, "--names", names];
     let run = node.coffer(&create_args);

@@ -76,7 +76,11 @@ impl Drop for StopOnDrop<'_> {
 
 /// Polls for `duration`, and panics with `description` as soon as the condition is false.
 #[track_caller]
-pub fn holds_for(description: &str, duration: Duration, mut condition: impl FnMut() -> bool) {
+pub fn assert_holds_for(
+    description: &str,
+    duration: Duration,
+    mut condition: impl FnMut() -> bool,
+) {
     let start = Instant::now();
     while start.elapsed() < duration {
         assert!(condition(), "no longer true after {:?}: {description}", start.elapsed());
@@ -87,7 +91,7 @@ pub fn holds_for(description: &str, duration: Duration, mut condition: impl FnMu
 /// Waits until the condition has held continuously for `duration`. This tolerates a spurious
 /// election on a busy machine.
 #[track_caller]
-pub fn wait_until_lasting(
+pub fn wait_until_stable(
     description: &str,
     duration: Duration,
     mut condition: impl FnMut() -> bool,

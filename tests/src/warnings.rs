@@ -307,7 +307,7 @@ pub const FINDINGS: &[Finding] = &[
 impl Warning {
     /// Returns the row that contains `text`, as written in `health.rs`.
     #[track_caller]
-    pub fn of(text: &str) -> &'static Self {
+    pub fn find(text: &str) -> &'static Self {
         let row = WARNINGS.iter().find(|row| row.text.contains(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs"))
     }

@@ -121,7 +121,7 @@ impl Wire {
     }
 
     /// Makes a call and returns its status code.
-    pub fn code(&self, path: &str, message: Vec<u8>) -> Code {
+    pub fn call_for_code(&self, path: &str, message: Vec<u8>) -> Code {
         self.call(path, message).map_or_else(|status| status.code(), |_| Code::Ok)
     }
 
@@ -228,6 +228,6 @@ pub fn field(number: u64, content: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a varint field.
-pub fn number(field: u64, value: u64) -> Vec<u8> {
+pub fn varint_field(field: u64, value: u64) -> Vec<u8> {
     [varint(field << 3), varint(value)].concat()
 }

@@ -41,7 +41,7 @@ pub(crate) struct Guard {
 /// A page for a browser without a session. It contains nothing from the cluster.
 #[derive(Template)]
 #[template(path = "entrance.html")]
-struct Entrance<'a> {
+struct NoSessionPage<'a> {
     title: &'a str,
     message: &'a str,
     next: Option<&'a str>,
@@ -134,7 +134,8 @@ impl Guard {
         let next = format!("/{path}/overview");
         // A redirect would still count as cross-site, so the browser would withhold the cookie.
         if request.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site") {
-            let page = Entrance { title: "Opening the console", message: "", next: Some(&next) };
+            let page =
+                NoSessionPage { title: "Opening the console", message: "", next: Some(&next) };
             return (cookies, clear_storage, Html(page.to_string())).into_response();
         }
         (cookies, clear_storage, Redirect::to(&next)).into_response()
@@ -155,6 +156,6 @@ fn has_cookie(request: &Parts, prefix: &str, token: &Token) -> bool {
 }
 
 fn refuse(title: &str, message: &str) -> Response {
-    let page = Entrance { title, message, next: None };
+    let page = NoSessionPage { title, message, next: None };
     (StatusCode::FORBIDDEN, Html(page.to_string())).into_response()
 }

@@ -50,7 +50,7 @@ pub(crate) fn respond(
 }
 
 /// Streams the reason why a page's fragments are not available.
-pub(crate) fn failed(cluster: &Cluster, error: ConsoleError) -> Response {
+pub(crate) fn respond_with_error(cluster: &Cluster, error: ConsoleError) -> Response {
     Feed::respond(cluster, Content::Failed(error))
 }
 

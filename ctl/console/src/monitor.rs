@@ -53,7 +53,7 @@ impl Monitor {
     }
 
     /// Waits until no tab is open, and then removes the publisher.
-    async fn retire(&self, health: &watch::Sender<Health>) {
+    async fn remove_when_unused(&self, health: &watch::Sender<Health>) {
         loop {
             health.closed().await;
             sleep(LINGER).await;
@@ -75,8 +75,8 @@ pub(crate) fn subscribe(cluster: &Cluster) -> watch::Receiver<Health> {
     tokio::spawn(async move {
         loop {
             tokio::select! {
-                () = cluster.monitor.retire(&health) => return,
-                () = login_change(&cluster) => health.send_modify(|health| {
+                () = cluster.monitor.remove_when_unused(&health) => return,
+                () = wait_for_login_change(&cluster) => health.send_modify(|health| {
                     *health = Health { reconnects: health.reconnects + 1, latest: None };
                 }),
                 () = stay_connected(&cluster, &health) => {}
@@ -86,7 +86,7 @@ pub(crate) fn subscribe(cluster: &Cluster) -> watch::Receiver<Health> {
     receiver
 }
 
-async fn login_change(cluster: &Cluster) {
+async fn wait_for_login_change(cluster: &Cluster) {
     let before = cluster.environment.logged_in_at();
     while cluster.environment.logged_in_at() == before {
         sleep(LOGIN_CHECK_INTERVAL).await;
@@ -98,7 +98,7 @@ async fn stay_connected(cluster: &Cluster, health: &watch::Sender<Health>) {
     loop {
         let (error, next_delay) = match cluster.channel().await {
             Ok(channel) => {
-                let outcome = Box::pin(follow(channel, health, &mut delay)).await;
+                let outcome = Box::pin(publish_heartbeats(channel, health, &mut delay)).await;
                 (outcome.err().unwrap_or_else(no_response), RETRY_MAX.min(delay * 2))
             }
             Err(error) => (error, RETRY_MIN * 2),
@@ -112,7 +112,7 @@ async fn stay_connected(cluster: &Cluster, health: &watch::Sender<Health>) {
 }
 
 /// Publishes the heartbeats of one call. Resets the retry delay once the call works.
-async fn follow(
+async fn publish_heartbeats(
     channel: Channel,
     health: &watch::Sender<Health>,
     delay: &mut Duration,

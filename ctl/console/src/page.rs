@@ -100,7 +100,7 @@ pub(crate) async fn frame(
     {
         // An `EventSource` cannot read an error response.
         if headers.get(ACCEPT).is_some_and(|media_type| media_type == live::EVENT_STREAM) {
-            return live::failed(&cluster, error);
+            return live::respond_with_error(&cluster, error);
         }
         if error.is_temporary() {
             page = page.with_feed("live-retry".to_owned());

@@ -62,7 +62,10 @@ pub(crate) enum CertArgError {
 
 impl CertGrantArgs {
     pub(crate) fn grants(self) -> Vec<CertificateGrant> {
-        self.certs.into_iter().map(|grant| or_exec(grant, self.cert_exec.as_deref())).collect()
+        self.certs
+            .into_iter()
+            .map(|grant| with_default_exec(grant, self.cert_exec.as_deref()))
+            .collect()
     }
 }
 
@@ -86,7 +89,7 @@ impl ChangeCertGrantArgs {
                 grant.exec = command(exec);
             }
         }
-        for added in self.cert_add.into_iter().map(|grant| or_exec(grant, exec)) {
+        for added in self.cert_add.into_iter().map(|grant| with_default_exec(grant, exec)) {
             match grants.iter_mut().find(|grant| grant.target == added.target) {
                 Some(grant) => *grant = added,
                 None => grants.push(added),
@@ -96,7 +99,7 @@ impl ChangeCertGrantArgs {
     }
 }
 
-fn or_exec(grant: CertificateGrant, exec: Option<&str>) -> CertificateGrant {
+fn with_default_exec(grant: CertificateGrant, exec: Option<&str>) -> CertificateGrant {
     CertificateGrant { exec: grant.exec.or_else(|| command(exec)), ..grant }
 }
 
@@ -118,7 +121,7 @@ pub(crate) fn from_fields(
 ) -> Result<CertificateGrant, CertArgError> {
     let mut grant = CertificateGrant::new("");
     for (field, value) in fields {
-        set(&mut grant, &field.to_lowercase(), value.as_ref())?;
+        set_field(&mut grant, &field.to_lowercase(), value.as_ref())?;
     }
     if grant.target.is_empty() {
         return Err(CertArgError::TargetMissing);
@@ -127,7 +130,7 @@ pub(crate) fn from_fields(
     Ok(grant)
 }
 
-fn set(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), CertArgError> {
+fn set_field(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(), CertArgError> {
     let expected = |expected| CertArgError::Value { field: field.to_owned(), expected };
     match field {
         "target" => {

@@ -9,7 +9,7 @@ use coffer_core::service::{
 
 use super::amount::{parse_bytes, parse_cpus};
 use super::container_values::{
-    NetworkArg, capability, parse_mount, parse_network, parse_port, parse_ulimit,
+    NetworkArg, normalize_capability, parse_mount, parse_network, parse_port, parse_ulimit,
 };
 use super::parse_label;
 use super::settings::set_if_some;
@@ -73,7 +73,7 @@ pub(crate) struct SharedContainerArgs {
 }
 
 fn capability_parser() -> impl TypedValueParser<Value = String> {
-    NonEmptyStringValueParser::new().map(|text| capability(&text))
+    NonEmptyStringValueParser::new().map(|text| normalize_capability(&text))
 }
 
 /// The secret that holds registry credentials. `None` clears the current one.
@@ -206,7 +206,7 @@ impl SharedContainerArgs {
         set_if_some(&mut options.oom_score_adj, self.oom_score_adj);
         if !self.networks.is_empty() {
             (options.network, options.networks) = Default::default();
-            join(options, self.networks);
+            attach_networks(options, self.networks);
         }
         if let Some(name) = self.log_driver {
             // Drop the old driver's options, which the new driver would reject.
@@ -222,7 +222,7 @@ impl SharedContainerArgs {
         // Remove each capability from both lists before adding it to one, so that the latest change
         // wins. Normalize the stored names first, because other clients may spell them differently.
         let is_changed = |existing: &String| {
-            additions.iter().chain(&drops).any(|name| *name == capability(existing))
+            additions.iter().chain(&drops).any(|name| *name == normalize_capability(existing))
         };
         privileges.added.retain(|existing| !is_changed(existing));
         privileges.dropped.retain(|existing| !is_changed(existing));
@@ -231,7 +231,7 @@ impl SharedContainerArgs {
     }
 }
 
-fn join(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
+fn attach_networks(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
     for network in networks {
         match network {
             NetworkArg::Predefined(network) => options.network = network,
@@ -331,7 +331,7 @@ impl ChangeContainerArgs {
         if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {
             options.network = Network::default();
         }
-        join(options, self.network_add);
+        attach_networks(options, self.network_add);
         self.shared.apply(options);
         Ok(())
     }

@@ -91,7 +91,7 @@ struct MountFields {
 
 /// Splits `text` at commas, as in CSV: a quoted field may contain commas, and `""` inside it is a
 /// literal quote.
-fn fields(text: &str) -> Vec<String> {
+fn split_fields(text: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut is_quoted = false;
     let mut chars = text.chars().peekable();
@@ -111,7 +111,7 @@ fn fields(text: &str) -> Vec<String> {
 /// `volume`.
 pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     let mut parsed = MountFields::default();
-    for field in fields(text) {
+    for field in split_fields(text) {
         read_field(&mut parsed, &field)?;
     }
     let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = parsed;
@@ -230,7 +230,7 @@ fn parse_protocol(text: &str) -> Result<Protocol, ValueError> {
 }
 
 /// Normalizes a capability name, for example `net_admin` to `CAP_NET_ADMIN`.
-pub(crate) fn capability(text: &str) -> String {
+pub(crate) fn normalize_capability(text: &str) -> String {
     let name = text.trim().to_uppercase();
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }

@@ -194,7 +194,7 @@ impl EnvArgs {
             variables.extend(environment::read(file)?);
         }
         variables.extend(self.env.iter().map(|text| environment::parse_variable(text)));
-        Ok(environment::resolve(variables, environment::inherited))
+        Ok(environment::resolve(variables, environment::lookup_env))
     }
 }
 

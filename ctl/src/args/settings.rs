@@ -189,7 +189,7 @@ impl SettingArgs {
         set_parsed(&mut task.stop.signal, self.stop_signal, Signal::parse, Signal::TERM)?;
         set_if_some(&mut task.stop.grace_ns, self.stop_grace_period);
         if let Some(user) = self.user {
-            task.set_start(LaunchSettings { user, ..task.start() })?;
+            task.set_launch_settings(LaunchSettings { user, ..task.launch_settings() })?;
         }
         let mut update = task.follow.update();
         let mut signal = task.follow.signal();

@@ -131,7 +131,7 @@ impl Client {
         if has_passphrase {
             responses = responses.with_min_timeout(KEY_DERIVATION_DEADLINE);
         }
-        Ok((header(first.header)?, BackupBytes(responses)))
+        Ok((require_header(first.header)?, BackupBytes(responses)))
     }
 
     /// Has the daemon decrypt the start of a backup file, and returns the backup's header.
@@ -142,7 +142,7 @@ impl Client {
     ) -> Result<BackupHeader, SendError> {
         let response: v1::InspectBackupResponse =
             self.send_file("Inspect", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok(header(response.header)?)
+        Ok(require_header(response.header)?)
     }
 
     /// Verifies a whole backup. Returns its header and the number of values decrypted.
@@ -153,7 +153,7 @@ impl Client {
     ) -> Result<(BackupHeader, u64), SendError> {
         let response: v1::InspectBackupResponse =
             self.send_file("Verify", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok((header(response.header)?, response.values))
+        Ok((require_header(response.header)?, response.values))
     }
 
     /// Restores a cluster onto this node.
@@ -169,7 +169,12 @@ impl Client {
         let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =
             response;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
-        Ok(RestoreResult { header: header(wire_header)?, node_id, recovery_epoch, unlock_key })
+        Ok(RestoreResult {
+            header: require_header(wire_header)?,
+            node_id,
+            recovery_epoch,
+            unlock_key,
+        })
     }
 
     /// Restores individual secrets into the running cluster.
@@ -217,7 +222,7 @@ pub(crate) enum SendError {
     Read(io::Error),
 }
 
-fn header(wire: Option<BackupHeader>) -> Result<BackupHeader, CallError> {
+fn require_header(wire: Option<BackupHeader>) -> Result<BackupHeader, CallError> {
     let header = wire.filter(|header| !header.cluster_id.is_empty());
     header.ok_or_else(|| invalid_response("the backup's header is missing"))
 }

@@ -34,7 +34,7 @@ impl ConsoleEnvironment {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed);
         let start = attempt.checked_rem(context.addrs.len()).unwrap_or(0);
         context.addrs.rotate_left(start);
-        Host::of(context)
+        Host::from_context(context)
     }
 
     async fn dial(&self) -> Result<Box<dyn Stream>, Status> {

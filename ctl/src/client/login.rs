@@ -67,7 +67,7 @@ impl LoginClient<'_> {
     }
 
     async fn connect(&self, addrs: &[String]) -> Result<ManagerResponse<Client>, CallError> {
-        let host = Host::of(self.context.clone());
+        let host = Host::from_context(self.context.clone());
         let connection = Box::pin(remote::connect(addrs, self.root, self.session)).await;
         let remote::ManagerConnection { stream, addr, root } =
             connection.map_err(|error| unreachable_managers(&host, error))?;

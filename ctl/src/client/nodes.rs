@@ -66,7 +66,7 @@ impl Client {
         role: v1::NodeRole,
     ) -> Result<JoinTokensResponse, CallError> {
         let request = v1::RotateTokenRequest { role: role.into(), dry_run: false };
-        super::join_tokens(self.request(self.swarm().rotate_token(request)).await?)
+        super::validate_join_tokens(self.request(self.swarm().rotate_token(request)).await?)
     }
 
     pub(crate) async fn nodes(&self) -> Result<v1::ListNodesResponse, CallError> {

@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Returns the secrets that an identity or group can access.
-    pub(crate) async fn reach(&self, subject: &str) -> Result<Vec<Effect>, CallError> {
+    pub(crate) async fn accessible_secrets(&self, subject: &str) -> Result<Vec<Effect>, CallError> {
         let request = v1::ReachRequest { subject: subject.to_owned() };
         Ok(self.request(PolicyClient::new(self.channel.clone()).reach(request)).await?.effects)
     }

@@ -35,7 +35,7 @@ impl Client {
         let mut secrets = SecretsClient::new(self.channel.clone());
         let response = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
         let into_wiped = |wire: v1::PlainValue| {
-            (wire.name, wire.version_index, wire.is_object, Plaintext::received(wire.value))
+            (wire.name, wire.version_index, wire.is_object, Plaintext::from_response(wire.value))
         };
         let received: Vec<_> = response.values.into_iter().map(into_wiped).collect();
         if !(1..=requested).contains(&received.len()) {

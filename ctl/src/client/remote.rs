@@ -99,7 +99,7 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let root = verifier.root_among(certificates).expect("the handshake verified the root");
+    let root = verifier.find_pinned_root(certificates).expect("the handshake verified the root");
     Ok(ManagerConnection { stream, addr, root })
 }
 
@@ -124,8 +124,8 @@ struct PinnedVerifier {
 }
 
 impl PinnedVerifier {
-    fn root_among(&self, certificates: &[CertificateDer<'_>]) -> Option<String> {
-        self.line.root_among(certificates.iter().map(AsRef::as_ref))
+    fn find_pinned_root(&self, certificates: &[CertificateDer<'_>]) -> Option<String> {
+        self.line.find_pinned_root(certificates.iter().map(AsRef::as_ref))
     }
 }
 
@@ -146,7 +146,7 @@ impl ServerCertVerifier for PinnedVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         // The root certificate is public, so any server can present it. Check that the root
         // actually signed the server's certificate.
-        let root = self.root_among(intermediates);
+        let root = self.find_pinned_root(intermediates);
         let root = root.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         let mut roots = RootCertStore::empty();
         roots.add(root.ok_or(CertificateError::UnknownIssuer)?)?;
@@ -197,8 +197,8 @@ mod tests {
         let root_key = key().unwrap();
         let manager = key().unwrap().public_key();
         let params = IssueParams { now_secs: NOW_SECS, serial: random::bytes() };
-        let leaf = params.server(&[], &manager, "c", &root_key).unwrap();
-        (params.api_root("c", &root_key).unwrap(), leaf.into())
+        let leaf = params.issue_server(&[], &manager, "c", &root_key).unwrap();
+        (params.issue_api_root("c", &root_key).unwrap(), leaf.into())
     }
 
     #[test]

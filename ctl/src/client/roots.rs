@@ -61,8 +61,13 @@ impl Client {
 
     /// Sets the external CAs that sign certificates with the current root. If the list is empty,
     /// the managers sign certificates themselves.
-    pub(crate) async fn set_external_cas(&self, external: Vec<String>) -> Result<(), CallError> {
-        self.request(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
+    pub(crate) async fn set_external_cas(
+        &self,
+        external_cas: Vec<String>,
+    ) -> Result<(), CallError> {
+        self.request(self.roots().sign_by(v1::SignByRequest { external: external_cas }))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {

@@ -5,7 +5,7 @@ use coffer_core::service::task::TaskState;
 use coffer_proto::v1::services_client::ServicesClient;
 use coffer_proto::v1::{self, LogsChunk, Task};
 use coffer_service_spec::Service;
-use coffer_service_spec::message::spec_to;
+use coffer_service_spec::message::encode_spec;
 
 use super::{
     CallError, Channel, Client, ResponseStream, all_pages, invalid_response, non_empty, require,
@@ -16,7 +16,7 @@ use crate::random;
 /// A stream of task log lines.
 pub(crate) type LogLines = ResponseStream<LogsChunk, LogsChunk>;
 
-fn service(wire: v1::Service) -> Result<Service, CallError> {
+fn decode_service(wire: v1::Service) -> Result<Service, CallError> {
     Service::try_from(wire).map_err(|error| invalid_response(error.to_string()))
 }
 
@@ -53,7 +53,7 @@ fn validate_task(task: Task) -> Result<Task, CallError> {
     }
 }
 
-fn log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
+fn validate_log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
     let has_stream = line.stream() != v1::LogStream::Unknown;
     has_stream.then_some(line).ok_or_else(|| invalid_response("a log line has no stream"))
 }
@@ -65,7 +65,7 @@ impl Client {
 
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
         let request = v1::CreateServiceRequest {
-            spec: Some(spec_to(spec)),
+            spec: Some(encode_spec(spec)),
             request_id: random::bytes::<16>().to_vec(),
         };
         let response = Box::pin(self.request(self.services().create_service(request))).await?;
@@ -84,13 +84,13 @@ impl Client {
             let page = self.request(self.services().list_services(request)).await?;
             Ok((page.services, page.next))
         };
-        all_pages("services", fetch_page).await?.into_iter().map(service).collect()
+        all_pages("services", fetch_page).await?.into_iter().map(decode_service).collect()
     }
 
     pub(crate) async fn inspect_service(&self, reference: &str) -> Result<Service, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
         let response = self.request(self.services().inspect_service(request)).await?;
-        service(response.service.ok_or_else(|| invalid_response("the service is missing"))?)
+        decode_service(response.service.ok_or_else(|| invalid_response("the service is missing"))?)
     }
 
     /// Returns a volume's status, including the containers and systemd units that use it.
@@ -109,21 +109,21 @@ impl Client {
         Ok(ResponseStream::new(&self.host, stream, true, |message: v1::ServiceAndTasks| {
             let tasks = message.tasks.into_iter().map(validate_task).collect::<Result<_, _>>()?;
             let wire = message.service.ok_or_else(|| invalid_response("the service is missing"))?;
-            Ok((service(wire)?, tasks))
+            Ok((decode_service(wire)?, tasks))
         }))
     }
 
     /// Lists a service's tasks, including finished ones that are still retained.
     pub(crate) async fn tasks(&self, service: &str) -> Result<Vec<Task>, CallError> {
-        self.tasks_of(service.to_owned(), String::new()).await
+        self.fetch_tasks(service.to_owned(), String::new()).await
     }
 
     /// Lists the tasks on a node. `self` means the node that the client is connected to.
-    pub(crate) async fn tasks_on(&self, node: &str) -> Result<Vec<Task>, CallError> {
-        self.tasks_of(String::new(), node.to_owned()).await
+    pub(crate) async fn tasks_on_node(&self, node: &str) -> Result<Vec<Task>, CallError> {
+        self.fetch_tasks(String::new(), node.to_owned()).await
     }
 
-    async fn tasks_of(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
+    async fn fetch_tasks(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
         let response = self.request(self.services().tasks(request)).await?;
         response.tasks.into_iter().map(validate_task).collect()
@@ -137,7 +137,7 @@ impl Client {
     ) -> Result<(), CallError> {
         let reference = service.id.clone();
         let expected = service.version_index;
-        let spec = Some(spec_to(spec));
+        let spec = Some(encode_spec(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };
         Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
     }
@@ -186,6 +186,6 @@ impl Client {
     ) -> Result<LogLines, CallError> {
         let request = v1::LogsRequest { reference: reference.to_owned(), follow, tail, since };
         let stream = self.request(self.services().logs(request)).await?;
-        Ok(ResponseStream::new(&self.host, stream, follow, log_line))
+        Ok(ResponseStream::new(&self.host, stream, follow, validate_log_line))
     }
 }

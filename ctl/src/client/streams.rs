@@ -77,7 +77,7 @@ impl Client {
         let call = async {
             let result = events.watch(v1::WatchEventsRequest { after, only_past, until }).await;
             result.map(|response| {
-                let forgotten_until = forgotten_until(response.metadata());
+                let forgotten_until = last_discarded_time(response.metadata());
                 response.map(|stream| (stream, forgotten_until))
             })
         };
@@ -88,7 +88,7 @@ impl Client {
 }
 
 /// Returns the time of the newest discarded event, or 0 if the daemon reports none.
-fn forgotten_until(metadata: &MetadataMap) -> i64 {
+fn last_discarded_time(metadata: &MetadataMap) -> i64 {
     let text = metadata.get(FORGOTTEN_UNTIL).and_then(|value| value.to_str().ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }

@@ -25,7 +25,7 @@ const WAITING_FOR_LEADER: &str = "waiting for the managers to elect a leader";
 const STALE_ADVICE: &str = "use --stale to read this manager's local copy";
 
 /// Awaits `call` while running `notify` concurrently.
-pub(super) async fn response<C: Future + Unpin>(
+pub(super) async fn await_with_notice<C: Future + Unpin>(
     mut call: C,
     notify: impl Future<Output = ()>,
 ) -> C::Output {
@@ -106,14 +106,14 @@ mod tests {
     #[tokio::test]
     async fn fast_response_prints_no_notice() {
         let was_notified = Cell::new(false);
-        let output = response(ready(7), async { was_notified.set(true) }).await;
+        let output = await_with_notice(ready(7), async { was_notified.set(true) }).await;
         assert_eq!((output, was_notified.get()), (7, false));
     }
 
     #[tokio::test]
     async fn slow_response_is_returned_after_notice() {
         let (sender, call) = oneshot::channel();
-        let output = response(call, async { sender.send(7).unwrap() }).await;
+        let output = await_with_notice(call, async { sender.send(7).unwrap() }).await;
         assert_eq!(output, Ok(7));
     }
 }

@@ -49,9 +49,9 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
         AccessCommand::Invite(args) => invite(host, args).await,
         AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
-            let until = expiry(host, end).await?.unwrap_or(0);
+            let until = resolve_expiry(host, end).await?.unwrap_or(0);
             let needs_confirmation = binding.names.is_all() && !yes && io::stdin().is_terminal();
-            grant(host, &binding_of(&binding, until), dry_run, needs_confirmation).await
+            grant(host, &binding_from_args(&binding, until), dry_run, needs_confirmation).await
         }
         AccessCommand::Revoke(args) => revoke(host, &args).await,
         AccessCommand::Ls(args) => list::list(host, &args).await,
@@ -71,13 +71,13 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
     }
 }
 
-fn binding_of(args: &BindingArgs, until: i64) -> Binding {
+fn binding_from_args(args: &BindingArgs, until: i64) -> Binding {
     client::binding(&args.subject, args.role, &args.names, until)
 }
 
 /// Resolves `--for` or `--until`. A duration counts from the cluster's time, so that a wrong clock
 /// on this machine cannot extend it.
-async fn expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failure> {
+async fn resolve_expiry(host: &Host, end: EndArgs) -> Result<Option<i64>, Failure> {
     let now_ns =
         if end.is_relative() { Client::connect(host).await?.who_am_i().await?.now } else { 0 };
     Ok(end.resolve(now_ns))
@@ -87,10 +87,10 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, format, name } = args;
     let needs_confirmation =
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    let until = expiry(host, end).await?.unwrap_or(0);
+    let until = resolve_expiry(host, end).await?.unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
-        Some(binding) => format!("{name} is {}.", display::role_over_names(binding)),
+        Some(binding) => format!("{name} is {}.", display::format_binding(binding)),
         None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
     if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
@@ -109,7 +109,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     }
     out::line(format_args!(
         "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{rights}",
-        human::to_the_second(expires_at)
+        human::rfc3339_seconds(expires_at)
     ))?;
     if ["coffer://127.", "coffer://[::1]"].iter().any(|loopback| line.starts_with(loopback)) {
         out::line(
@@ -122,7 +122,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
     let subject = &binding.subject;
-    let description = display::role_over_names(binding);
+    let description = display::format_binding(binding);
     let question = format!("Make {subject} {description}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
@@ -139,7 +139,7 @@ async fn grant(
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
     let subject = &binding.subject;
-    let description = display::role_over_names(binding);
+    let description = display::format_binding(binding);
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
         let before = if until == 0 {
@@ -177,15 +177,15 @@ fn match_summary(response: &GrantResponse) -> String {
 /// Revokes a binding, and warns if another binding still covers the same names.
 async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let binding = binding_of(args, 0);
+    let binding = binding_from_args(args, 0);
     let subject = &args.subject;
     client.revoke(&binding).await?;
-    out::line(format_args!("{subject} is no longer {}.", display::role_over_names(&binding)))?;
+    out::line(format_args!("{subject} is no longer {}.", display::format_binding(&binding)))?;
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
         let Some(remaining) = result.ok().and_then(|response| response.binding) else { continue };
-        let description = display::role_over_names(&remaining);
+        let description = display::format_binding(&remaining);
         let holder = &remaining.subject;
         return Ok(out::line(format_args!(
             "{subject} can still {verb} these secrets, because {holder} is {description}."
@@ -225,7 +225,7 @@ async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
 async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
-        let reach = client.reach(subject).await.unwrap_or_default();
+        let reach = client.accessible_secrets(subject).await.unwrap_or_default();
         let lines: String = reach.iter().filter_map(effects::rotation_line).collect();
         advice.extend((!lines.is_empty()).then(|| {
             format!("{subject} had access to these secrets; consider rotating them:{lines}")
@@ -237,7 +237,7 @@ async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
 async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
     let change = IdentityChange {
         name: args.name.to_string(),
-        until: expiry(host, args.end).await?,
+        until: resolve_expiry(host, args.end).await?,
         add_user: args.add_user.unwrap_or_default(),
         remove_login: args.rm_login.unwrap_or_default(),
         ..IdentityChange::default()

@@ -46,13 +46,13 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
         Some(AuditCommand::Tail(query)) => (query, CALLS, "self"),
         Some(AuditCommand::Opens(query)) => (query, &["opens"][..], "self"),
         Some(AuditCommand::Reads { name, records, query }) => {
-            return reads(host, name, records, query).await;
+            return show_reads(host, name, records, query).await;
         }
     };
     let format = LineFormat::parse(args.format.as_deref())?;
     out::until_stdout_closes(show(
         host,
-        query(&args, logs, node)?,
+        build_query(&args, logs, node)?,
         &format,
         args.cursor_file.as_deref(),
         None,
@@ -61,7 +61,7 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
 }
 
 /// Shows who has read a secret or config.
-async fn reads(
+async fn show_reads(
     host: &Host,
     name: String,
     records: bool,
@@ -83,7 +83,7 @@ async fn reads(
     if args.call.is_empty() {
         args.call = READ_CALLS.map(str::to_owned).into();
     }
-    let mut query = query(&args, &["changes", "reads", "calls", "opens"], "")?;
+    let mut query = build_query(&args, &["changes", "reads", "calls", "opens"], "")?;
     if args.lines.is_none() && !args.follow {
         query.since.get_or_insert(0);
     }
@@ -103,7 +103,7 @@ async fn reads(
 }
 
 /// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
-fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
+fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let logs = if args.changes { &["changes"] } else { logs };
     let now = clock::now_ns();
     let [since, until] =
@@ -147,7 +147,7 @@ async fn show(
         !query.follow && query.limit == 0 && query.since.is_none() && query.after.is_none();
     let mut stream = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {
-        record::header(Page::for_stdout()).print()?;
+        record::append_header(Page::for_stdout()).print()?;
     }
     let mut outcome = Ok(());
     let mut count = 0;
@@ -155,7 +155,7 @@ async fn show(
         match message {
             Some(Part::Record(record)) => {
                 if *format == LineFormat::Plain {
-                    record::row(Page::for_stdout(), &record).print()?;
+                    record::append_row(Page::for_stdout(), &record).print()?;
                 } else {
                     out::line(format.render(&record::fields(&record), String::new)?)?;
                 }

@@ -75,11 +75,11 @@ fn plain_row(cells: Vec<String>) -> Row {
 }
 
 fn timestamp(secs: u64) -> String {
-    human::to_the_second(nanos(secs))
+    human::rfc3339_seconds(nanos(secs))
 }
 
 /// Formats an expiry as `in 7 days` or `2 hours ago`.
-fn relative(secs: u64) -> String {
+fn format_relative_time(secs: u64) -> String {
     let now = clock::now_ns();
     let expires_at = nanos(secs);
     if expires_at < now {

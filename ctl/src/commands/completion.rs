@@ -39,7 +39,7 @@ compdef _coffer coffer
 const FISH: &str = "complete -c coffer -a '(coffer complete -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'\n";
 
 /// Prints the completion script for `shell`.
-pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
+pub(crate) fn print_script(shell: Shell) -> Result<(), Failure> {
     Ok(out::text(match shell {
         Shell::Bash => BASH,
         Shell::Zsh => ZSH,
@@ -51,7 +51,7 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
 /// cluster is reachable.
 pub(crate) async fn complete(host: &Host, command_line: &[String]) -> Result<(), Failure> {
     let prefix = &command_line.last().map_or_else(String::new, |word| word.replace("\\ ", " "));
-    let words = match complete::next(&args::command(), command_line) {
+    let words = match complete::complete_last_word(&args::command(), command_line) {
         Completion::Words(words) => words,
         Completion::Names(kind) => {
             timeout(TIMEOUT, names(host, kind, prefix)).await.unwrap_or(Ok(Vec::new()))?
@@ -66,7 +66,7 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
     // The certificate calls do not support stale reads.
     let is_cert = matches!(kind, Kind::Cert | Kind::CertProfile);
     let consistency = if is_cert { ReadConsistency::Newest } else { ReadConsistency::Stale };
-    let client = Client::connect(&host.reading(consistency)).await?;
+    let client = Client::connect(&host.with_consistency(consistency)).await?;
     let list_names = async |class| {
         let secrets =
             client.list_secrets(class, vec![("name".to_owned(), prefix.to_owned())]).await?;

@@ -21,7 +21,7 @@ const COLUMNS: &[Column] = &[
 pub(crate) async fn run(selection: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
     match command {
         ContextCommand::Ls(args) => list(selection, &args),
-        ContextCommand::Use { name } => choose(&name),
+        ContextCommand::Use { name } => switch_context(&name),
         ContextCommand::Rm { names } => remove(&names),
         ContextCommand::Env => env(selection).await,
     }
@@ -48,12 +48,12 @@ fn cells(name: &ContextName) -> [String; 3] {
     let login = match Session::load(name) {
         None => "logged out".to_owned(),
         Some(_) if context.session_until <= clock::now_ns() => "expired".to_owned(),
-        Some(_) => format!("until {}", human::to_the_second(context.session_until)),
+        Some(_) => format!("until {}", human::rfc3339_seconds(context.session_until)),
     };
     [context.identity, login, context.addrs.join(", ")]
 }
 
-fn choose(name: &str) -> Result<(), Failure> {
+fn switch_context(name: &str) -> Result<(), Failure> {
     let chosen = match name {
         LOCAL => None,
         name => Some(Context::load(&ContextName::parse(name)?)?.name),
@@ -78,7 +78,7 @@ fn remove(names: &[String]) -> Result<(), Failure> {
             Err(error) => errors.push(error),
         }
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 async fn env(selection: &HostSelection) -> Result<(), Failure> {

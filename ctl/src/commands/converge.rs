@@ -46,7 +46,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             let is_transient = line.starts_with("overall progress:") || line.starts_with("verify:");
             if is_transient { display.show(&line) } else { out::line(line) }?;
         }
-        if let Some(paused) = paused(&service) {
+        if let Some(paused) = paused_error(&service) {
             return Err(paused.into());
         }
         if let Some(outcome) = job_outcome(&service) {
@@ -99,7 +99,7 @@ fn monitor_period(service: &Service) -> Duration {
     Duration::from_nanos(policy.monitor_ns)
 }
 
-fn paused(service: &Service) -> Option<ServiceError> {
+fn paused_error(service: &Service) -> Option<ServiceError> {
     let update = service.update.as_ref().filter(|update| update.progress == Stage::Paused)?;
     let operation = if update.cause == Cause::Rollback { "rollback" } else { "update" };
     Some(ServiceError::Paused(operation, update.message.clone()))
@@ -291,8 +291,8 @@ mod tests {
         let rolling_back = service(1, Some(Stage::Running));
         let lines = Progress::default().observe(&rolling_back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
-        assert_eq!(paused(&rolling_back), None);
-        let message = paused(&service(1, Some(Stage::Paused))).unwrap().to_string();
+        assert_eq!(paused_error(&rolling_back), None);
+        let message = paused_error(&service(1, Some(Stage::Paused))).unwrap().to_string();
         assert_eq!(message, "service rollback paused: task x");
     }
 }

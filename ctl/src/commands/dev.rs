@@ -83,10 +83,10 @@ async fn run_demo(
     dev_dir: &DevDir,
     daemon: &mut Daemon,
 ) -> Result<(), Failure> {
-    let client = daemon.ready(host).await?;
+    let client = daemon.wait_until_ready(host).await?;
     tokio::select! {
         outcome = demo::run(&client) => outcome?,
-        died = daemon.exited() => return Err(died.into()),
+        died = daemon.wait_for_exit() => return Err(died.into()),
     }
     // An open connection would delay the daemon's shutdown.
     drop(client);
@@ -96,7 +96,7 @@ async fn run_demo(
     out::line(next_steps(host))?;
     tokio::select! {
         served = serve_console(host, dev_dir) => served,
-        died = daemon.exited() => Err(died.into()),
+        died = daemon.wait_for_exit() => Err(died.into()),
     }
 }
 
@@ -140,7 +140,7 @@ impl DevError {
         Self::CreateDir { parent: parent.to_owned(), reason: crate::human::os_error(error) }
     }
 
-    fn unready(secs: u64, error: Option<CallError>, last_lines: String) -> Self {
+    fn not_ready(secs: u64, error: Option<CallError>, last_lines: String) -> Self {
         let reason = match error {
             Some(error) => error.to_string(),
             None => "there is no socket".to_owned(),

@@ -78,25 +78,25 @@ impl Finding {
 /// Runs the checks and prints the findings.
 pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
     if args.time_flushes {
-        return Ok(flushes::time(&args.state_dir)?);
+        return Ok(flushes::time_flushes(&args.state_dir)?);
     }
     let is_json = match args.format.as_deref() {
         None | Some("" | "table") => false,
         Some("json") => true,
         Some(other) => return Err(DoctorError::Format(other.to_owned()).into()),
     };
-    let mut findings = examine(host.path(), args);
+    let mut findings = run_checks(host.path(), args);
     findings.extend(cluster::check(host).await);
     if is_json {
-        out::text(document(&findings))?;
+        out::text(findings_to_json(&findings))?;
     } else {
-        screen(Page::for_stdout(), &findings).print()?;
+        render_findings(Page::for_stdout(), &findings).print()?;
     }
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     if is_bad { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
-fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
+fn run_checks(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
     let mut findings = vec![findings::kernel(&probe::kernel()), findings::fuse(probe::fuse())];
     findings.extend(probe::user_namespaces().map(findings::user_namespaces));
     findings.push(findings::locked_memory(probe::locked_memory()));
@@ -108,12 +108,12 @@ fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
     findings.push(findings::file_system(probe::file_system(&args.state_dir).as_deref()));
     findings.push(findings::flush(flushes::measure(&args.state_dir)));
     findings.push(findings::port(probe::port(args.listen_addr), args.listen_addr));
-    findings.push(findings::state_dir(&args.state_dir, probe::entry(&args.state_dir)));
-    findings.push(findings::socket(socket, probe::entry(socket), probe::may_connect(socket)));
+    findings.push(findings::state_dir(&args.state_dir, probe::file_info(&args.state_dir)));
+    findings.push(findings::socket(socket, probe::file_info(socket), probe::may_connect(socket)));
     findings
 }
 
-fn document(findings: &[Finding]) -> String {
+fn findings_to_json(findings: &[Finding]) -> String {
     let entries: Vec<_> = findings
         .iter()
         .map(|finding| json!({ "Check": finding.check, "Grade": finding.grade.word(), "Message": finding.message, "Hint": finding.hint }))
@@ -122,7 +122,7 @@ fn document(findings: &[Finding]) -> String {
     format!("{}\n", json!({ "Healthy": !is_bad, "Findings": entries }))
 }
 
-fn screen(mut page: Page, findings: &[Finding]) -> Page {
+fn render_findings(mut page: Page, findings: &[Finding]) -> Page {
     for finding in findings {
         let (mark, tone) = match finding.grade {
             Grade::Fine => ("  ", Tone::Plain),
@@ -149,17 +149,17 @@ mod tests {
             Finding::bad("clock", "it is\nwrong", "set it"),
             Finding::unseen("socket", "closed"),
         ];
-        let page = screen(Page::default(), &findings);
+        let page = render_findings(Page::default(), &findings);
         assert_eq!(
             page.as_str(),
             "   kernel         6.18\n!! clock          it is wrong\n                  set it\n\
              ?  socket         closed\n                  run it again as root\n"
         );
-        let json: serde_json::Value = serde_json::from_str(&document(&findings)).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&findings_to_json(&findings)).unwrap();
         assert_eq!(
             (&json["Healthy"], &json["Findings"][1]["Grade"]),
             (&false.into(), &"bad".into())
         );
-        assert!(document(&findings[..1]).contains("\"Healthy\":true"));
+        assert!(findings_to_json(&findings[..1]).contains("\"Healthy\":true"));
     }
 }

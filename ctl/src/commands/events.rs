@@ -47,7 +47,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         .events(span.after, args.no_follow, span.until)
         .await
         .map_err(explain_out_of_range)?;
-    if let Some(text) = span.missing(response.forgotten_until) {
+    if let Some(text) = span.discarded_events_warning(response.forgotten_until) {
         out::error_line(text);
     }
     let mut events = response.stream;
@@ -65,7 +65,9 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         let event = match (next, newest) {
             (Some(event), None) => event,
             (Some(event), Some(newest)) if event.index <= newest => event,
-            (None, None) if !span.is_over(clock::now_ns()) => return Err(ended(last).into()),
+            (None, None) if !span.is_over(clock::now_ns()) => {
+                return Err(stream_ended_error(last).into());
+            }
             (None, None) | (_, Some(_)) => return Ok(()),
         };
         if span.is_over(event.at) {
@@ -110,7 +112,7 @@ impl Span {
     }
 
     /// Returns a warning if events in this range have been discarded.
-    fn missing(&self, forgotten_until: i64) -> Option<String> {
+    fn discarded_events_warning(&self, forgotten_until: i64) -> Option<String> {
         let is_missing = self.since.is_some_and(|since| forgotten_until >= since);
         is_missing.then(|| {
             format!(
@@ -121,7 +123,7 @@ impl Span {
     }
 }
 
-fn ended(last: Option<u64>) -> EventsError {
+fn stream_ended_error(last: Option<u64>) -> EventsError {
     last.map_or(EventsError::EndedBeforeFirstEvent, EventsError::Ended)
 }
 
@@ -171,12 +173,12 @@ impl EventFilter {
 /// Formats an event. As in Docker, JSON keys and template fields differ in capitalization.
 fn render_event(format: &LineFormat, event: &Event) -> Result<String, Failure> {
     let fields = match format {
-        LineFormat::Json => fields(event, ["scope", "time", "timeNano", "index"]),
+        LineFormat::Json => event_to_json(event, ["scope", "time", "timeNano", "index"]),
         LineFormat::Plain | LineFormat::Filled(_) => {
-            fields(event, ["Scope", "Time", "TimeNano", "Index"])
+            event_to_json(event, ["Scope", "Time", "TimeNano", "Index"])
         }
     };
-    Ok(format.render(&fields, || plain(event))?)
+    Ok(format.render(&fields, || format_plain(event))?)
 }
 
 /// Returns the object's name and changed fields.
@@ -187,7 +189,7 @@ fn attributes(event: &Event) -> Labels {
     attributes
 }
 
-fn plain(event: &Event) -> String {
+fn format_plain(event: &Event) -> String {
     let Event { at: timestamp, kind, action, id, .. } = event;
     let attributes: Vec<_> =
         attributes(event).iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -196,7 +198,7 @@ fn plain(event: &Event) -> String {
     out::printable(&format!("{timestamp} {kind} {action} {id} ({attributes})"))
 }
 
-fn fields(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value {
+fn event_to_json(event: &Event, [scope, time, nanos, index]: [&str; 4]) -> Value {
     json!({
         "Type": event.kind,
         "Action": event.action,
@@ -242,15 +244,15 @@ mod tests {
                 "{timestamp}"
             );
         }
-        assert_eq!(span.missing(now - hour - 1), None);
+        assert_eq!(span.discarded_events_warning(now - hour - 1), None);
         let text = "This manager has discarded events up to 2026-11-20T20:31:12Z. For older history, run: coffer audit --changes";
-        assert_eq!(span.missing(now).as_deref(), Some(text));
+        assert_eq!(span.discarded_events_warning(now).as_deref(), Some(text));
         let from_an_index = Span { since: None, until: None, ..span };
-        assert_eq!(from_an_index.missing(now), None);
+        assert_eq!(from_an_index.discarded_events_warning(now), None);
         assert!(from_an_index.has_begun(0) && !from_an_index.is_over(i64::MAX));
     }
 
-    fn wanted(filters: &[(&str, &str)]) -> Result<EventFilter, EventsError> {
+    fn event_filter(filters: &[(&str, &str)]) -> Result<EventFilter, EventsError> {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         EventFilter::parse(&filters.iter().map(pair).collect::<Vec<_>>())
     }
@@ -282,7 +284,7 @@ mod tests {
             (&[("type", "secret"), ("event", "remove")], "secret", "update", false),
             (&[("event", "create"), ("event", "remove")], "service", "remove", true),
         ] {
-            let accepted = wanted(filters).unwrap().accepts(&event(kind, action));
+            let accepted = event_filter(filters).unwrap().accepts(&event(kind, action));
             assert_eq!(accepted, expected, "{kind} {action} with {filters:?}");
         }
     }
@@ -298,7 +300,7 @@ mod tests {
             ),
             ("event", "", "invalid filter 'event='; use create, update, remove"),
         ] {
-            assert_eq!(wanted(&[(key, value)]).unwrap_err().to_string(), expected);
+            assert_eq!(event_filter(&[(key, value)]).unwrap_err().to_string(), expected);
         }
     }
 }

@@ -17,7 +17,7 @@ pub(super) async fn run_and_print(
             Err(error) => errors.push(error),
         }
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Calls `call` on each name or ID, and returns the results and the errors separately.

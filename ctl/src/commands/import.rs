@@ -40,7 +40,7 @@ pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failu
 }
 
 /// Converts `text` to a secret value, reusing its buffer to avoid a copy.
-fn value_of(source: &str, mut text: Zeroizing<String>) -> Result<Plaintext, ReadError> {
+fn text_to_plaintext(source: &str, mut text: Zeroizing<String>) -> Result<Plaintext, ReadError> {
     let bytes = Zeroizing::new(std::mem::take(&mut *text).into_bytes());
     Plaintext::from_bytes(Class::Secret, source, bytes)
 }

@@ -178,8 +178,10 @@ async fn fetch_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallErro
         keys = Box::pin(client.unlock_keys(false)) => return keys,
         () = Box::pin(client.until_leaderless()) => {}
     }
-    let keys =
-        Client::connect(&host.reading(ReadConsistency::Stale)).await?.unlock_keys(false).await?;
+    let keys = Client::connect(&host.with_consistency(ReadConsistency::Stale))
+        .await?
+        .unlock_keys(false)
+        .await?;
     out::error_line(MAY_BE_OLD);
     Ok(UnlockKeys { pending: None, ..keys })
 }

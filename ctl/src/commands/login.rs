@@ -146,17 +146,18 @@ async fn create_session(
     session::create_dir(&context.name)?;
     context::create_contexts_dir()?;
     let (session, ManagerResponse { body: response, addr, root }) = match method {
-        LoginMethod::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
+        LoginMethod::Ssh => Box::pin(log_in_with_ssh(&context, root, code)).await?,
         LoginMethod::Oidc(name) => {
             context.provider = Some(name);
-            Box::pin(by_oidc(&mut context, root, code, args.oidc_port.unwrap_or(0))).await?
+            Box::pin(log_in_with_oidc(&mut context, root, code, args.oidc_port.unwrap_or(0)))
+                .await?
         }
         LoginMethod::Program(credential) => {
-            Box::pin(as_program(&context, root, &credential, args)).await?
+            Box::pin(log_in_as_program(&context, root, &credential, args)).await?
         }
     };
     let context = Context {
-        addrs: addrs(addr, &context.addrs, response.other_addrs),
+        addrs: order_addrs(addr, &context.addrs, response.other_addrs),
         root,
         identity: response.identity,
         session_until: response.session_until,
@@ -168,7 +169,7 @@ async fn create_session(
         "Logged in to {} as {}, until {}.",
         context.name.as_str(),
         context.identity,
-        human::to_the_second(context.session_until)
+        human::rfc3339_seconds(context.session_until)
     ))?;
     Ok(context.name)
 }
@@ -197,7 +198,11 @@ fn login_method(
     })
 }
 
-async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSession, Failure> {
+async fn log_in_with_ssh(
+    context: &Context,
+    root: RootDigest,
+    code: &str,
+) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
     let login_client = LoginClient { context, root, session: &session };
     let ManagerResponse { body: challenge, addr, .. } = login_client.challenge(None).await?;
@@ -211,11 +216,11 @@ async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSe
         ..LoginRequest::default()
     };
     let result = login_client.log_in(Some(addr), request).await;
-    Ok((session, result.map_err(|error| refused(error, &context.ssh_key))?))
+    Ok((session, result.map_err(|error| explain_login_error(error, &context.ssh_key))?))
 }
 
 /// Logs in with OIDC, and records the provider's name in the context.
-async fn by_oidc(
+async fn log_in_with_oidc(
     context: &mut Context,
     root: RootDigest,
     code: &str,
@@ -236,7 +241,7 @@ async fn by_oidc(
 
 /// Logs in with machine credentials. Each attempt uses a new session key, because an earlier
 /// attempt may have registered its key even though the response was lost.
-async fn as_program(
+async fn log_in_as_program(
     context: &Context,
     root: RootDigest,
     credential: &Credential,
@@ -263,18 +268,18 @@ async fn as_program(
 
 fn ssh_key(context: &Context, path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(path) = path {
-        return Ok(ssh::existing(path)?);
+        return Ok(ssh::resolve_key_file(path)?);
     }
     if !context.ssh_key.as_os_str().is_empty() {
-        return Ok(ssh::existing(&context.ssh_key)?);
+        return Ok(ssh::resolve_key_file(&context.ssh_key)?);
     }
-    let Some(public_key) = ssh::first_in_agent() else { return Ok(ssh::first_in_home()?) };
+    let Some(public_key) = ssh::find_agent_key() else { return Ok(ssh::find_default_key()?) };
     let file = context.name.agent_key_file()?;
     context::write(&file, &public_key)?;
     Ok(file)
 }
 
-fn refused(error: CallError, key: &Path) -> Failure {
+fn explain_login_error(error: CallError, key: &Path) -> Failure {
     match error {
         CallError::Refused { refusal: RejectionKind::Permission, ref message }
             if message.contains("SSH") =>
@@ -291,7 +296,7 @@ fn refused(error: CallError, key: &Path) -> Failure {
 /// Orders a context's addresses. The manager that responded comes first, because the Docker CLI
 /// uses only the first address. The cluster's current addresses come next. The previously saved
 /// addresses are kept at the end, because one of them may be the only route through a firewall.
-fn addrs(responder: String, saved: &[String], others: Vec<String>) -> Vec<String> {
+fn order_addrs(responder: String, saved: &[String], others: Vec<String>) -> Vec<String> {
     let others = others.into_iter().filter(|addr| is_addr(addr)).take(ADDRS_MAX / 2);
     let mut addrs = vec![responder];
     for addr in others.chain(saved.iter().cloned()) {
@@ -339,7 +344,7 @@ mod tests {
             |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
         let others = strings(&["c:1", "$(reboot):1", "b:1"]);
         assert_eq!(
-            addrs("b:1".to_owned(), &strings(&["a:1", "b:1"]), others),
+            order_addrs("b:1".to_owned(), &strings(&["a:1", "b:1"]), others),
             ["b:1", "c:1", "a:1"]
         );
     }

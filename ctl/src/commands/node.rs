@@ -39,11 +39,11 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     let filters = parse_filters(&filter.filters, FILTERS)?;
     let ListNodesResponse { mut nodes, self_id, .. } = Client::connect(host).await?.nodes().await?;
     nodes.retain(|node| {
-        filters.admits("id", |id| node.id.starts_with(id))
-            && filters.admits("name", |name| node.hostname.starts_with(name))
-            && filters.admits("role", |role| role == node.role().word())
-            && filters.admits_labels("label", &node.engine_labels)
-            && filters.admits_labels("node.label", &node.labels)
+        filters.matches("id", |id| node.id.starts_with(id))
+            && filters.matches("name", |name| node.hostname.starts_with(name))
+            && filters.matches("role", |role| role == node.role().word())
+            && filters.matches_labels("label", &node.engine_labels)
+            && filters.matches_labels("node.label", &node.labels)
     });
     nodes.sort_by(|a, b| natural_order::compare(&a.hostname, &b.hostname));
     let rows = nodes.into_iter().map(|node| row(node, &self_id)).collect();
@@ -108,7 +108,7 @@ pub(crate) async fn inspect(
     } else {
         format.render(nodes.iter().map(document).collect())?
     })?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Returns Docker's node JSON, extended with Coffer's own fields.

@@ -81,8 +81,8 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
 }
 
 async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
-    let external = urls(&args.external_ca)?;
-    let is_external = !external.is_empty();
+    let external_cas = urls(&args.external_ca)?;
+    let is_external = !external_cas.is_empty();
     let (certificate, key) = match (&args.ca_cert, &args.ca_key) {
         (None, _) if is_external => return Err(RootError::NoExternalCertificate.into()),
         (None, None) => (String::new(), None),
@@ -97,7 +97,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         lifetime_secs: args.cert_expiry,
         waits_for_all: args.wait_for_all,
         is_compromised: args.compromised,
-        external,
+        external: external_cas,
     };
     let client = Client::connect(host).await?;
     for name in client.rotate_root(options).await? {
@@ -109,18 +109,18 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
 }
 
 /// Returns the URLs of the external CAs.
-fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
-    let urls: Option<Vec<_>> = external.iter().map(|ca| ca.url.clone()).collect();
+fn urls(external_cas: &[ExternalCa]) -> Result<Vec<String>, RootError> {
+    let urls: Option<Vec<_>> = external_cas.iter().map(|ca| ca.url.clone()).collect();
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
 /// Returns the options for the root CA rotation that switches a new cluster to an external CA, or
 /// `None` if no external CA was specified.
 pub(crate) fn external_root(
-    external: &[ExternalCa],
+    external_cas: &[ExternalCa],
 ) -> Result<Option<RootRotationOptions>, Failure> {
-    let urls = urls(external)?;
-    let files: Vec<_> = external.iter().filter_map(|ca| ca.certificate.as_deref()).collect();
+    let urls = urls(external_cas)?;
+    let files: Vec<_> = external_cas.iter().filter_map(|ca| ca.certificate.as_deref()).collect();
     match (urls.is_empty(), files.as_slice()) {
         (true, _) => Ok(None),
         (false, [file]) => Ok(Some(RootRotationOptions {
@@ -147,24 +147,24 @@ pub(crate) async fn rotate_and_wait(
 /// Sets the external CAs for the current root.
 pub(crate) async fn set_external_cas(
     client: &Client,
-    external: &[ExternalCa],
+    external_cas: &[ExternalCa],
 ) -> Result<(), Failure> {
-    let external = match external {
+    let external_cas = match external_cas {
         // `none` clears the list, so that the managers sign certificates themselves.
         [ExternalCa { url: None, .. }] => &[],
-        external => external,
+        external_cas => external_cas,
     };
     let root = client.root().await?;
-    for file in external.iter().filter_map(|ca| ca.certificate.as_deref()) {
+    for file in external_cas.iter().filter_map(|ca| ca.certificate.as_deref()) {
         if read_certificate(file)?.trim() != root.trim() {
             return Err(RootError::OtherRoot.into());
         }
     }
-    Ok(client.set_external_cas(urls(external)?).await?)
+    Ok(client.set_external_cas(urls(external_cas)?).await?)
 }
 
 fn read(path: &Path) -> Result<Plaintext, Failure> {
-    Ok(Plaintext::obtain(Class::Secret, "", Some(path))?)
+    Ok(Plaintext::read_or_prompt(Class::Secret, "", Some(path))?)
 }
 
 fn read_certificate(path: &Path) -> Result<String, Failure> {

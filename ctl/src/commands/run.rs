@@ -74,7 +74,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     service::grant_files(&client, task, [args.secrets, args.configs]).await?;
     // A secret passed in an environment variable cannot be updated without a restart. Pin its
     // version, so that a rotation never restarts the command.
-    task.settle_follow(Follow::Pinned);
+    task.set_default_follow(Follow::Pinned);
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     let id = if is_named {
         client.create_service(&spec).await?
@@ -118,7 +118,7 @@ async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u
             }
             changed = changes.changed() => {
                 let (service, tasks) = changed?;
-                if let Some(code) = code(&tasks, is_stopped)? {
+                if let Some(code) = command_exit_code(&tasks, is_stopped)? {
                     drain_output(client, id, &mut lines, printed_lines, is_stopped).await?;
                     return Ok(code);
                 }
@@ -141,7 +141,7 @@ fn report_blocker(reason: String, reported: &mut String) {
 }
 
 /// Returns the exit code of a finished task.
-fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
+fn task_exit_code(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
     let code = code.map(|code| u8::try_from(code).unwrap_or(u8::MAX));
     match code {
         Some(code) if state != TaskState::Rejected => Ok(code),
@@ -150,7 +150,7 @@ fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunErro
 }
 
 /// Returns the command's exit code, or `None` while it is running.
-fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
+fn command_exit_code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     let Some(task) = tasks.iter().max_by_key(|task| task.status_at) else {
         // The service has no task. If we scaled it to zero after a signal, the daemon has already
         // discarded the task, so return the exit code for SIGINT.
@@ -159,7 +159,7 @@ fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     if !task.current().has_ended() {
         return Ok(None);
     }
-    ended(task.current(), task.exit_code, &task.error).map(Some)
+    task_exit_code(task.current(), task.exit_code, &task.error).map(Some)
 }
 
 /// Prints the output that has not been forwarded yet. The task has exited and its log is complete,
@@ -229,7 +229,7 @@ mod tests {
             (vec![task(TaskState::Rejected, None, "no key")], false, not_started("no key", 125)),
         ] {
             let states: Vec<_> = tasks.iter().map(|task| task.current().display_name()).collect();
-            assert_eq!(code(&tasks, is_stopped), expected, "{states:?}");
+            assert_eq!(command_exit_code(&tasks, is_stopped), expected, "{states:?}");
         }
     }
 }

@@ -76,14 +76,14 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
         SharedCommand::Create(args) => create(host, class, args).await,
         SharedCommand::Ls { deleted: true, prefix, mut filters, list, read } => {
             filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
-            trash::list(&host.reading(read), class, filters, &list).await
+            trash::list(&host.with_consistency(read), class, filters, &list).await
         }
         SharedCommand::Ls { deleted: false, prefix, mut filters, list, read } => {
             filters.extend(prefix.map(|prefix| ("name".to_owned(), prefix)));
-            list::list(&host.reading(read), class, filters, &list).await
+            list::list(&host.with_consistency(read), class, filters, &list).await
         }
         SharedCommand::Inspect { pretty, format, read, references } => {
-            let host = &host.reading(read);
+            let host = &host.with_consistency(read);
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
         SharedCommand::Rm { purge: true, references } if class.is_secret() => {
@@ -100,7 +100,7 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await
         }
         SharedCommand::Versions { quiet, format, read, reference } => {
-            let host = &host.reading(read);
+            let host = &host.with_consistency(read);
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await
         }
         SharedCommand::Destroy { version, force, yes, reference } => {
@@ -162,7 +162,7 @@ fn read_values(
     if let Some(dir) = dir {
         return Ok(folder::read(class, dir)?);
     }
-    let value = Plaintext::obtain(class, &name, file)?;
+    let value = Plaintext::read_or_prompt(class, &name, file)?;
     Ok(vec![(name, value)])
 }
 

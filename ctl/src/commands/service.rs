@@ -59,10 +59,10 @@ pub(crate) fn show(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let filters = parse_filters(&filter.filters, FILTERS)?;
     services.retain(|service| {
-        filters.admits("id", |id| service.id.starts_with(id))
-            && filters.admits("name", |name| service.spec.name.as_str().starts_with(name))
-            && filters.admits("mode", |mode| mode == service.spec.mode.word())
-            && filters.admits_labels("label", service.spec.labels.as_map())
+        filters.matches("id", |id| service.id.starts_with(id))
+            && filters.matches("name", |name| service.spec.name.as_str().starts_with(name))
+            && filters.matches("mode", |mode| mode == service.spec.mode.word())
+            && filters.matches_labels("label", service.spec.labels.as_map())
     });
     let rows = services.iter().map(row).collect();
     Listing { columns: COLUMNS, rows }.print(&format)
@@ -85,7 +85,7 @@ fn row(service: &Service) -> Row {
 
 /// Formats the replica count as Docker does: `1/2`, or `1/2 (3/10 completed)` for a job.
 fn replicas(service: &Service) -> String {
-    let running = format!("{}/{}", service.running_tasks, service.tasks_at_once());
+    let running = format!("{}/{}", service.running_tasks, service.concurrent_tasks());
     let Some(job) = service.job else { return running };
     let failed = if job.failed > 0 { format!(", {} failed", job.failed) } else { String::new() };
     format!("{running} ({}/{} completed{failed})", job.completed, service.desired_tasks)
@@ -123,7 +123,7 @@ pub(crate) async fn inspect(
     } else {
         format.render(services.iter().map(|service| docker::service(service, true)).collect())?
     })?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Removes the services, and prints the name or ID of each one that was removed.
@@ -143,7 +143,7 @@ pub(crate) async fn remove_and_kill(host: &Host, references: &[String]) -> Resul
     };
     let (removed, errors) = for_each::find(references, remove).await;
     removed.iter().try_for_each(|(reference, _)| out::progress(reference))?;
-    exit::all(errors)?;
+    exit::combine_errors(errors)?;
     require_no_engines(removed.into_iter().flat_map(|(_, engines)| engines).collect())
 }
 

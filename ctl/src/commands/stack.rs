@@ -108,7 +108,7 @@ async fn show_all(host: &Host, list: &ListArgs) -> Result<(), Failure> {
 
 fn config(args: &ComposeArgs, format: JsonArgs) -> Result<(), Failure> {
     let files = read_files(args)?;
-    let (document, warnings) = compose::merged(&files, &base_dir(args), &variable, true)?;
+    let (document, warnings) = compose::merge_files(&files, &base_dir(args), &variable, true)?;
     warnings.iter().for_each(out::error_line);
     if format.is_json() {
         return Ok(out::line(document)?);
@@ -168,7 +168,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
             out::error_line(format_args!("Nothing found in stack: {stack}"));
         }
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Returns a filter that matches a stack's secrets or configs.

@@ -1,6 +1,6 @@
 //! `coffer status`: summarizes the cluster's health and suggests fixes.
 
-use coffer_core::time::approximate;
+use coffer_core::time::format_approximate_duration;
 use serde_json::json;
 
 use crate::client::{BackupState, Client, ControllerState, ManagerState, StatusResponse, Warning};
@@ -34,7 +34,7 @@ pub(crate) async fn show(
     let status = Client::connect(host).await?.status().await?;
     let now = u64::try_from(clock::now_ns() / 1_000_000_000).unwrap_or(0);
     match (is_json, controllers) {
-        (true, _) => out::text(document(&status)),
+        (true, _) => out::text(status_to_json(&status)),
         (false, true) => controllers_page(Page::for_stdout(), &status.controllers, now).print(),
         (false, false) => status_page(Page::for_stdout(), &status, now).print(),
     }?;
@@ -73,7 +73,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     status.warnings.clone()
 }
 
-fn document(status: &StatusResponse) -> String {
+fn status_to_json(status: &StatusResponse) -> String {
     let managers: Vec<_> = status
         .managers
         .iter()
@@ -197,7 +197,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
         ),
     ];
     if let Some(settings) = &status.settings {
-        let expiry = approximate(settings.cert_expiry_secs());
+        let expiry = format_approximate_duration(settings.cert_expiry_secs());
         let history = settings.task_history_limit();
         let retention = coffer_core::time::format_duration(settings.keep_deleted_secs());
         lines.push((
@@ -229,12 +229,12 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
     let secs = |nanos: i64| u64::try_from(nanos / 1_000_000_000).unwrap_or_default();
     let ago = |nanos: i64| match secs(nanos) {
         0 => "-".to_owned(),
-        then => format!("{} ago", approximate(now.saturating_sub(then))),
+        then => format!("{} ago", format_approximate_duration(now.saturating_sub(then))),
     };
     rows.extend(controllers.iter().map(|controller| {
         let next = match secs(controller.next_at) {
             0 => "on next change".to_owned(),
-            next_at => format!("in {}", approximate(next_at.saturating_sub(now))),
+            next_at => format!("in {}", format_approximate_duration(next_at.saturating_sub(now))),
         };
         let succeeded = ago(controller.succeeded_at);
         let failed = ago(controller.failed_at);
@@ -256,7 +256,12 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
 fn backups_text(backups: &BackupState, now: u64) -> String {
     let schedule = match backups.every_secs {
         0 => "not scheduled; see 'coffer cluster update --help'".to_owned(),
-        secs => format!("every {} to {}, {} kept", approximate(secs), backups.dir, backups.keep),
+        secs => format!(
+            "every {} to {}, {} kept",
+            format_approximate_duration(secs),
+            backups.dir,
+            backups.keep
+        ),
     };
     let verified_at = u64::try_from(backups.verified_at / 1_000_000_000).unwrap_or_default();
     match verified_at {
@@ -264,7 +269,7 @@ fn backups_text(backups: &BackupState, now: u64) -> String {
         0 => format!("{schedule}; no backup yet"),
         verified_at => format!(
             "{schedule}; last backup {} ago, at index {}",
-            approximate(now.saturating_sub(verified_at)),
+            format_approximate_duration(now.saturating_sub(verified_at)),
             backups.verified_index
         ),
     }
@@ -286,7 +291,7 @@ fn row(manager: &ManagerState, status: &StatusResponse, now: u64) -> Vec<String>
         or_dash(manager.matched.map(|index| index.to_string())),
         or_dash(replication_lag(manager, status).map(|lag| lag.to_string())),
         or_dash(manager.silent_ms.map(|silent| format!("{silent} ms"))),
-        clock_of(manager, status),
+        format_clock_offset(manager, status),
         time_left(manager.certificate_expiry, now),
     ]
 }
@@ -296,7 +301,7 @@ fn replication_lag(manager: &ManagerState, status: &StatusResponse) -> Option<u6
 }
 
 /// Formats a manager's clock offset relative to the responding manager.
-fn clock_of(manager: &ManagerState, status: &StatusResponse) -> String {
+fn format_clock_offset(manager: &ManagerState, status: &StatusResponse) -> String {
     match manager.clock_ahead_ms {
         _ if manager.node_id == status.node_id => "here".to_owned(),
         None => "-".to_owned(),
@@ -310,14 +315,14 @@ fn time_left(expires_at: u64, now: u64) -> String {
     match expires_at.saturating_sub(now) {
         _ if expires_at == 0 => "-".to_owned(),
         0 => "expired".to_owned(),
-        remaining => approximate(remaining),
+        remaining => format_approximate_duration(remaining),
     }
 }
 
 fn expiry(subject: &str, expires_at: u64, now: u64) -> String {
     match expires_at.saturating_sub(now) {
         0 => format!("{subject} has expired"),
-        remaining => format!("{subject} expires in {}", approximate(remaining)),
+        remaining => format!("{subject} expires in {}", format_approximate_duration(remaining)),
     }
 }
 
@@ -457,7 +462,7 @@ mod tests {
         (status.locked, status.autolock) = (true, true);
         let text = screen(&status, 0);
         assert!(text.contains("coffer cluster unlock") && !text.contains("Healthy"), "{text}");
-        assert!(document(&status).contains("\"Healthy\":false"));
+        assert!(status_to_json(&status).contains("\"Healthy\":false"));
         status.locked = false;
         assert!(screen(&status, 0).contains("Autolock  on"));
     }
@@ -471,7 +476,7 @@ mod tests {
             (120, "2 minutes"),
             (86_400, "24 hours"),
         ] {
-            assert_eq!(approximate(secs), expected);
+            assert_eq!(format_approximate_duration(secs), expected);
         }
     }
 
@@ -487,7 +492,7 @@ mod tests {
         status.backups.get_or_insert_default().verified_at = 1_000_000_000_000;
         let text = screen(&status, 1_180);
         assert!(text.contains("last backup 3 minutes ago") && !text.contains("verified"), "{text}");
-        assert!(document(&status).contains("\"LastVerifiedAt\":1000000000000"));
+        assert!(status_to_json(&status).contains("\"LastVerifiedAt\":1000000000000"));
     }
 
     #[test]

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use coffer_core::service::Keyword;
 use coffer_core::service::task::TaskState;
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 use coffer_proto::v1::Task;
 use coffer_service_spec::Service;
-use coffer_service_spec::message::container_from;
+use coffer_service_spec::message::decode_container;
 
 use crate::args::TaskListArgs;
 use crate::client::{CallError, Client, Labels, RejectionKind, TaskExt as _};
@@ -78,13 +78,13 @@ pub(crate) async fn list(
             TaskScope::Services(_) if matches!(format, Format::Ids) => {
                 client.tasks(reference).await
             }
-            TaskScope::Services(_) => tasks_and_waiting(&client, reference).await,
-            TaskScope::Nodes(_) => client.tasks_on(reference).await,
+            TaskScope::Services(_) => tasks_with_placeholders(&client, reference).await,
+            TaskScope::Nodes(_) => client.tasks_on_node(reference).await,
         };
         match tasks {
             Ok(mut tasks) => {
                 tasks.retain(|task| matches_filters(&filters, task));
-                rows.extend(rows_of(tasks, &RowStyle { now, no_trunc: *no_trunc, indent }));
+                rows.extend(task_rows(tasks, &RowStyle { now, no_trunc: *no_trunc, indent }));
             }
             Err(error) => errors.push(error),
         }
@@ -92,7 +92,7 @@ pub(crate) async fn list(
     if !rows.is_empty() || errors.is_empty() {
         Listing { columns: COLUMNS, rows }.print(&format)?;
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Replaces the value of each `node` filter with the node's ID. Fails if there is no such node.
@@ -113,20 +113,20 @@ async fn resolve_nodes(
     Ok(filters)
 }
 
-async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>, CallError> {
+async fn tasks_with_placeholders(client: &Client, reference: &str) -> Result<Vec<Task>, CallError> {
     let mut tasks = client.tasks(reference).await?;
     let service = client.inspect_service(reference).await?;
     if !service.spec.task.certificates.is_empty() {
         add_certificate_errors(client, reference, &mut tasks).await?;
     }
-    let waiting = waiting(&service, &tasks);
+    let waiting = placeholder_tasks(&service, &tasks);
     tasks.extend(waiting);
     Ok(tasks)
 }
 
 /// Returns a placeholder task for each slot that cannot be scheduled, with the scheduler's reason,
 /// as Docker does. `tasks` must list each slot's newest task first.
-fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
+fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let spec = &service.spec;
     if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
@@ -135,7 +135,7 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let mut occupied = BTreeSet::new();
     for task in tasks {
         let is_newest = seen.insert(task.slot);
-        let is_last = !task.is_outdated && spec.restart.condition.ends_with(task.current());
+        let is_last = !task.is_outdated && spec.restart.condition.is_final_state(task.current());
         let is_done = task.desired() == TaskState::Complete && !task.is_outdated;
         if !task.desired().has_ended() || is_done || is_newest && is_last {
             occupied.insert(task.slot);
@@ -154,13 +154,13 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     (1..=spec.replicas).filter(|slot| !occupied.contains(slot)).map(task).collect()
 }
 
-fn matches_filters(filters: &Pairs, task: &Task) -> bool {
+fn matches_filters(filters: &KeyValueFilters, task: &Task) -> bool {
     let name = format!("{}.{}", task.service_name, task.slot_or_node());
-    filters.admits("id", |id| task.id.starts_with(id))
-        && filters.admits("name", |prefix| name.starts_with(prefix))
-        && filters.admits("node", |node| node == task.node_hostname || node == task.node_id)
+    filters.matches("id", |id| task.id.starts_with(id))
+        && filters.matches("name", |prefix| name.starts_with(prefix))
+        && filters.matches("node", |node| node == task.node_hostname || node == task.node_id)
         && filters
-            .admits("desired-state", |state| state == task.desired().display_name().to_lowercase())
+            .matches("desired-state", |state| state == task.desired().display_name().to_lowercase())
 }
 
 /// Formatting options for task rows.
@@ -172,7 +172,7 @@ struct RowStyle {
 
 /// Builds rows sorted by service and slot. Within a slot, the current task comes first, followed by
 /// the older ones from newest to oldest.
-fn rows_of(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
+fn task_rows(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
             (
@@ -217,7 +217,7 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         "" => UNKNOWN_COMMAND.to_owned(),
         command => quoted(&truncate(command, SHORT_COMMAND)),
     };
-    let container = task.container.clone().and_then(|container| container_from(container).ok());
+    let container = task.container.clone().and_then(|container| decode_container(container).ok());
     let ports = container.iter().flat_map(|container| &container.ports);
     let ports =
         ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn finished_tasks_are_listed_under_their_replacement() {
         let style = RowStyle { now: 100 * SEC, no_trunc: false, indent: true };
-        let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &style) };
+        let listing = Listing { columns: COLUMNS, rows: task_rows(tasks(), &style) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
         let blank = " ".repeat(error.chars().count());
         let expected = format!(
@@ -315,16 +315,16 @@ mod tests {
             task("c", 3, TaskState::Complete, shutdown, 70),
         ];
         let slots = |service: &Service, tasks: &[Task]| -> Vec<u64> {
-            waiting(service, tasks).iter().map(|task| task.slot).collect()
+            placeholder_tasks(service, tasks).iter().map(|task| task.slot).collect()
         };
         assert!(slots(&service(""), &tasks).is_empty());
         let mut service = service(reason);
         assert_eq!(slots(&service, &tasks), [2, 3, 4]);
         service.spec.restart.condition = RestartCondition::OnFailure;
         assert_eq!(slots(&service, &tasks), [2, 4], "slot 3 has completed");
-        let pending = waiting(&service, &tasks);
+        let pending = placeholder_tasks(&service, &tasks);
         tasks.extend(pending);
-        let rows = rows_of(tasks, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
+        let rows = task_rows(tasks, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
         let expected =
             ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{reason}\"")];
         assert_eq!(rows[1].cells[..expected.len()], expected);
@@ -341,7 +341,7 @@ mod tests {
         };
         let rejected = Task { error: format!("{NOT_STARTED}{reason}"), ..rejected };
         let style = RowStyle { now: SEC, no_trunc: false, indent: true };
-        let rows = rows_of(vec![rejected, long], &style);
+        let rows = task_rows(vec![rejected, long], &style);
         assert_eq!(rows[0].cells[6], format!("\"{reason}\""));
         assert_eq!(rows[1].cells[6].chars().count(), SHORT_REASON + 2);
     }
@@ -350,14 +350,14 @@ mod tests {
     fn unknown_command_shows_placeholder() {
         let old = task("a", 1, TaskState::Shutdown, TaskState::Shutdown, 10);
         let old = Task { command: String::new(), is_outdated: true, ..old };
-        let rows = rows_of(vec![old], &RowStyle { now: SEC, no_trunc: false, indent: true });
+        let rows = task_rows(vec![old], &RowStyle { now: SEC, no_trunc: false, indent: true });
         assert_eq!(rows[0].cells[2], "(no longer known)");
     }
 
     #[test]
     fn no_trunc_shows_full_values() {
         let style = RowStyle { now: 100 * SEC, no_trunc: true, indent: false };
-        let rows = rows_of(tasks(), &style);
+        let rows = task_rows(tasks(), &style);
         let cells: Vec<_> = rows.iter().filter_map(|row| row.cells.get(1)).collect();
         assert_eq!(cells, ["web.1", "web.1", "web.1", "web.2"]);
         assert!(rows.iter().all(|row| row.cells[0].len() == 25));

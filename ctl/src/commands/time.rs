@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use coffer_core::time::{Timestamp, approximate};
+use coffer_core::time::{Timestamp, format_approximate_duration};
 use coffer_proto::v1::TimeResponse;
 use coffer_proto::v1::time_request::Change;
 use serde_json::json;
@@ -51,7 +51,7 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
         return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
     }
     if args.format.is_json() {
-        return Ok(out::line(document(&time))?);
+        return Ok(out::line(time_to_json(&time))?);
     }
     out::line(summary(&time))?;
     if time.is_ahead {
@@ -64,7 +64,7 @@ fn summary(time: &TimeResponse) -> String {
     let lead = if time.is_ahead {
         format!(
             ", {} ahead of the clocks",
-            approximate(time.now.abs_diff(time.clocks) / 1_000_000_000)
+            format_approximate_duration(time.now.abs_diff(time.clocks) / 1_000_000_000)
         )
     } else {
         String::new()
@@ -73,7 +73,11 @@ fn summary(time: &TimeResponse) -> String {
         None => "none".to_owned(),
         Some(since) if time.is_ahead => format!("since {}, until the time is right", date(since)),
         Some(since) => {
-            format!("since {}, for another {}", date(since), approximate(time.hold_left_secs))
+            format!(
+                "since {}, for another {}",
+                date(since),
+                format_approximate_duration(time.hold_left_secs)
+            )
         }
     };
     format!("Cluster  {}{lead}\nClocks   {}\nHold     {hold}", date(time.now), date(time.clocks))
@@ -81,16 +85,16 @@ fn summary(time: &TimeResponse) -> String {
 
 fn effects(time: &TimeResponse) -> String {
     if time.shortened_secs == 0 {
-        return revived(time);
+        return describe_revived_credentials(time);
     }
     format!(
         "{}\nEvery token, session and temporary role will expire {} before its current date, and some may stop\nworking. If the clocks are wrong rather than the cluster, correct them instead.",
-        revived(time),
-        approximate(time.shortened_secs)
+        describe_revived_credentials(time),
+        format_approximate_duration(time.shortened_secs)
     )
 }
 
-fn revived(time: &TimeResponse) -> String {
+fn describe_revived_credentials(time: &TimeResponse) -> String {
     if time.revived_count == 0 {
         return "No expired credential will work again if the time is set back.".to_owned();
     }
@@ -106,7 +110,7 @@ fn revived(time: &TimeResponse) -> String {
     lines.join("\n")
 }
 
-fn document(time: &TimeResponse) -> serde_json::Value {
+fn time_to_json(time: &TimeResponse) -> serde_json::Value {
     let revived = time.revived.iter().map(|credential| {
         json!({ "Description": credential.description, "ExpiresAt": date(credential.expires_at) })
     });

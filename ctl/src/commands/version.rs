@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use coffer_http::unix::Local;
+use coffer_http::unix::UnixClient;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -52,7 +52,8 @@ async fn server_version(selection: &HostSelection) -> Result<Component, String> 
         // Use the Docker-compatible `/version` endpoint. Unlike the `Status` call, it also works on
         // a node that is not in a cluster.
         DaemonAddr::Socket(path) => {
-            let response = Local::at(path.clone()).call_as(Method::GET, "/version", None).await;
+            let response =
+                UnixClient::at(path.clone()).call_as(Method::GET, "/version", None).await;
             response.map_err(|error| error.to_string())
         }
         DaemonAddr::Context(_) => {

@@ -210,7 +210,7 @@ async fn list_readers(
     }
     let statuses = statuses(&client, &selected).await?;
     let named_statuses = || selected.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
-    let rows = named_statuses().flat_map(|(volume, status)| rows_of(volume, status)).collect();
+    let rows = named_statuses().flat_map(|(volume, status)| reader_rows(volume, status)).collect();
     Listing { columns: READER_COLUMNS, rows }.print(&format)?;
     let blind_spots: BTreeSet<&String> =
         statuses.iter().flat_map(|status| &status.blind_spots).collect();
@@ -231,7 +231,7 @@ async fn list_readers(
     Ok(())
 }
 
-fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
+fn reader_rows(volume: &str, status: &VolumeStatus) -> Vec<Row> {
     let mut consumers: Vec<_> = status.consumers.iter().collect();
     consumers.sort_by(|a, b| {
         natural_order::compare(&a.node_hostname, &b.node_hostname)
@@ -278,7 +278,7 @@ async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), F
             Err(error) => errors.push(error),
         }
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 async fn remove_one(client: &Client, force: bool, reference: &str) -> Result<(), VolumeError> {

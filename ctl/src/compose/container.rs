@@ -9,7 +9,7 @@ use coffer_core::service::{
 use super::network::Networks;
 use super::yaml_node::{ComposeError, YamlNode};
 use super::{StackContext, checked_labels};
-use crate::args::{capability, parse_bytes, parse_cpus, parse_port};
+use crate::args::{normalize_capability, parse_bytes, parse_cpus, parse_port};
 
 /// The service keys that this module handles.
 pub(super) const KEYS: &[&str] = &[
@@ -42,7 +42,7 @@ pub(super) struct TopLevelResources {
     pub(super) networks: Networks,
 }
 
-fn map<'a, T>(
+fn read_optional<'a, T>(
     node: &YamlNode<'a>,
     name: &str,
     read: impl FnOnce(YamlNode<'a>) -> Result<T, ComposeError>,
@@ -66,25 +66,26 @@ pub(super) fn volume(
         });
     }
     node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
-    let name = map(node, "name", |name| name.text())?;
+    let name = read_optional(node, "name", |name| name.text())?;
     if let Some(external) = node.member("external") {
-        let legacy_name = map(&external, "name", |name| name.text())?;
+        let legacy_name = read_optional(&external, "name", |name| name.text())?;
         if legacy_name.is_some() || external.boolean()? {
             let name = legacy_name.or(name).unwrap_or_else(|| key.to_owned());
             return Ok(Volume { name, ..Volume::default() });
         }
     }
-    let options = map(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
+    let options =
+        read_optional(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
     Ok(Volume {
         name: name.unwrap_or(default_name),
         skips_copy: false,
         labels: checked_labels(node.member("labels"), context.stack)?,
-        driver: map(node, "driver", |driver| driver.text())?.unwrap_or_default(),
-        options: set(options),
+        driver: read_optional(node, "driver", |driver| driver.text())?.unwrap_or_default(),
+        options: pairs_to_map(options),
     })
 }
 
-fn set(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
+fn pairs_to_map(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
 }
 
@@ -94,14 +95,15 @@ pub(super) fn read(
     context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
-    let texts = |name: &str| Ok(map(node, name, |member| member.texts())?.unwrap_or_default());
+    let texts =
+        |name: &str| Ok(read_optional(node, name, |member| member.texts())?.unwrap_or_default());
     let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
     let (limits, reserved) = match &resources {
         Some(resources) => read_resources(resources)?,
         None => Default::default(),
     };
     let mut mounts = Vec::new();
-    for mount in map(node, "volumes", |list| list.list())?.unwrap_or_default() {
+    for mount in read_optional(node, "volumes", |list| list.list())?.unwrap_or_default() {
         mounts.push(read_mount(&mount, top_level)?);
     }
     if let Some(tmpfs) = node.member("tmpfs") {
@@ -112,7 +114,7 @@ pub(super) fn read(
         }
     }
     let mut ports = Vec::new();
-    for port in map(node, "ports", |list| list.list())?.unwrap_or_default() {
+    for port in read_optional(node, "ports", |list| list.list())?.unwrap_or_default() {
         ports.push(read_port(&port, warnings)?);
     }
     let hosts = match node.member("extra_hosts") {
@@ -130,8 +132,8 @@ pub(super) fn read(
         limits,
         reserved: Reserved { nano_cpus: reserved.nano_cpus, memory_bytes: reserved.memory_bytes },
         privileges: Privileges {
-            added: texts("cap_add")?.iter().map(|name| capability(name)).collect(),
-            dropped: texts("cap_drop")?.iter().map(|name| capability(name)).collect(),
+            added: texts("cap_add")?.iter().map(|name| normalize_capability(name)).collect(),
+            dropped: texts("cap_drop")?.iter().map(|name| normalize_capability(name)).collect(),
             groups: texts("group_add")?,
         },
         dns: DnsConfig {
@@ -140,12 +142,15 @@ pub(super) fn read(
             search: texts("dns_search")?,
             options: texts("dns_opt")?,
         },
-        sysctls: set(map(node, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default()),
-        ulimits: map(node, "ulimits", |ulimits| read_ulimits(&ulimits))?.unwrap_or_default(),
-        is_read_only: map(node, "read_only", |flag| flag.boolean())?.unwrap_or(false),
-        init: map(node, "init", |flag| flag.boolean())?,
+        sysctls: pairs_to_map(
+            read_optional(node, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default(),
+        ),
+        ulimits: read_optional(node, "ulimits", |ulimits| read_ulimits(&ulimits))?
+            .unwrap_or_default(),
+        is_read_only: read_optional(node, "read_only", |flag| flag.boolean())?.unwrap_or(false),
+        init: read_optional(node, "init", |flag| flag.boolean())?,
         has_no_health_check: has_no_health_check(node)?,
-        oom_score_adj: map(node, "oom_score_adj", |score| {
+        oom_score_adj: read_optional(node, "oom_score_adj", |score| {
             score.text()?.parse().map_err(|_| score.type_error("a whole number from -1000 to 1000"))
         })?
         .unwrap_or(0),
@@ -175,12 +180,15 @@ pub(super) fn read_streams(
     node: &YamlNode<'_>,
     options: &mut ContainerOptions,
 ) -> Result<(), ComposeError> {
-    options.has_tty = map(node, "tty", |flag| flag.boolean())?.unwrap_or(false);
-    options.is_stdin_open = map(node, "stdin_open", |flag| flag.boolean())?.unwrap_or(false);
+    options.has_tty = read_optional(node, "tty", |flag| flag.boolean())?.unwrap_or(false);
+    options.is_stdin_open =
+        read_optional(node, "stdin_open", |flag| flag.boolean())?.unwrap_or(false);
     if let Some(log) = node.member("logging") {
         log.check_keys(&["driver", "options"])?;
-        options.log.name = map(&log, "driver", |name| name.text())?.unwrap_or_default();
-        options.log.options = set(map(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default());
+        options.log.name = read_optional(&log, "driver", |name| name.text())?.unwrap_or_default();
+        options.log.options = pairs_to_map(
+            read_optional(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default(),
+        );
     }
     Ok(())
 }
@@ -196,11 +204,11 @@ pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), Co
             }
         }
         limits.check_keys(&["cpus", "memory", "pids"])?;
-        let cpus = map(&limits, "cpus", |cpus| {
+        let cpus = read_optional(&limits, "cpus", |cpus| {
             parse_cpus(&cpus.text()?).map_err(|_| cpus.type_error("a number of CPUs such as 0.5"))
         });
-        let memory = map(&limits, "memory", |memory| memory.bytes());
-        let pids = map(&limits, "pids", |pids| pids.number());
+        let memory = read_optional(&limits, "memory", |memory| memory.bytes());
+        let pids = read_optional(&limits, "pids", |pids| pids.number());
         let nano_cpus = cpus?;
         let memory = memory?;
         let pids = pids?;
@@ -210,8 +218,8 @@ pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), Co
             pids: pids.unwrap_or(0),
         })
     };
-    let limits = map(node, "limits", read)?.unwrap_or_default();
-    Ok((limits, map(node, "reservations", read)?.unwrap_or_default()))
+    let limits = read_optional(node, "limits", read)?.unwrap_or_default();
+    Ok((limits, read_optional(node, "reservations", read)?.unwrap_or_default()))
 }
 
 fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
@@ -294,20 +302,20 @@ fn read_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Moun
         "consistency",
     ])?;
     let source = read_source(node, top_level)?;
-    let target = map(node, "target", |target| target.text())?;
+    let target = read_optional(node, "target", |target| target.text())?;
     let target = target.ok_or_else(|| node.type_error("a mapping with a target"))?;
-    let is_read_only = map(node, "read_only", |flag| flag.boolean())?.unwrap_or(false);
+    let is_read_only = read_optional(node, "read_only", |flag| flag.boolean())?.unwrap_or(false);
     Ok(Mount { target, is_read_only, source })
 }
 
 fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Source, ComposeError> {
-    let source = map(node, "source", |source| source.text())?;
-    match map(node, "type", |kind| kind.text())?.as_deref() {
+    let source = read_optional(node, "source", |source| source.text())?;
+    match read_optional(node, "type", |kind| kind.text())?.as_deref() {
         Some("bind") => {
             let path = source.ok_or_else(|| node.type_error("a mapping with a source"))?;
             let propagation = node.member("bind").map(|bind| {
                 bind.check_keys(&["propagation"])?;
-                map(&bind, "propagation", |member| member.text())
+                read_optional(&bind, "propagation", |member| member.text())
             });
             let propagation = propagation.transpose()?.flatten().unwrap_or_default();
             Ok(Source::Bind { path, propagation })
@@ -315,7 +323,7 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Sou
         Some("volume") => {
             let skips_copy = node.member("volume").map(|volume| {
                 volume.check_keys(&["nocopy"])?;
-                map(&volume, "nocopy", |member| member.boolean())
+                read_optional(&volume, "nocopy", |member| member.boolean())
             });
             let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
             let volume = source.map(|name| find_volume(&name, node, top_level)).transpose()?;
@@ -323,9 +331,11 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Sou
         }
         Some("tmpfs") => {
             let tmpfs = node.member("tmpfs");
-            let bytes = tmpfs.as_ref().map(|tmpfs| map(tmpfs, "size", |member| member.bytes()));
-            let mode =
-                tmpfs.as_ref().map(|tmpfs| map(tmpfs, "mode", |member| member.small_number()));
+            let bytes =
+                tmpfs.as_ref().map(|tmpfs| read_optional(tmpfs, "size", |member| member.bytes()));
+            let mode = tmpfs
+                .as_ref()
+                .map(|tmpfs| read_optional(tmpfs, "mode", |member| member.small_number()));
             let bytes = bytes.transpose()?.flatten().unwrap_or(0);
             let mode = mode.transpose()?.flatten().unwrap_or(0);
             Ok(Source::Tmpfs { bytes, mode })
@@ -350,7 +360,7 @@ fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, Co
     let text = if node.is_mapping() {
         node.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
         let text = |name: &str, default: &str| {
-            map(node, name, |member| member.text())
+            read_optional(node, name, |member| member.text())
                 .map(|text| text.unwrap_or_else(|| default.to_owned()))
         };
         has_mesh = text("mode", "ingress")? == "ingress";

@@ -20,7 +20,7 @@ impl Networks {
     ) -> Result<Self, ComposeError> {
         let mut names = BTreeMap::from([(DEFAULT.to_owned(), format!("{stack}_{DEFAULT}"))]);
         for (key, node) in members {
-            names.insert(key.to_owned(), name_of(key, &node, stack)?);
+            names.insert(key.to_owned(), network_name(key, &node, stack)?);
             warn_about_ignored_keys(
                 &node,
                 &["name", "external", "driver", "attachable"],
@@ -31,7 +31,7 @@ impl Networks {
     }
 
     /// Returns a service's network mode and attachments.
-    pub(super) fn of_service(
+    pub(super) fn read_service_networks(
         &self,
         key: &str,
         service: &YamlNode<'_>,
@@ -68,7 +68,8 @@ impl Networks {
         let mut attachments = Vec::new();
         for (network_key, mut aliases) in joined {
             let name = self.0.get(&network_key).ok_or_else(|| {
-                service.refused(format_args!("network {network_key} is not defined in the file"))
+                service
+                    .value_error(format_args!("network {network_key} is not defined in the file"))
             })?;
             if let Some(predefined) = Network::predefined(name) {
                 network = predefined;
@@ -76,13 +77,13 @@ impl Networks {
             }
             aliases.push(key.to_owned());
             let attachment = Attachment::parse(name.clone(), aliases);
-            attachments.push(attachment.map_err(|error| service.refused(error))?);
+            attachments.push(attachment.map_err(|error| service.value_error(error))?);
         }
         Ok((network, attachments))
     }
 }
 
-fn name_of(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
+fn network_name(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
     let name_in = |node: &YamlNode<'_>| node.member("name").map(|name| name.text()).transpose();
     // Treat an empty name as missing, because an unset variable expands to an empty string.
     let name = name_in(node)?.filter(|name| !name.is_empty());

@@ -93,14 +93,14 @@ pub(super) fn read(
             signal: parse_optional(node, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
             grace_ns: node
                 .member("stop_grace_period")
-                .map(|time| time.time())
+                .map(|time| time.duration_ns())
                 .transpose()?
                 .unwrap_or(default.grace_ns),
         },
         health: node.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
         ..TaskSpec::default()
     };
-    let mut start = read_start(key, node, top_level, context, warnings)?;
+    let mut start = read_image_and_options(key, node, top_level, context, warnings)?;
     if start.image.is_empty() {
         // Without an image, the entrypoint is just the start of the command.
         let entrypoint = std::mem::take(&mut start.entrypoint);
@@ -109,15 +109,15 @@ pub(super) fn read(
             return Err(node.type_error("a service with an image or a command"));
         }
     }
-    task.set_start(start).map_err(|error| node.refused(error))?;
+    task.set_launch_settings(start).map_err(|error| node.value_error(error))?;
     let extension = node.member("x-coffer");
     let registry =
         extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
     let name = ServiceName::parse(&format!("{}_{key}", context.stack));
-    let mut spec = ServiceSpec::of(name.map_err(|error| node.refused(error))?, task);
+    let mut spec = ServiceSpec::of(name.map_err(|error| node.value_error(error))?, task);
     if let Some(rule) = node.member("restart") {
         // `deploy.restart_policy` overrides this if both are set.
-        spec.restart = plain_restart(&rule)?;
+        spec.restart = read_short_restart(&rule)?;
     }
     match node.member("deploy") {
         Some(deploy) => read_deploy(&deploy, context.stack, &mut spec)?,
@@ -137,7 +137,7 @@ fn words(node: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
 
 /// Parses a service's image and container options. For a service without an image, only the
 /// resource limits apply.
-fn read_start(
+fn read_image_and_options(
     key: &str,
     node: &YamlNode<'_>,
     top_level: &TopLevelResources,
@@ -172,11 +172,11 @@ fn read_start(
         warnings.extend(node.member("networks").map(ignored));
     } else {
         *options = container::read(node, top_level, context, warnings)?;
-        (options.network, options.networks) = top_level.networks.of_service(key, node, warnings)?;
+        (options.network, options.networks) =
+            top_level.networks.read_service_networks(key, node, warnings)?;
     }
     container::read_streams(node, options)?;
-    warnings
-        .extend(start.drop_streams_of_command().map(|reason| format!("{}: {reason}", node.path())));
+    warnings.extend(start.drop_stream_options().map(|reason| format!("{}: {reason}", node.path())));
     Ok(start)
 }
 
@@ -188,7 +188,7 @@ fn parse_optional<T, E: std::fmt::Display>(
 ) -> Result<Option<T>, ComposeError> {
     let member =
         node.member(name).filter(|member| !member.text().is_ok_and(|text| text.is_empty()));
-    member.map(|member| member.parsed(parse)).transpose()
+    member.map(|member| member.parse_with(parse)).transpose()
 }
 
 fn check_service_keys(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeError> {
@@ -243,7 +243,7 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         "start_interval",
         "disable",
     ])?;
-    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
     let is_off = node.member("disable").map(|flag| flag.boolean()).transpose()?.unwrap_or(false);
     let shell_command = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
     let test = match node.member("test") {
@@ -308,7 +308,7 @@ fn read_deploy(
     spec.update = rules("update_config")?;
     spec.rollback = rules("rollback_config")?;
     if let Some(policy) = node.member("restart_policy") {
-        spec.restart = restart(&policy)?;
+        spec.restart = read_restart_policy(&policy)?;
     }
     match node.member("placement") {
         Some(placement) => read_placement(&placement, spec),
@@ -325,7 +325,7 @@ fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
         "max_failure_ratio",
         "order",
     ])?;
-    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
     let action = node.member("failure_action");
     let action = action.map(|action| action.word("pause, continue or rollback")).transpose()?;
     let order = node.member("order");
@@ -345,7 +345,7 @@ fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
 
 /// Parses the short restart syntax: `no`, `always`, `unless-stopped`, `on-failure` or
 /// `on-failure:3`.
-fn plain_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
+fn read_short_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     let text = node.text()?;
     let (word, attempts) = text.split_once(':').unwrap_or((&text, "0"));
     let condition = match word {
@@ -359,9 +359,9 @@ fn plain_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     Ok(RestartPolicy { condition, attempts_max, ..RestartPolicy::default() })
 }
 
-fn restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
+fn read_restart_policy(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     node.check_keys(&["condition", "delay", "max_attempts", "window"])?;
-    let time = |name: &str| node.member(name).map(|time| time.time()).transpose();
+    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
     let condition = node.member("condition");
     let condition = condition.map(|member| member.word("none, on-failure or any")).transpose()?;
     let attempts = node.member("max_attempts").map(|number| number.small_number()).transpose()?;
@@ -388,7 +388,7 @@ fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), Com
         preferences.push(format!("spread={}", spread.text()?));
     }
     let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
-    let placement = placement.map_err(|error| node.refused(error))?;
+    let placement = placement.map_err(|error| node.value_error(error))?;
     spec.placement = Placement { max_per_node: max.unwrap_or(0), ..placement };
     Ok(())
 }
@@ -403,7 +403,7 @@ fn read_extension(
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
     let signal = parse_optional(node, "secret_signal", Signal::parse)?;
     task.follow =
-        Follow::new(update.unwrap_or_default(), signal).map_err(|error| node.refused(error))?;
+        Follow::new(update.unwrap_or_default(), signal).map_err(|error| node.value_error(error))?;
     if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
     }
@@ -423,7 +423,7 @@ fn read_extension(
 /// Parses a certificate, given as a `--cert` value or as a mapping with the same fields.
 fn certificate(node: &YamlNode<'_>) -> Result<CertificateGrant, ComposeError> {
     if node.is_text() {
-        return node.parsed(cert_grant::parse);
+        return node.parse_with(cert_grant::parse);
     }
     let mut fields = Vec::new();
     for (name, member) in node.members()? {
@@ -431,7 +431,7 @@ fn certificate(node: &YamlNode<'_>) -> Result<CertificateGrant, ComposeError> {
             if ["dns", "ip"].contains(&name) { member.texts()? } else { vec![member.text()?] };
         fields.extend(values.into_iter().map(|value| (name, value)));
     }
-    cert_grant::from_fields(&fields).map_err(|error| node.refused(error))
+    cert_grant::from_fields(&fields).map_err(|error| node.value_error(error))
 }
 
 /// Parses a service's secrets or configs, in the short or long syntax.
@@ -462,9 +462,11 @@ fn grants(
             }
         });
         let field =
-            node.member("field").map(|member| member.parsed(FieldName::parse)).transpose()?;
+            node.member("field").map(|member| member.parse_with(FieldName::parse)).transpose()?;
         let target = match (text("target")?, &field) {
-            (None, Some(field)) => grant::target_of(field).map_err(|error| node.refused(error))?,
+            (None, Some(field)) => {
+                grant::default_field_target(field).map_err(|error| node.value_error(error))?
+            }
             (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
         };
         Ok(GrantRequest {

@@ -55,7 +55,7 @@ fn variables(name: &str) -> Option<String> {
 fn document(texts: &[&str], is_shown: bool) -> Result<Value, ComposeError> {
     let file = |text: &&str| File { name: "f".to_owned(), text: (*text).to_owned().into() };
     let files: Vec<_> = texts.iter().map(file).collect();
-    merged(&files, Path::new("/dir"), &variables, is_shown).map(|(document, _)| document)
+    merge_files(&files, Path::new("/dir"), &variables, is_shown).map(|(document, _)| document)
 }
 
 fn stack(text: &str) -> Result<Stack, ComposeError> {
@@ -69,7 +69,10 @@ fn service_spec_matches_compose_file() {
     let [web, job] = &stack.services[..] else { panic!("expected two services") };
     let spec = &web.spec;
     let task = &spec.task;
-    assert_eq!((spec.name.as_str(), task.start().image.as_str()), ("shop_web", "nginx:1.27"));
+    assert_eq!(
+        (spec.name.as_str(), task.launch_settings().image.as_str()),
+        ("shop_web", "nginx:1.27")
+    );
     assert_eq!(task.command, ["nginx", "-g", "daemon off;$"]);
     assert_eq!(task.env, ["A=1", "B=no", "HOST=here"]);
     assert_eq!((spec.replicas, task.stop.grace_ns), (3, 90 * SEC));
@@ -312,7 +315,7 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
     };
     let joined: Vec<_> = stack.services.iter().map(joined).collect();
     assert_eq!(joined, [vec!["shop_default:db"], vec!["shop_inner:www,web", "proxy:web"], vec![]]);
-    let options = stack.services[0].spec.task.start().options;
+    let options = stack.services[0].spec.task.launch_settings().options;
     assert_eq!(
         (options.log.name.as_str(), options.log.options.len(), options.has_tty),
         ("local", 1, true)

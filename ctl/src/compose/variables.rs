@@ -33,18 +33,18 @@ impl<'a> Variables<'a> {
     }
 
     /// Expands the variables in every string of a document.
-    pub(super) fn fill(&mut self, document: &mut Value) -> Result<(), ComposeError> {
+    pub(super) fn expand_document(&mut self, document: &mut Value) -> Result<(), ComposeError> {
         let Some(parts) = document.as_object_mut() else { return Ok(()) };
         for (name, part) in parts.iter_mut().filter(|(name, _)| PARTS.contains(&name.as_str())) {
-            self.fill_below(name, part)?;
+            self.expand_value(name, part)?;
         }
         Ok(())
     }
 
-    fn fill_below(&mut self, path: &str, value: &mut Value) -> Result<(), ComposeError> {
+    fn expand_value(&mut self, path: &str, value: &mut Value) -> Result<(), ComposeError> {
         match value {
             Value::String(text) => {
-                let filled = self.filled(text, 0).map_err(|error| match error {
+                let filled = self.expand_text(text, 0).map_err(|error| match error {
                     ExpandError::Syntax => ComposeError::Variable { path: path.to_owned() },
                     ExpandError::Missing { name, reason } => {
                         ComposeError::VariableMissing { name, reason }
@@ -55,7 +55,7 @@ impl<'a> Variables<'a> {
             }
             Value::Array(list) => {
                 for (index, value) in list.iter_mut().enumerate() {
-                    self.fill_below(&format!("{path}.[{index}]"), value)?;
+                    self.expand_value(&format!("{path}.[{index}]"), value)?;
                 }
             }
             Value::Object(members) => {
@@ -63,7 +63,7 @@ impl<'a> Variables<'a> {
                 let expandable =
                     members.iter_mut().filter(|(name, _)| !(is_secret && *name == "content"));
                 for (name, value) in expandable {
-                    self.fill_below(&format!("{path}.{name}"), value)?;
+                    self.expand_value(&format!("{path}.{name}"), value)?;
                 }
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -71,7 +71,7 @@ impl<'a> Variables<'a> {
         Ok(())
     }
 
-    fn filled(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
+    fn expand_text(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
         while let Some((before, after)) = rest.split_once('$') {
@@ -82,12 +82,12 @@ impl<'a> Variables<'a> {
                     after.strip_prefix('$').unwrap_or_default()
                 }
                 Some('{') => {
-                    let (body, after) = braced(after).ok_or(ExpandError::Syntax)?;
-                    filled.push_str(&self.expanded(body, depth)?);
+                    let (body, after) = split_braced(after).ok_or(ExpandError::Syntax)?;
+                    filled.push_str(&self.expand_reference(body, depth)?);
                     after
                 }
                 _ => {
-                    let (name, after) = name_of(after).ok_or(ExpandError::Syntax)?;
+                    let (name, after) = split_name(after).ok_or(ExpandError::Syntax)?;
                     filled.push_str(&self.value(name));
                     after
                 }
@@ -98,11 +98,11 @@ impl<'a> Variables<'a> {
     }
 
     /// Expands the contents of `${...}`, which are a name and an optional modifier.
-    fn expanded(&mut self, body: &str, depth: usize) -> Result<String, ExpandError> {
+    fn expand_reference(&mut self, body: &str, depth: usize) -> Result<String, ExpandError> {
         if depth == DEPTH_MAX {
             return Err(ExpandError::Syntax);
         }
-        let (name, modifier) = name_of(body).ok_or(ExpandError::Syntax)?;
+        let (name, modifier) = split_name(body).ok_or(ExpandError::Syntax)?;
         let current = (self.lookup)(name);
         let (current, modifier) = match modifier.strip_prefix(':') {
             // With a colon, an empty variable counts as unset.
@@ -118,7 +118,7 @@ impl<'a> Variables<'a> {
         match (operator, current) {
             (None, _) => Ok(self.value(name)),
             (Some('-' | '?'), Some(value)) => Ok(value),
-            (Some('-'), None) | (Some('+'), Some(_)) => self.filled(word, depth + 1),
+            (Some('-'), None) | (Some('+'), Some(_)) => self.expand_text(word, depth + 1),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
                 Err(ExpandError::Missing { name: name.to_owned(), reason: word.to_owned() })
@@ -143,7 +143,7 @@ impl<'a> Variables<'a> {
 }
 
 /// Splits `{A:-{x}}rest` into the text inside the outer braces and the rest.
-fn braced(text: &str) -> Option<(&str, &str)> {
+fn split_braced(text: &str) -> Option<(&str, &str)> {
     let mut depth = 0_usize;
     for (offset, c) in text.char_indices() {
         match c {
@@ -157,7 +157,7 @@ fn braced(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Splits off a leading variable name.
-fn name_of(text: &str) -> Option<(&str, &str)> {
+fn split_name(text: &str) -> Option<(&str, &str)> {
     let is_name = |c: char| c == '_' || c.is_ascii_alphanumeric();
     let end = text.find(|c| !is_name(c)).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
@@ -197,10 +197,10 @@ mod tests {
             ("${A!x}", Err(ExpandError::Syntax)),
             ("${A b}", Err(ExpandError::Syntax)),
         ] {
-            let filled = Variables::new(&lookup, false).filled(text, 0);
+            let filled = Variables::new(&lookup, false).expand_text(text, 0);
             assert_eq!(filled, expected.map(str::to_owned), "{text}");
         }
         let deep = format!("{}x{}", "${N:-".repeat(9), "}".repeat(9));
-        assert_eq!(Variables::new(&lookup, false).filled(&deep, 0), Err(ExpandError::Syntax));
+        assert_eq!(Variables::new(&lookup, false).expand_text(&deep, 0), Err(ExpandError::Syntax));
     }
 }

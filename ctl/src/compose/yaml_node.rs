@@ -131,7 +131,7 @@ impl<'a> YamlNode<'a> {
     }
 
     /// Parses a duration into nanoseconds.
-    pub(super) fn time(&self) -> Result<u64, ComposeError> {
+    pub(super) fn duration_ns(&self) -> Result<u64, ComposeError> {
         let parsed = self.value.as_str().and_then(|text| parse_duration(text).ok());
         parsed.ok_or_else(|| self.type_error("a duration such as 10s or 1m30s"))
     }
@@ -142,14 +142,14 @@ impl<'a> YamlNode<'a> {
     }
 
     /// Parses a string with `parse`, adding the path to any error.
-    pub(super) fn parsed<T, E: Display>(
+    pub(super) fn parse_with<T, E: Display>(
         &self,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<T, ComposeError> {
-        parse(&self.text()?).map_err(|error| self.refused(error))
+        parse(&self.text()?).map_err(|error| self.value_error(error))
     }
 
-    pub(super) fn refused(&self, reason: impl Display) -> ComposeError {
+    pub(super) fn value_error(&self, reason: impl Display) -> ComposeError {
         ComposeError::Refused { path: self.path().to_owned(), reason: reason.to_string() }
     }
 

@@ -52,7 +52,7 @@ impl HostSelection {
     /// Returns the selected daemon, local or remote.
     pub(crate) fn host(&self) -> Result<Host, SelectionError> {
         match self.remote_name() {
-            Some(name) => Ok(Host::of(Context::load(&ContextName::parse(&name)?)?)),
+            Some(name) => Ok(Host::from_context(Context::load(&ContextName::parse(&name)?)?)),
             None => Ok(self.socket()?),
         }
     }

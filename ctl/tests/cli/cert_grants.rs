@@ -1,7 +1,7 @@
 //! Tests for `--cert` on services and volumes, using the fake daemon.
 
 use crate::fake::Fake;
-use crate::verbs::printed;
+use crate::verbs::successful_run;
 
 /// Runs a command whose arguments contain no spaces, and returns its error output if it fails.
 fn run(fake: &Fake, line: &str) -> Result<(), String> {
@@ -78,7 +78,7 @@ fn volume_may_contain_only_certificates() {
     let fake = Fake::start();
     let list = || fake.run(&["volume", "ls", "--format", "{{.Name}}: {{.Certificates}}"], b"");
     run(&fake, "volume create -d shop --cert a --cert b").unwrap();
-    assert_eq!(list(), printed("shop: a, b\n"));
+    assert_eq!(list(), successful_run("shop: a, b\n"));
     run(&fake, "volume update -d shop --cert-rm a --cert-add c").unwrap();
-    assert_eq!(list(), printed("shop: b, c\n"));
+    assert_eq!(list(), successful_run("shop: b, c\n"));
 }

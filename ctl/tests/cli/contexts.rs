@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::support::{Run, Scratch, coffer, run};
-use crate::verbs::printed;
+use crate::verbs::successful_run;
 
 /// A user who has the contexts `prod` and `test` and is logged out of both.
 struct User(Scratch);
@@ -37,7 +37,7 @@ impl User {
 #[test]
 fn precedence_is_flags_then_environment_then_current_context() {
     let user = User::new();
-    assert_eq!(user.run_line("context use prod"), printed("prod\n"));
+    assert_eq!(user.run_line("context use prod"), successful_run("prod\n"));
     let host = ("COFFER_HOST", "unix:///env");
     let context = ("COFFER_CONTEXT", "test");
     for (variables, line, expected) in [
@@ -65,14 +65,14 @@ fn contexts_can_be_listed_selected_and_removed() {
                  local                             unix:///run/coffer/coffer.sock\n\
                  prod      alice      logged out   prod:2376, b:1\n\
                  test *    alice      logged out   test:2376, b:1\n";
-    assert_eq!(user.run_line("context ls"), printed(table));
+    assert_eq!(user.run_line("context ls"), successful_run(table));
     let env = user.run_line_with(&[("XDG_RUNTIME_DIR", "/run/it's")], "context env").stdout;
     assert!(env.contains("=1\nexport DOCKER_CERT_PATH='/run/it'\\''s/coffer/test'\n"), "{env}");
     assert!(env.contains("\nunset BAO_ADDR "), "{env}");
     assert!(env.ends_with("\nunset VAULT_ADDR VAULT_CACERT VAULT_TOKEN\n"), "{env}");
-    assert_eq!(user.run_line("context rm test"), printed("test\n"));
+    assert_eq!(user.run_line("context rm test"), successful_run("test\n"));
     let remaining = user.run_line("context ls --format {{.Name}}:{{.Current}}");
-    assert_eq!(remaining, printed("local:true\nprod:false\n"));
+    assert_eq!(remaining, successful_run("local:true\nprod:false\n"));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::support::{Scratch, install, run};
 
 /// Creates a directory containing `coffer`, a runtime directory, and `script` installed as
 /// `cofferd`.
-fn installed(script: Option<&str>) -> Scratch {
+fn install_programs(script: Option<&str>) -> Scratch {
     let scratch = Scratch::new();
     install(Path::new(env!("CARGO_BIN_EXE_coffer")), &scratch.path("coffer"));
     fs::create_dir(scratch.path("run")).expect("create the runtime directory");
@@ -28,7 +28,7 @@ fn dev(scratch: &Scratch, args: &[&str]) -> Command {
     command
 }
 
-fn leftovers(scratch: &Scratch) -> usize {
+fn count_leftovers(scratch: &Scratch) -> usize {
     fs::read_dir(scratch.path("run")).expect("read the runtime directory").count()
 }
 
@@ -36,7 +36,7 @@ fn leftovers(scratch: &Scratch) -> usize {
 fn demo_runs_to_completion_and_cleans_up() {
     let fake = Fake::start();
     let notes = Scratch::new();
-    let scratch = installed(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
+    let scratch = install_programs(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
     let run = run(dev(&scratch, &["--exit"]), b"");
     assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{}", run.stdout);
     let mut parts = vec![
@@ -61,7 +61,7 @@ fn demo_runs_to_completion_and_cleans_up() {
     for part in parts {
         assert!(run.stdout.contains(part), "{part:?} in {}", run.stdout);
     }
-    assert_eq!(leftovers(&scratch), 0);
+    assert_eq!(count_leftovers(&scratch), 0);
     let daemon_args = fs::read_to_string(notes.path("args")).unwrap();
     assert!(daemon_args.contains("--listen-addr 127.0.0.1:0 --log-level warn"), "{daemon_args}");
     assert_eq!(
@@ -75,7 +75,7 @@ fn demo_runs_to_completion_and_cleans_up() {
 fn cluster_stays_up_until_signaled() {
     let fake = Fake::start();
     let notes = Scratch::new();
-    let scratch = installed(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
+    let scratch = install_programs(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
     for signal in [Signal::INT, Signal::TERM] {
         let mut command = dev(&scratch, &[]);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -94,24 +94,25 @@ fn cluster_stays_up_until_signaled() {
         output.read_to_string(&mut rest).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(0), "{signal:?}");
         assert!(rest.ends_with("Stopped. The temporary cluster has been removed.\n"), "{rest}");
-        assert_eq!(leftovers(&scratch), 0);
+        assert_eq!(count_leftovers(&scratch), 0);
         *fake.state() = crate::fake::FakeState::default();
     }
 }
 
 #[test]
 fn early_daemon_exit_shows_its_output() {
-    let scratch =
-        installed(Some("#!/bin/sh\necho user namespaces are not allowed here >&2\nexit 3\n"));
+    let scratch = install_programs(Some(
+        "#!/bin/sh\necho user namespaces are not allowed here >&2\nexit 3\n",
+    ));
     let run = run(dev(&scratch, &["--exit"]), b"");
     let expected = "cofferd exited unexpectedly (exit status: 3); its last output was:\nuser namespaces are not allowed here\n";
     assert_eq!((run.code, run.stderr.as_str()), (Some(1), expected));
-    assert_eq!(leftovers(&scratch), 0);
+    assert_eq!(count_leftovers(&scratch), 0);
 }
 
 #[test]
 fn missing_daemon_error_suggests_building_it() {
-    let scratch = installed(None);
+    let scratch = install_programs(None);
     let mut command = dev(&scratch, &["--exit"]);
     command.env("PATH", scratch.path("run"));
     let run = run(command, b"");

@@ -66,7 +66,7 @@ pub(crate) struct FakeState {
     pub(crate) node_list_hangs: bool,
 }
 
-fn pending(key: &str) -> v1::PendingUnlockKey {
+fn pending_unlock_key(key: &str) -> v1::PendingUnlockKey {
     v1::PendingUnlockKey { key: key.to_owned(), version: 1 }
 }
 
@@ -181,7 +181,7 @@ impl Swarm for FakeService {
             advertise_addr: "127.0.0.1:2377".to_owned(),
             index: 1,
             recoverable: None,
-            pending_key: Some(pending(UNLOCK_KEY)),
+            pending_key: Some(pending_unlock_key(UNLOCK_KEY)),
         })
     }
 
@@ -191,7 +191,7 @@ impl Swarm for FakeService {
     ) -> RpcResult<v1::UpdateSwarmResponse> {
         let autolock = request.into_inner().autolock == Some(true);
         respond(v1::UpdateSwarmResponse {
-            pending_key: autolock.then(|| pending(UNLOCK_KEY)),
+            pending_key: autolock.then(|| pending_unlock_key(UNLOCK_KEY)),
             index: 1,
         })
     }
@@ -203,7 +203,7 @@ impl Swarm for FakeService {
         if !self.state().initialized {
             return respond(v1::UnlockKeyResponse::default());
         }
-        let pending_key = request.into_inner().rotate.then(|| pending("SWMKEY-1-new"));
+        let pending_key = request.into_inner().rotate.then(|| pending_unlock_key("SWMKEY-1-new"));
         respond(v1::UnlockKeyResponse { unlock_key: UNLOCK_KEY.to_owned(), pending_key })
     }
 

@@ -9,7 +9,7 @@ use std::{fs, thread};
 
 use crate::fake::Fake;
 use crate::support::{Run, Scratch};
-use crate::verbs::printed;
+use crate::verbs::successful_run;
 
 const LINES: &str = "{{.Source}}|{{.Name}}|{{.Result}}|{{.Detail}}";
 
@@ -49,7 +49,7 @@ fn serve(pages: &'static [Page]) -> (String, RequestLog) {
 }
 
 /// Returns the expected result of an import in which one value failed.
-fn one_failed(lines: &str) -> Run {
+fn run_with_one_failure(lines: &str) -> Run {
     let stderr = "1 value was not imported; see the report for details\n".to_owned();
     Run { code: Some(1), stdout: lines.to_owned(), stderr }
 }
@@ -63,7 +63,7 @@ fn env_import_creates_secrets_and_reports_skips() {
     let file = scratch.file(".env", text).display().to_string();
     let args = ["import", "env", "--label", "from=env", "--format", LINES, &file];
     let lines = "line 1||skipped|DB is redefined on line 6\nline 2|KEY|created|\nline 3|EMPTY|skipped|it is empty\nline 4|URL|created|'$' was not expanded: check this value\nline 5|_BAD|failed|invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]\nline 6|DB|created|\nline 7||skipped|HOME takes its value from the environment\n";
-    assert_eq!(fake.run(&args, b""), one_failed(lines));
+    assert_eq!(fake.run(&args, b""), run_with_one_failure(lines));
     let state = fake.state();
     for (name, value) in [("DB", &b"two"[..]), ("KEY", b"a\nb"), ("URL", b"x-$HOST")] {
         assert_eq!(state.secrets[name].values[&1], value, "{name}");
@@ -98,7 +98,7 @@ fn existing_secrets_change_only_with_rotate() {
         (&["--rotate"], "DB rotated\nNEW same\n"),
         (&["--rotate"], "DB same\nNEW same\n"),
     ] {
-        assert_eq!(import(args), printed(expected), "{args:?}");
+        assert_eq!(import(args), successful_run(expected), "{args:?}");
         let count = if args.contains(&"--dry-run") { 1 } else { 2 };
         assert_eq!(fake.state().secrets.len(), count, "{args:?}");
     }
@@ -110,7 +110,7 @@ fn dry_run_prints_notice() {
     let run = Fake::start().run(&["import", "env", "--prefix", "shop-", "--dry-run", "-"], b"A=1");
     let text = "FROM      NAME      RESULT    DETAIL\nline 1    shop-A    new       \n\n1 new\n\
                 This was a dry run: nothing was changed.\n";
-    assert_eq!(run, printed(text));
+    assert_eq!(run, successful_run(text));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn dir_import_creates_one_secret_per_file() {
     symlink("/etc/hostname", scratch.path("link")).unwrap();
     let dir = scratch.path("").display().to_string();
     let lines = ".hidden||skipped|a hidden file\nechoed|echoed|created|it ends with a newline, which was kept\nkey|key|created|\nlink||skipped|a symlink that points outside the directory\nmore||skipped|a directory: import it separately\nnone|none|skipped|it is empty\n";
-    assert_eq!(fake.run(&["import", "dir", "--format", LINES, &dir], b""), printed(lines));
+    assert_eq!(fake.run(&["import", "dir", "--format", LINES, &dir], b""), successful_run(lines));
     assert_eq!(fake.state().secrets["echoed"].values[&1], b"b\n");
     scratch.file("more/key", b"d");
     assert_eq!(fake.run(&["import", "dir", "--recursive", &dir], b"").stderr, "");
@@ -156,8 +156,8 @@ fn vault_import_without_metadata_copies_current_objects() {
         fake.run(&[&["import", "vault", "--format", LINES][..], &source_args].concat(), b"t0k\n")
     };
     let lines = "app/db|kv/app/db|created|current value only: the token may not read its metadata\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
-    assert_eq!(import("kv", "app"), one_failed(lines));
-    assert_eq!(import("first", "db"), printed("db|first/db|created|\n"));
+    assert_eq!(import("kv", "app"), run_with_one_failure(lines));
+    assert_eq!(import("first", "db"), successful_run("db|first/db|created|\n"));
     let state = fake.state();
     assert_eq!(state.secrets["kv/app/db"].values[&1], br#"{"password":"p\n","port":1}"#);
     drop(state);
@@ -195,8 +195,8 @@ fn docker_dry_run_sends_only_get_requests() {
         fake.run(&[&base_args[..], args].concat(), b"")
     };
     let full_report = "config web|web|new|\nsecret api|api|new|\nsecret db|db|new|\n";
-    assert_eq!(import(&["--configs"]), printed(full_report));
+    assert_eq!(import(&["--configs"]), successful_run(full_report));
     let lines = "other||failed|not found in the old swarm\nsecret db|db|new|\n";
-    assert_eq!(import(&["db", "other"]), one_failed(lines));
+    assert_eq!(import(&["db", "other"]), run_with_one_failure(lines));
     assert!(requests.lock().unwrap().iter().all(|head| head.starts_with("GET ")));
 }

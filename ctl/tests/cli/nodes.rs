@@ -2,16 +2,16 @@
 
 use crate::fake::{Fake, NODE};
 use crate::support::Run;
-use crate::verbs::{failed, printed};
+use crate::verbs::{failed_run, successful_run};
 
 #[test]
 fn join_reads_token_from_flag_or_stdin() {
     let fake = Fake::start();
-    let joined = printed("This node joined a swarm as a manager.\n");
+    let joined = successful_run("This node joined a swarm as a manager.\n");
     let join = |token, addr| ["swarm", "join", "--token", token, addr];
     assert_eq!(fake.run(&join("SWMTKN-1-m", "10.0.0.1:2377"), b""), joined);
     assert_eq!(fake.run(&join("-", "10.0.0.1:2377"), b"SWMTKN-1-m\n"), joined);
-    let refused = failed("", "Error response from daemon: invalid join token\n");
+    let refused = failed_run("", "Error response from daemon: invalid join token\n");
     assert_eq!(fake.run(&join("other", "10.0.0.1:2377"), b""), refused);
     let timed_out = fake.run(&join("SWMTKN-1-m", "10.0.0.1:1"), b"");
     assert_eq!(timed_out.code, Some(1));
@@ -36,9 +36,12 @@ fn missing_or_oversized_token_is_rejected_locally() {
 #[test]
 fn leave_requires_force() {
     let fake = Fake::start();
-    assert_eq!(fake.run(&["swarm", "leave", "--force"], b""), printed("Node left the swarm.\n"));
+    assert_eq!(
+        fake.run(&["swarm", "leave", "--force"], b""),
+        successful_run("Node left the swarm.\n")
+    );
     let text = "Error response from daemon: Use `--force` to ignore this message.\n";
-    assert_eq!(fake.run(&["swarm", "leave"], b""), failed("", text));
+    assert_eq!(fake.run(&["swarm", "leave"], b""), failed_run("", text));
 }
 
 #[test]
@@ -47,9 +50,12 @@ fn token_rotation_output_matches_docker() {
     let expected = "Successfully rotated worker join token.\n\n\
                  To add a worker to this swarm, run the following command:\n\n    \
                  coffer swarm join --token SWMTKN-1-w2 127.0.0.1:2377\n\n";
-    assert_eq!(fake.run(&["swarm", "join-token", "--rotate", "worker"], b""), printed(expected));
+    assert_eq!(
+        fake.run(&["swarm", "join-token", "--rotate", "worker"], b""),
+        successful_run(expected)
+    );
     let quiet = fake.run(&["swarm", "join-token", "--rotate", "-q", "manager"], b"");
-    assert_eq!(quiet, printed("SWMTKN-1-m2\n"));
+    assert_eq!(quiet, successful_run("SWMTKN-1-m2\n"));
 }
 
 #[test]
@@ -62,7 +68,7 @@ fn reenroll_prints_join_token_only_for_workers() {
     let join = "    coffer swarm join --token SWMTKN-1-again 127.0.0.1:2377\n";
     assert!(worker.stdout.contains(notice) && worker.stdout.contains(join), "{worker:?}");
     let quiet = fake.run(&["node", "reenroll", "-q", "hand"], b"");
-    assert_eq!(quiet, printed("SWMTKN-1-again\n"));
+    assert_eq!(quiet, successful_run("SWMTKN-1-again\n"));
 }
 
 #[test]
@@ -75,12 +81,12 @@ fn node_confirm_sends_the_reported_hostname() {
 #[test]
 fn nodes_filter_by_engine_and_node_labels() {
     let fake = Fake::start();
-    let all_nodes = printed(&format!("{NODE}\n"));
+    let all_nodes = successful_run(&format!("{NODE}\n"));
     for (filter, expected) in [
         ("label=rack=7", &all_nodes),
-        ("label=disk", &printed("")),
+        ("label=disk", &successful_run("")),
         ("node.label=disk=ssd", &all_nodes),
-        ("node.label=rack", &printed("")),
+        ("node.label=rack", &successful_run("")),
     ] {
         let run = fake.run(&["node", "ls", "-q", "--filter", filter], b"");
         assert_eq!(run, *expected, "{filter}");
@@ -96,7 +102,7 @@ fn promote_and_demote_report_changes_and_no_ops() {
         (["node", "demote", "host"], "Manager host demoted in the swarm.\n"),
         (["node", "demote", "hand"], "Node hand is already a worker.\n"),
     ] {
-        assert_eq!(fake.run(&args, b""), printed(text), "{args:?}");
+        assert_eq!(fake.run(&args, b""), successful_run(text), "{args:?}");
     }
     let roles: Vec<_> = fake.state().node_updates.iter().map(|update| update.role).collect();
     assert_eq!(roles, [Some(1), Some(0)]);
@@ -106,9 +112,9 @@ fn promote_and_demote_report_changes_and_no_ops() {
 fn node_update_sends_changes_and_prints_reference() {
     let fake = Fake::start();
     let args = ["node", "update", "--availability", "drain", "--label-add", "a=b", "host"];
-    assert_eq!(fake.run(&args, b""), printed("host\n"));
+    assert_eq!(fake.run(&args, b""), successful_run("host\n"));
     let args = ["node", "update", "--label-rm", "a", "--label-add", "c", "host"];
-    assert_eq!(fake.run(&args, b""), printed("host\n"));
+    assert_eq!(fake.run(&args, b""), successful_run("host\n"));
     let updates = fake.state().node_updates.clone();
     assert_eq!((updates[0].availability, updates[0].role), (Some(2), None));
     assert_eq!(updates[0].label_add.get("a").map(String::as_str), Some("b"));
@@ -128,20 +134,20 @@ fn node_update_sends_changes_and_prints_reference() {
 fn update_and_rm_resolve_self() {
     let fake = Fake::start();
     let update = ["node", "update", "--label-add", "a=b", "self"];
-    assert_eq!(fake.run(&update, b""), printed("self\n"));
+    assert_eq!(fake.run(&update, b""), successful_run("self\n"));
     assert_eq!(fake.state().node_updates[0].reference, NODE);
     let text =
         format!("Error response from daemon: node {NODE} is not down and can't be removed\n");
-    assert_eq!(fake.run(&["node", "rm", "self"], b""), failed("", &text));
+    assert_eq!(fake.run(&["node", "rm", "self"], b""), failed_run("", &text));
 }
 
 #[test]
 fn node_rm_reports_each_result() {
     let fake = Fake::start();
     let forced = fake.run(&["node", "rm", "--force", "a", "b"], b"");
-    assert_eq!(forced, printed("a\nb\n"));
+    assert_eq!(forced, successful_run("a\nb\n"));
     let text = "Error response from daemon: node a is not down and can't be removed\n";
-    assert_eq!(fake.run(&["node", "rm", "a"], b""), failed("", text));
+    assert_eq!(fake.run(&["node", "rm", "a"], b""), failed_run("", text));
 }
 
 #[test]
@@ -151,9 +157,9 @@ fn node_inspect_matches_docker_format() {
         &["node", "inspect", "--format", "{{.Description.Hostname}} {{.Spec.Role}}", "host"],
         b"",
     );
-    assert_eq!(run, printed("host manager\n"));
+    assert_eq!(run, successful_run("host manager\n"));
     let run = fake.run(&["node", "inspect", "nobody"], b"");
-    assert_eq!(run, failed("[]\n", "Error response from daemon: node nobody not found\n"));
+    assert_eq!(run, failed_run("[]\n", "Error response from daemon: node nobody not found\n"));
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
     let (manager, worker) =
         run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::fake::Fake;
 use crate::support::{Run, Scratch, coffer, run};
-use crate::verbs::{failed, printed};
+use crate::verbs::{failed_run, successful_run};
 
 /// Starts a fake daemon that has the given secrets.
 fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {
@@ -36,7 +36,7 @@ fn read_writes_exact_bytes_to_pipe_or_private_file() {
     symlink(&file, &link).unwrap();
     let message = format!("cannot write {}: it is not a regular file\n", link.display());
     let run = fake.run(&["secret", "read", "a", "-o", link.to_str().unwrap()], b"");
-    assert_eq!(run, failed("", &message));
+    assert_eq!(run, failed_run("", &message));
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 #[test]
 fn secret_edit_uses_tmpfs_and_adds_no_newline() {
     let fake = fake_with(&[("a", b"one")]);
-    assert_eq!(edit(&fake, "echo two >"), printed("a version 2\n"));
+    assert_eq!(edit(&fake, "echo two >"), successful_run("a version 2\n"));
     assert_eq!(fake.state().secrets["a"].values[&2], b"two");
     let unchanged = "a already has this value: nothing was changed\n";
-    assert_eq!(edit(&fake, "echo two >"), printed(unchanged));
-    assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{unchanged}")));
+    assert_eq!(edit(&fake, "echo two >"), successful_run(unchanged));
+    assert_eq!(edit(&fake, "stat -f -c %T"), successful_run(&format!("tmpfs\n{unchanged}")));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn exec_sets_variables_and_forwards_exit_code() {
         fake.run(&[line.split(' ').collect(), vec![script]].concat(), b"")
     };
     let exec_line = "exec --secret A=a --secret B=b@1 --secret C=c -- sh -c";
-    let expected = Run { code: Some(7), ..printed("1,2 2,3\n") };
+    let expected = Run { code: Some(7), ..successful_run("1,2 2,3\n") };
     assert_eq!(exec(exec_line, "echo \"$A,$B,$C\"; exit 7"), expected);
     for (line, code, text) in [
         ("exec --secret A=a --", 127, "cannot run /nowhere: no such file"),
@@ -140,7 +140,7 @@ fn export_round_trips_through_age_tar_and_import() {
     let mut tar = Command::new("tar");
     fs::create_dir(&dir).unwrap();
     tar.arg("-xC").arg(&dir);
-    assert_eq!(run(tar, &archive), printed(""));
+    assert_eq!(run(tar, &archive), successful_run(""));
     let destination = Fake::start();
     destination.stdout_of(&["import", "dir", dir.to_str().unwrap()], b"");
     let state = destination.state();

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fake::Fake;
 use crate::support::coffer;
-use crate::verbs::{failed, printed};
+use crate::verbs::{failed_run, successful_run};
 
 /// The timestamp of the test events and audit records: 2026-11-20T20:31:12Z.
 const AT: i64 = 1_795_206_672_000_000_000;
@@ -20,7 +20,7 @@ fn event(index: u64, kind: &str, action: &str) -> v1::Event {
 }
 
 /// Starts a fake cluster with the given event history.
-fn with_events(events: &[v1::Event], closes_stream: bool) -> Fake {
+fn fake_with_events(events: &[v1::Event], closes_stream: bool) -> Fake {
     let fake = Fake::start();
     assert_eq!(fake.run(&["cluster", "init"], b"").code, Some(0));
     fake.state().events = events.to_vec();
@@ -45,20 +45,20 @@ fn line(kind: &str, action: &str, index: u64) -> String {
 fn events_after_index_are_printed() {
     // The output is the same whether the daemon closes the stream or leaves it open.
     for closes_stream in [true, false] {
-        let fake = with_events(&some_events(), closes_stream);
+        let fake = fake_with_events(&some_events(), closes_stream);
         let run = fake.run(&["events", "--since", "5", "--no-follow"], b"");
         let lines = [
             line("config", "create", 6),
             line("secret", "update", 6),
             line("service", "remove", 9),
         ];
-        assert_eq!(run, printed(&lines.concat()), "the stream ends: {closes_stream}");
+        assert_eq!(run, successful_run(&lines.concat()), "the stream ends: {closes_stream}");
     }
 }
 
 #[test]
 fn events_are_filtered_and_formatted() {
-    let fake = with_events(&some_events(), true);
+    let fake = fake_with_events(&some_events(), true);
     let template = "{{.Index}} {{.Type}} {{.Action}} {{.Actor.Attributes.name}}";
     for (args, expected) in [
         (&["--filter", "type=secret"][..], "5 secret create n5\n6 secret update n6\n"),
@@ -71,7 +71,7 @@ fn events_are_filtered_and_formatted() {
     ] {
         let full_args =
             [&["events", "--since", "0", "--no-follow", "--format", template], args].concat();
-        assert_eq!(fake.run(&full_args, b""), printed(expected), "{args:?}");
+        assert_eq!(fake.run(&full_args, b""), successful_run(expected), "{args:?}");
     }
     let json = fake.run(&["events", "--since", "6", "--no-follow", "--format", "json"], b"").stdout;
     let expected = "{\"Type\":\"service\",\"Action\":\"remove\",\
@@ -89,7 +89,7 @@ fn time_range_filters_events_and_warns_about_gaps() {
         at: timestamp(minutes),
         ..event(index, "node", "update")
     });
-    let fake = with_events(&events, true);
+    let fake = fake_with_events(&events, true);
     let events_since = |since: &str, extra_args: &[&str]| {
         fake.run(
             &[&["events", "--format", "{{.Index}}", "--since", since], extra_args].concat(),
@@ -98,14 +98,14 @@ fn time_range_filters_events_and_warns_about_gaps() {
     };
     let second_time = "2020-09-13T12:27:40Z";
     let third_time = "2020-09-13T12:28:40Z";
-    assert_eq!(events_since(second_time, &["--no-follow"]), printed("2\n3\n4\n"));
-    assert_eq!(events_since(second_time, &["--until", third_time]), printed("2\n3\n"));
-    assert_eq!(events_since("1d", &["--until", "0s"]), printed(""));
+    assert_eq!(events_since(second_time, &["--no-follow"]), successful_run("2\n3\n4\n"));
+    assert_eq!(events_since(second_time, &["--until", third_time]), successful_run("2\n3\n"));
+    assert_eq!(events_since("1d", &["--until", "0s"]), successful_run(""));
     let until_args = ["events", "--format", "{{.Index}}", "--until", second_time];
-    assert_eq!(fake.run(&until_args, b""), printed("1\n2\n"));
+    assert_eq!(fake.run(&until_args, b""), successful_run("1\n2\n"));
 
     fake.state().forgotten_until = timestamp(0);
-    assert_eq!(events_since(second_time, &["--until", third_time]), printed("2\n3\n"));
+    assert_eq!(events_since(second_time, &["--until", third_time]), successful_run("2\n3\n"));
     let run = events_since("2020-09-13T12:26:40Z", &["--until", third_time]);
     let warning = "This manager has discarded events up to 2020-09-13T12:26:40Z. For older history, run: coffer audit --changes\n";
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), "1\n2\n3\n"));
@@ -114,33 +114,33 @@ fn time_range_filters_events_and_warns_about_gaps() {
 
 #[test]
 fn no_follow_exits_immediately_without_newer_events() {
-    let fake = with_events(&some_events(), false);
-    assert_eq!(fake.run(&["events", "--since", "9", "--no-follow"], b""), printed(""));
+    let fake = fake_with_events(&some_events(), false);
+    assert_eq!(fake.run(&["events", "--since", "9", "--no-follow"], b""), successful_run(""));
 }
 
 #[test]
 fn discarded_events_error_explains_how_to_resume() {
-    let fake = with_events(&some_events(), true);
+    let fake = fake_with_events(&some_events(), true);
     for follow in [&["--no-follow"][..], &[]] {
         let run = fake.run(&[&["events", "--since", "3"], follow].concat(), b"");
         let text = "Error response from daemon: index 3 is no longer remembered\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events.\n";
-        assert_eq!(run, failed("", text));
+        assert_eq!(run, failed_run("", text));
     }
 }
 
 #[test]
 fn closed_stream_error_includes_resume_index() {
-    let fake = with_events(&some_events(), true);
+    let fake = fake_with_events(&some_events(), true);
     let run = fake.run(&["events", "--since", "6"], b"");
     let text = "cofferd closed the stream; resume with 'coffer events --since 8'\n";
-    assert_eq!(run, failed(&line("service", "remove", 9), text));
+    assert_eq!(run, failed_run(&line("service", "remove", 9), text));
     let text = "cofferd closed the stream before sending any events; run 'coffer events' again\n";
-    assert_eq!(fake.run(&["events"], b""), failed("", text));
+    assert_eq!(fake.run(&["events"], b""), failed_run("", text));
 }
 
 #[test]
 fn idle_stream_exits_when_stdout_closes() {
-    let fake = with_events(&some_events(), false);
+    let fake = fake_with_events(&some_events(), false);
     // If the command hangs, `timeout` kills it and returns a nonzero exit code.
     let mut command = Command::new("timeout");
     command.arg("60").arg(coffer().get_program()).args(["events", "--since", "6", "-H"]);
@@ -179,16 +179,19 @@ fn audit_tail_renders_table_or_template() {
         )
     };
     let table = [header.to_owned(), row("OK"), row("NotFound")].concat();
-    assert_eq!(fake.run(&["audit", "tail"], b""), printed(&table));
+    assert_eq!(fake.run(&["audit", "tail"], b""), successful_run(&table));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
     let text = "cofferd closed the stream; with --cursor-file, rerun the command to resume where it stopped\n";
-    assert_eq!(run, failed("1\n2\n", text));
+    assert_eq!(run, failed_run("1\n2\n", text));
 }
 
 #[test]
 fn audit_verify_fails_on_empty_response() {
     let text = "cofferd returned no result, so nothing was verified\n";
-    assert_eq!(Fake::start().run(&["audit", "verify", "--since", "line"], b""), failed("", text));
+    assert_eq!(
+        Fake::start().run(&["audit", "verify", "--since", "line"], b""),
+        failed_run("", text)
+    );
 }
 
 fn status(values_left: u64, epochs_kept: &[u32]) -> v1::KeyStatus {
@@ -203,7 +206,7 @@ fn rotate_keys_waits_for_completion() {
     let text = "re-encrypting values with the new data key: 1234 left\n\
                 re-encrypting values with the new data key: 0 left\n\
                 All values now use the new data key. Connected managers destroy the old keys.\n";
-    assert_eq!(fake.run(&["cluster", "rotate-keys"], b""), printed(text));
+    assert_eq!(fake.run(&["cluster", "rotate-keys"], b""), successful_run(text));
     assert_eq!(fake.state().key_rotations, 1);
 }
 
@@ -212,7 +215,7 @@ fn rotate_keys_can_continue_in_background() {
     let fake = Fake::start();
     fake.state().keys = [status(7, &[1, 2])].into();
     let progress = "re-encrypting values with the new data key: 7 left\n";
-    assert_eq!(fake.run(&["cluster", "rotate-keys", "--detach"], b""), printed(progress));
+    assert_eq!(fake.run(&["cluster", "rotate-keys", "--detach"], b""), successful_run(progress));
     let mut command = coffer();
     command.args(["cluster", "rotate-keys", "-H"]);
     command.arg(format!("unix://{}", fake.socket().display()));

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::fake::Fake;
 use crate::support::{Run, Scratch, coffer, run};
-use crate::verbs::{failed, printed};
+use crate::verbs::{failed_run, successful_run};
 
 const CLASSES: [&str; 2] = ["secret", "config"];
 
@@ -19,7 +19,7 @@ impl Fake {
     }
 
     /// Marks `version` as being used by two tasks of the `web` service.
-    fn hold(&self, class: &str, name: &str, version: u32) {
+    fn mark_in_use(&self, class: &str, name: &str, version: u32) {
         let mut state = self.state();
         let objects = if class == "secret" { &mut state.secrets } else { &mut state.configs };
         objects.get_mut(name).expect("the object should exist").holders =
@@ -47,7 +47,7 @@ fn config_inspect_includes_value() {
     let list = fake.stdout_of(&["config", "ls"], b"");
     assert!(list.starts_with("ID                          NAME      CREATED"), "{list}");
     let not_found = "Error response from daemon: config none not found\n";
-    assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed("web\n", not_found));
+    assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed_run("web\n", not_found));
     assert!(fake.state().configs.is_empty());
 }
 
@@ -67,7 +67,7 @@ fn daemon_rejects_unknown_filter() {
     for (class, key) in [("secret", "bogus"), ("config", "bogus"), ("config", "names")] {
         let run = fake.run(&[class, "ls", "-f", &format!("{key}=x")], b"");
         let text = format!("Error response from daemon: invalid filter '{key}'\n");
-        assert_eq!(run, failed("", &text), "{class}");
+        assert_eq!(run, failed_run("", &text), "{class}");
     }
 }
 
@@ -84,7 +84,7 @@ fn from_dir_creates_one_object_per_regular_file() {
         let create_args =
             [class, "create", "--from-dir", &dir, "-l", "x=y", "--version-limit", "3"];
         let ids = "0000000000000000000000000\n0000000000000000000000001\n";
-        assert_eq!(fake.run(&create_args, b""), printed(ids), "{class}");
+        assert_eq!(fake.run(&create_args, b""), successful_run(ids), "{class}");
     }
     let state = fake.state();
     for objects in [&state.secrets, &state.configs] {
@@ -105,7 +105,7 @@ fn from_dir_is_atomic() {
     scratch.file("b", b"v");
     let dir = scratch.path("").display().to_string();
     let run = fake.run(&["secret", "create", "--from-dir", &dir], b"");
-    assert_eq!(run, failed("", "Error response from daemon: secret b already exists\n"));
+    assert_eq!(run, failed_run("", "Error response from daemon: secret b already exists\n"));
     assert_eq!(fake.state().secrets.len(), 1);
 }
 
@@ -134,7 +134,7 @@ fn from_dir_rejects_missing_or_empty_input() {
         (&with_empty_file, format!("error reading from {with_empty_file}/1: data is empty\n")),
     ] {
         let run = fake.run(&["secret", "create", "--from-dir", dir], b"");
-        assert_eq!(run, failed("", &expected), "{dir}");
+        assert_eq!(run, failed_run("", &expected), "{dir}");
     }
     assert!(fake.state().secrets.is_empty());
 }
@@ -148,12 +148,12 @@ fn oversized_directory_error_includes_size() {
         "the files in {large_dir} total 4500000 bytes, but the limit per request is 4194304 (4 MiB); nothing was created\n"
     );
     let run = fake.run(&["secret", "create", "--from-dir", &large_dir], b"");
-    assert_eq!(run, failed("", &text));
+    assert_eq!(run, failed_run("", &text));
     // The values alone fill the request exactly, leaving no room for names and framing.
     let full_dir = dir_with_files(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
     let text = "the request is 4194439 bytes, but the limit is 4194304 (4 MiB); nothing was sent. Split the values across several commands\n";
     let run = fake.run(&["secret", "create", "--from-dir", &full_dir], b"");
-    assert_eq!(run, failed("", text));
+    assert_eq!(run, failed_run("", text));
     assert!(fake.state().secrets.is_empty());
 }
 
@@ -205,7 +205,7 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 fn config_edit_saves_private_file_as_new_version() {
     let fake = Fake::start();
     fake.stdout_of(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
-    assert_eq!(edit(&fake, "sed -i s/80/8080/"), printed("web version 2\n"));
+    assert_eq!(edit(&fake, "sed -i s/80/8080/"), successful_run("web version 2\n"));
     assert_eq!(fake.state().configs["web"].values[&2], b"port = 8080\nhost = a\n");
     let stdout = edit(&fake, "stat -c '%a %n'").stdout;
     let (stat_line, rest) = stdout.split_once('\n').unwrap();
@@ -214,7 +214,7 @@ fn config_edit_saves_private_file_as_new_version() {
     assert!(path.ends_with("web") && !path.parent().unwrap().exists(), "{stat_line}");
     let message = "the editor 'false' failed (exit status: 1): nothing was changed; \
                    set EDITOR to use another one\n";
-    assert_eq!(edit(&fake, "false"), failed("", message));
+    assert_eq!(edit(&fake, "false"), failed_run("", message));
     assert_eq!(fake.state().configs["web"].values.len(), 2);
 }
 
@@ -252,7 +252,7 @@ fn several_objects_are_rotated_in_one_request() {
         assert_eq!(stdout, "a version 2\nb version 3\n");
         let not_found = format!("Error response from daemon: {class} none not found\n");
         let run = fake.run(&[class, "rotate", &arg_a, "none=-"], b"x");
-        assert_eq!(run, failed("", &not_found));
+        assert_eq!(run, failed_run("", &not_found));
     }
     let state = fake.state();
     for objects in [&state.secrets, &state.configs] {
@@ -319,7 +319,7 @@ fn trailing_newline_is_reported_or_trimmed() {
         fake.stdout_of(&[class, "rotate", "--trim-newline", &pairs[0], &pairs[1]], b"three\n\n");
         let run = fake.run(&[class, "rotate", "--trim-newline", "a", "-"], b"\n");
         let text = "the value of a contains only a newline\n";
-        assert_eq!(run, failed("", text));
+        assert_eq!(run, failed_run("", text));
     }
     let state = fake.state();
     for objects in [&state.secrets, &state.configs] {
@@ -349,7 +349,7 @@ fn stale_if_version_is_rejected() {
     let rotate_args = ["secret", "rotate", "--if-version", "11", "a", "-"];
     assert_eq!(fake.stdout_of(&rotate_args, b"two"), "a version 2\n");
     let stale = "Error response from daemon: update out of sequence\n";
-    assert_eq!(fake.run(&rotate_args, b"three"), failed("", stale));
+    assert_eq!(fake.run(&rotate_args, b"three"), failed_run("", stale));
     assert_eq!(fake.state().secrets["a"].values.len(), 2);
 }
 
@@ -368,7 +368,7 @@ fn pending_version_requires_activation() {
         assert_eq!(fake.stdout_of(&[class, "rollback", "a"], b""), "a: v2 -> v1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
         let text = format!("Error response from daemon: {class} a has no version pending\n");
-        assert_eq!(fake.run(&[class, "activate", "a"], b""), failed("", &text));
+        assert_eq!(fake.run(&[class, "activate", "a"], b""), failed_run("", &text));
     }
 }
 
@@ -389,14 +389,14 @@ fn versions_render_as_table_numbers_or_json() {
         "{json}"
     );
     let not_found = "Error response from daemon: secret none not found\n";
-    assert_eq!(fake.run(&["secret", "versions", "none"], b""), failed("", not_found));
+    assert_eq!(fake.run(&["secret", "versions", "none"], b""), failed_run("", not_found));
 }
 
 #[test]
 fn version_holders_are_shown() {
     let fake = Fake::start();
     fake.stdout_of(&["secret", "create", "a", "-"], b"one");
-    fake.hold("secret", "a", 1);
+    fake.mark_in_use("secret", "a", 1);
     let args = ["secret", "versions", "--format", "{{.HeldBy}}|{{.Tasks}}", "a"];
     assert_eq!(fake.stdout_of(&args, b""), "web|2\n");
     let list = fake.stdout_of(&["secret", "ls", "--format", "{{.HeldBy}}"], b"");
@@ -415,10 +415,10 @@ fn destroying_version_in_use_requires_force() {
         fake.stdout_of(&[class, "rotate", "a", "-"], b"two");
         let run = fake.run(&[class, "destroy", "--version", "1", "a"], b"y\n");
         assert_eq!(run.code, Some(1), "{run:?}");
-        fake.hold(class, "a", 1);
+        fake.mark_in_use(class, "a", 1);
         for flag in ["-y", "--yes"] {
             let run = fake.run(&[class, "destroy", flag, "--version", "1", "a"], b"");
-            assert_eq!(run, failed("", "Error response from daemon: it is held\n"), "{flag}");
+            assert_eq!(run, failed_run("", "Error response from daemon: it is held\n"), "{flag}");
         }
         assert_eq!(
             fake.stdout_of(&[class, "destroy", "--force", "--version", "1", "a"], b""),
@@ -427,7 +427,7 @@ fn destroying_version_in_use_requires_force() {
         assert_eq!(fake.stdout_of(&[class, "versions", "-q", "a"], b""), "2\n");
         let not_found = "Error response from daemon: no version 1\n";
         let run = fake.run(&[class, "destroy", "-f", "--version", "1", "a"], b"");
-        assert_eq!(run, failed("", not_found));
+        assert_eq!(run, failed_run("", not_found));
     }
 }
 
@@ -443,7 +443,7 @@ fn update_changes_labels_and_version_limit() {
         assert_eq!(fake.stdout_of(&[class, "update", "--version-limit", "9", "a"], b""), "a\n");
         let no_label = format!("key old doesn't exist in {class}'s labels\n");
         let run = fake.run(&[class, "update", "--label-rm", "old", "a"], b"");
-        assert_eq!(run, failed("", &no_label));
+        assert_eq!(run, failed_run("", &no_label));
     }
     let state = fake.state();
     assert_eq!([state.secrets["a"].version_limit, state.configs["a"].version_limit], [9, 9]);

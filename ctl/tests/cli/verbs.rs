@@ -6,11 +6,11 @@ use std::process::Stdio;
 use crate::fake::{Fake, NODE};
 use crate::support::{Run, Scratch, coffer};
 
-pub(crate) fn printed(text: &str) -> Run {
+pub(crate) fn successful_run(text: &str) -> Run {
     Run { code: Some(0), stdout: text.to_owned(), stderr: String::new() }
 }
 
-pub(crate) fn failed(stdout: &str, stderr: &str) -> Run {
+pub(crate) fn failed_run(stdout: &str, stderr: &str) -> Run {
     Run { code: Some(1), stdout: stdout.to_owned(), stderr: stderr.to_owned() }
 }
 
@@ -22,11 +22,14 @@ fn init_and_join_token_output_matches_docker() {
     let init_output = format!(
         "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n"
     );
-    assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init_output));
+    assert_eq!(fake.run(&["swarm", "init"], b""), successful_run(&init_output));
     let already_joined = "Error response from daemon: This node is already part of a swarm.\n";
-    assert_eq!(fake.run(&["swarm", "init"], b""), failed("", already_joined));
-    assert_eq!(fake.run(&["swarm", "join-token", "worker"], b""), printed(worker_hint));
-    assert_eq!(fake.run(&["swarm", "join-token", "-q", "manager"], b""), printed("SWMTKN-1-m\n"));
+    assert_eq!(fake.run(&["swarm", "init"], b""), failed_run("", already_joined));
+    assert_eq!(fake.run(&["swarm", "join-token", "worker"], b""), successful_run(worker_hint));
+    assert_eq!(
+        fake.run(&["swarm", "join-token", "-q", "manager"], b""),
+        successful_run("SWMTKN-1-m\n")
+    );
 }
 
 #[test]
@@ -34,12 +37,12 @@ fn create_stores_exact_bytes_from_stdin_or_file() {
     let fake = Fake::start();
     let value = b"line\0\xff\n";
     let run = fake.run(&["secret", "create", "-l", "env=prod", "-l", "old", "a", "-"], value);
-    assert_eq!(run, printed("0000000000000000000000000\n"));
+    assert_eq!(run, successful_run("0000000000000000000000000\n"));
     let largest = vec![7; 511_999];
     let scratch = Scratch::new();
     let file = scratch.file("value", &largest).display().to_string();
     let run = fake.run(&["secret", "create", "b", &file], b"");
-    assert_eq!(run, printed("0000000000000000000000001\n"));
+    assert_eq!(run, successful_run("0000000000000000000000001\n"));
     let state = fake.state();
     assert_eq!(state.secrets["a"].values[&1], value);
     assert!(state.secrets["b"].values[&1] == largest);
@@ -55,14 +58,14 @@ fn file_argument_is_never_treated_as_value() {
     let fake = Fake::start();
     let run = fake.run(&["secret", "create", "a", "the-value"], b"");
     let text = "error reading from the-value: open the-value: no such file or directory\n";
-    assert_eq!(run, failed("", text));
+    assert_eq!(run, failed_run("", text));
     assert!(fake.state().secrets.is_empty());
 }
 
 #[test]
 fn autolock_output_matches_docker() {
     let fake = Fake::start();
-    assert_eq!(fake.run(&["swarm", "unlock-key"], b""), failed("", "no unlock key is set\n"));
+    assert_eq!(fake.run(&["swarm", "unlock-key"], b""), failed_run("", "no unlock key is set\n"));
     let unlock_hint = |key| {
         format!(
             "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
@@ -83,12 +86,12 @@ fn autolock_output_matches_docker() {
         enabled.stderr
     );
     let disabled = fake.run(&["swarm", "update", "--autolock=false"], b"");
-    assert_eq!(disabled, printed("Swarm updated.\n"));
-    assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), printed("SWMKEY-1-k\n"));
+    assert_eq!(disabled, successful_run("Swarm updated.\n"));
+    assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), successful_run("SWMKEY-1-k\n"));
     let rotated =
         format!("Successfully rotated manager unlock key.\n\n{}", unlock_hint("SWMKEY-1-new"));
-    assert_eq!(fake.run(&["swarm", "unlock-key", "--rotate"], b""), printed(&rotated));
-    let not_locked = failed("", "Error: swarm is not locked\n");
+    assert_eq!(fake.run(&["swarm", "unlock-key", "--rotate"], b""), successful_run(&rotated));
+    let not_locked = failed_run("", "Error: swarm is not locked\n");
     assert_eq!(fake.run(&["swarm", "unlock"], b"SWMKEY-1-k\n"), not_locked);
 }
 
@@ -97,7 +100,7 @@ fn duplicate_name_error_matches_docker() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let run = fake.run(&["secret", "create", "a", "-"], b"v");
-    assert_eq!(run, failed("", "Error response from daemon: secret a already exists\n"));
+    assert_eq!(run, failed_run("", "Error response from daemon: secret a already exists\n"));
 }
 
 #[test]
@@ -114,7 +117,7 @@ fn list_fetches_all_pages_in_natural_order() {
         (&["-f", "label=none", "-q"], ""),
     ] {
         let run = fake.run(&[&["secret", "ls"], args].concat(), b"");
-        assert_eq!(run, printed(expected), "{args:?}");
+        assert_eq!(run, successful_run(expected), "{args:?}");
     }
     let table = fake.run(&["secret", "ls"], b"").stdout;
     let header = "ID                          NAME      DRIVER    CREATED";
@@ -134,11 +137,11 @@ fn inspect_prints_found_objects_despite_errors() {
          \"current\"\n                ],\n                \"HeldBy\": []\n            }}\n        ]\n    }}\n]\n"
     );
     let not_found = "Error response from daemon: secret none not found\n";
-    assert_eq!(fake.run(&["secret", "inspect", "a"], b""), printed(&json));
-    assert_eq!(fake.run(&["secret", "inspect", "none", "a"], b""), failed(&json, not_found));
-    assert_eq!(fake.run(&["secret", "inspect", "none"], b""), failed("[]\n", not_found));
+    assert_eq!(fake.run(&["secret", "inspect", "a"], b""), successful_run(&json));
+    assert_eq!(fake.run(&["secret", "inspect", "none", "a"], b""), failed_run(&json, not_found));
+    assert_eq!(fake.run(&["secret", "inspect", "none"], b""), failed_run("[]\n", not_found));
     let run = fake.run(&["secret", "inspect", "-f", "{{.Spec.Name}}", "a"], b"");
-    assert_eq!(run, printed("a\n"));
+    assert_eq!(run, successful_run("a\n"));
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn secret_rm_continues_after_error() {
     fake.run(&["secret", "create", "a", "-"], b"v");
     let not_found = |name| format!("Error response from daemon: secret {name} not found\n");
     let run = fake.run(&["secret", "remove", "x", "a", "y"], b"");
-    assert_eq!(run, failed("a\n", &[not_found("x"), not_found("y")].concat()));
+    assert_eq!(run, failed_run("a\n", &[not_found("x"), not_found("y")].concat()));
     assert!(fake.state().secrets.is_empty());
 }
 
@@ -158,8 +161,8 @@ fn node_list_marks_current_node() {
         "ID                            HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ENGINE VERSION\n\
          {NODE} *   host       Ready     Active         Leader           0.1.0\n"
     );
-    assert_eq!(fake.run(&["node", "ls"], b""), printed(&table));
-    assert_eq!(fake.run(&["node", "ls", "-q"], b""), printed(&format!("{NODE}\n")));
+    assert_eq!(fake.run(&["node", "ls"], b""), successful_run(&table));
+    assert_eq!(fake.run(&["node", "ls", "-q"], b""), successful_run(&format!("{NODE}\n")));
 }
 
 #[test]
@@ -169,7 +172,7 @@ fn service_create_sends_grants() {
     let grant = "source=db,target=pw,uid=5,mode=0400";
     let create_args = ["service", "create", "-d", "--name", "web", "--secret", grant, "-e", "A=b"];
     let run = fake.run(&[&create_args[..], &["--", "sh", "-c", "true"]].concat(), b"");
-    assert_eq!(run, printed("sssssssssssssssssssssssss\n"));
+    assert_eq!(run, successful_run("sssssssssssssssssssssssss\n"));
     let state = fake.state();
     let spec = state.services["web"].spec.as_ref().unwrap();
     assert_eq!((spec.replicas, spec.env.join(" ")), (1, "A=b".to_owned()));
@@ -267,7 +270,7 @@ fn service_secret_requires_exact_name() {
     // The second name is an ID prefix, which the daemon would match.
     for name in ["none", "000"] {
         let run = fake.run(&["service", "create", "--name", "web", "--secret", name, "true"], b"");
-        assert_eq!(run, failed("", &format!("secret not found: {name}\n")));
+        assert_eq!(run, failed_run("", &format!("secret not found: {name}\n")));
     }
     assert!(fake.state().services.is_empty());
 }
@@ -281,7 +284,7 @@ fn service_create_waits_and_prints_progress() {
         "{id}\noverall progress: 1 out of 1 tasks\n\
          verify: Waiting 5 seconds to verify that tasks are stable...\nverify: Service {id} converged\n"
     );
-    assert_eq!(run, printed(&text));
+    assert_eq!(run, successful_run(&text));
 }
 
 #[test]
@@ -293,20 +296,20 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
     );
     let list = "ID             NAME      MODE         REPLICAS   COMMAND\n\
                 ssssssssssss   web       replicated   2/2        \"sleep 9\"\n";
-    assert_eq!(fake.run(&["service", "ls"], b""), printed(list));
+    assert_eq!(fake.run(&["service", "ls"], b""), successful_run(list));
     let format = "{{.Name}} {{.Node}} {{.DesiredState}} {{.Command}}";
     let tasks = "web.1 host Running \"sleep 9\"\nweb.2 host Running \"sleep 9\"\n";
-    assert_eq!(fake.run(&["service", "ps", "--format", format, "web"], b""), printed(tasks));
+    assert_eq!(fake.run(&["service", "ps", "--format", format, "web"], b""), successful_run(tasks));
     let run = fake.run(&["service", "inspect", "--pretty", "web"], b"");
     assert!(
         run.code == Some(0) && run.stdout.contains("Tasks         2 of 2 running\n"),
         "{run:?}"
     );
     let run = fake.run(&["service", "inspect", "-f", "{{.Spec.Mode}}", "web"], b"");
-    assert_eq!(run, printed("map[Replicated:map[Replicas:2]]\n"));
+    assert_eq!(run, successful_run("map[Replicated:map[Replicas:2]]\n"));
     let not_found = "Error response from daemon: service none not found\n";
-    assert_eq!(fake.run(&["service", "ps", "none"], b""), failed("", not_found));
-    assert_eq!(fake.run(&["service", "rm", "none", "web"], b""), failed("web\n", not_found));
+    assert_eq!(fake.run(&["service", "ps", "none"], b""), failed_run("", not_found));
+    assert_eq!(fake.run(&["service", "rm", "none", "web"], b""), failed_run("web\n", not_found));
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn service_can_be_updated_scaled_and_rolled_back() {
         ["--secret-add", "source=new,target=pw", "--constraint-rm", "node.role == manager"];
     let command = ["--update-max-failure-ratio", "0.25", "web", "--", "sleep", "1"];
     let run = fake.run(&[&update_args[..], &extra_args, &command].concat(), b"");
-    assert_eq!(run, printed("web\n"));
+    assert_eq!(run, successful_run("web\n"));
     let updated = spec();
     let env = vec!["B=3".to_owned()];
     let command = vec!["sleep".to_owned(), "1".to_owned()];
@@ -370,11 +373,11 @@ fn service_can_be_updated_scaled_and_rolled_back() {
     let rules = updated.update.unwrap();
     assert_eq!((rules.delay, rules.failures_permille), (60_000_000_000, 250));
     let run = fake.run(&["service", "scale", "-d", "web=3"], b"");
-    assert_eq!(run, printed("web scaled to 3\n"));
+    assert_eq!(run, successful_run("web scaled to 3\n"));
     assert_eq!(spec().replicas, 3);
     let run = fake.run(&["node", "ps", "--format", "{{.Name}}"], b"");
-    assert_eq!(run, printed("web.1\nweb.2\nweb.3\n"));
-    assert_eq!(fake.run(&["service", "rollback", "-d", "web"], b""), printed("web\n"));
+    assert_eq!(run, successful_run("web.1\nweb.2\nweb.3\n"));
+    assert_eq!(fake.run(&["service", "rollback", "-d", "web"], b""), successful_run("web\n"));
     assert_eq!(spec().replicas, 1);
 }
 

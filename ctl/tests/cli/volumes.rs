@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use crate::fake::Fake;
 use crate::support::coffer;
-use crate::verbs::{failed, printed};
+use crate::verbs::{failed_run, successful_run};
 
 #[test]
 fn volume_can_be_created_updated_listed_and_removed() {
@@ -17,7 +17,7 @@ fn volume_can_be_created_updated_listed_and_removed() {
         fake.run(&[&create_args[..], &["--constraint", "node.labels.tier==web"]].concat(), b"");
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let expected = format!("shop\nTo use it: docker service create --mount {mount} IMAGE\n");
-    assert_eq!(run, printed(&expected));
+    assert_eq!(run, successful_run(&expected));
     let spec = || fake.state().services["shop"].spec.clone().unwrap();
     let initial = spec();
     assert!(initial.is_global && initial.labels.contains_key("coffer.volume"), "{initial:?}");
@@ -26,13 +26,13 @@ fn volume_can_be_created_updated_listed_and_removed() {
         ("sleep infinity", 1)
     );
     let list = || fake.run(&["volume", "ls", "--format", "{{.Name}}: {{.Secrets}}"], b"");
-    assert_eq!(list(), printed("shop: db-password\n"));
+    assert_eq!(list(), successful_run("shop: db-password\n"));
     let update_args = ["volume", "update", "-d", "--secret-rm", "db-password", "--secret-add"];
     let run = fake.run(&[&update_args[..], &["api-key", "shop"]].concat(), b"");
-    assert_eq!(run, printed("shop\n"));
-    assert_eq!(list(), printed("shop: api-key\n"));
-    assert_eq!(fake.run(&["volume", "rm", "--force", "shop"], b""), printed("shop\n"));
-    assert_eq!(fake.run(&["volume", "ls", "-q"], b""), printed(""));
+    assert_eq!(run, successful_run("shop\n"));
+    assert_eq!(list(), successful_run("shop: api-key\n"));
+    assert_eq!(fake.run(&["volume", "rm", "--force", "shop"], b""), successful_run("shop\n"));
+    assert_eq!(fake.run(&["volume", "ls", "-q"], b""), successful_run(""));
 }
 
 #[test]
@@ -56,9 +56,9 @@ fn volume_rm_finishes_with_closed_stdout() {
 fn volume_commands_exclude_ordinary_services() {
     let fake = Fake::start();
     fake.run(&["service", "create", "-d", "--name", "web", "--", "true"], b"");
-    let refused = failed("", "web is a service, not a volume: use 'coffer service'\n");
+    let refused = failed_run("", "web is a service, not a volume: use 'coffer service'\n");
     assert_eq!(fake.run(&["volume", "rm", "web"], b""), refused);
-    assert_eq!(fake.run(&["volume", "ls", "-q"], b""), printed(""));
+    assert_eq!(fake.run(&["volume", "ls", "-q"], b""), successful_run(""));
     assert!(fake.state().services.contains_key("web"));
 }
 
@@ -67,7 +67,7 @@ fn volume_file_names_must_be_unique() {
     let fake = Fake::start();
     let create_args = ["volume", "create", "shop", "--secret", "app", "--config", "app"];
     let run = fake.run(&create_args, b"");
-    assert_eq!(run, failed("", "duplicate config target for app not allowed\n"));
+    assert_eq!(run, failed_run("", "duplicate config target for app not allowed\n"));
 }
 
 #[test]

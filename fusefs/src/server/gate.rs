@@ -9,7 +9,7 @@ use std::time::Instant;
 use fuser::Request;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::audit::{self, OpenObserver, OpenOutcome, OpenRecord, Recorded};
+use crate::audit::{self, OpenObserver, OpenOutcome, OpenRecord, RecordStatus};
 use crate::namespace::{AccessScope, program_of};
 use crate::nodeid::{Ino, ROOT};
 use crate::notifications::InvalidationQueue;
@@ -25,7 +25,7 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) fn of(request: &Request) -> Self {
+    pub(crate) fn from_request(request: &Request) -> Self {
         Self { tid: request.pid(), uid: request.uid(), gid: request.gid() }
     }
 }
@@ -82,7 +82,7 @@ impl Gate {
         };
         let previous_pin = match result {
             Ok(entry) if entry.attributes.is_directory => None,
-            Ok(entry) => self.retries.lock().hold(caller.tid, entry.attributes.ino, now),
+            Ok(entry) => self.retries.lock().set_pinned_node(caller.tid, entry.attributes.ino, now),
             Err(_) => pinned_node(self.retries.lock().forget(caller.tid)),
         };
         self.release_all(previous_pin);
@@ -118,16 +118,16 @@ impl Gate {
         let outcome = outcome(target.scope.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
             // Access is denied whether or not the record is stored.
-            audit::notify(self.observer.as_ref(), record(target, caller, outcome));
+            audit::notify(self.observer.as_ref(), open_record(target, caller, outcome));
             return Err(FsError::AccessDenied);
         }
         if !is_pinned {
             // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
-        match audit::notify(self.observer.as_ref(), record(target, caller, outcome)) {
-            Recorded::Kept => Ok(()),
-            Recorded::Lost => {
+        match audit::notify(self.observer.as_ref(), open_record(target, caller, outcome)) {
+            RecordStatus::Kept => Ok(()),
+            RecordStatus::Lost => {
                 if !is_pinned {
                     self.release(ino);
                 }
@@ -164,8 +164,8 @@ impl Gate {
     }
 
     /// Passes the poll handles of all waiting processes to the [`OpenObserver`].
-    pub(crate) fn waiting(&self, waiters: &[u64]) -> bool {
-        self.observer.waiting(waiters)
+    pub(crate) fn save_waiters(&self, waiters: &[u64]) -> bool {
+        self.observer.save_waiters(waiters)
     }
 
     /// Stops the notification thread once the server has shut down.
@@ -200,7 +200,7 @@ fn outcome(scope: Option<&AccessScope>, caller: Caller) -> OpenOutcome {
     }
 }
 
-fn record(target: OpenTarget, caller: Caller, outcome: OpenOutcome) -> OpenRecord {
+fn open_record(target: OpenTarget, caller: Caller, outcome: OpenOutcome) -> OpenRecord {
     OpenRecord {
         subtree: target.subtree,
         name: target.name.as_str().to_owned(),
@@ -227,8 +227,8 @@ mod tests {
     struct AcceptAll;
 
     impl OpenObserver for AcceptAll {
-        fn opened(&self, _record: OpenRecord) -> Recorded {
-            Recorded::Kept
+        fn opened(&self, _record: OpenRecord) -> RecordStatus {
+            RecordStatus::Kept
         }
     }
 
@@ -252,8 +252,8 @@ mod tests {
         let id = SubtreeId::from_random([1; 8]);
         let mut tree = Tree::new(NodeIds::new([2; 16]));
         tree.publish(id, files(1)).unwrap();
-        tree.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-        let top = tree.subtree_named(id.segment().as_bytes()).unwrap().attributes.ino;
+        tree.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
+        let top = tree.lookup_subtree(id.segment().as_bytes()).unwrap().attributes.ino;
         let caller = Caller { tid: std::process::id(), uid: 0, gid: 0 };
         (Gate::new(tree, Arc::new(AcceptAll), Arc::default()), id, top, caller)
     }

@@ -47,7 +47,7 @@ impl OpenRetries {
     }
 
     /// Records the node pinned for a thread, and returns the previously pinned node.
-    pub(crate) fn hold(&mut self, tid: u32, ino: Ino, now: Instant) -> Option<Ino> {
+    pub(crate) fn set_pinned_node(&mut self, tid: u32, ino: Ino, now: Instant) -> Option<Ino> {
         pinned_node(self.threads.insert(tid, (RetryState::Pinned(ino), now)))
     }
 
@@ -86,8 +86,8 @@ mod tests {
         assert!(!retries.is_retrying(7, now));
         retries.start_retry(7, now);
         assert!(retries.is_retrying(7, now) && !retries.is_retrying(8, now));
-        assert_eq!(retries.hold(7, Ino(20), now), None);
-        assert_eq!(retries.hold(7, Ino(21), now), Some(Ino(20)));
+        assert_eq!(retries.set_pinned_node(7, Ino(20), now), None);
+        assert_eq!(retries.set_pinned_node(7, Ino(21), now), Some(Ino(20)));
         assert_eq!(retries.forget(7), Some(RetryState::Pinned(Ino(21))));
         assert_eq!(retries.forget(7), None);
     }
@@ -99,7 +99,7 @@ mod tests {
         let mut retries = OpenRetries::default();
         retries.start_retry(7, now);
         retries.start_retry(8, now);
-        retries.hold(8, Ino(20), now);
+        retries.set_pinned_node(8, Ino(20), now);
         retries.start_retry(9, later);
         assert!(!retries.is_retrying(7, later));
         assert_eq!(retries.sweep(later), [Ino(20)]);

@@ -26,7 +26,7 @@ struct Watch {
 }
 
 impl Watch {
-    fn of(subtree: SubtreeId, seen_changes: u64) -> Self {
+    fn new(subtree: SubtreeId, seen_changes: u64) -> Self {
         Self { subtree, seen_changes, text: "".into(), waiter: None, is_reported: false }
     }
 }
@@ -42,7 +42,7 @@ impl Watches {
         let task_max = if watches.len() < TOTAL_MAX / 2 { PER_TASK_MAX } else { FAIR_SHARE };
         let has_capacity = task_count < task_max && watches.len() < TOTAL_MAX;
         if has_capacity {
-            watches.insert(handle, Watch::of(subtree, seen_changes));
+            watches.insert(handle, Watch::new(subtree, seen_changes));
         }
         has_capacity
     }
@@ -67,14 +67,19 @@ impl Watches {
             return watches.get(&handle).map_or_else(|| "".into(), |watch| Arc::clone(&watch.text));
         }
         let (seen_changes, text) = snapshot();
-        let watch = watches.entry(handle).or_insert_with(|| Watch::of(subtree, seen_changes));
+        let watch = watches.entry(handle).or_insert_with(|| Watch::new(subtree, seen_changes));
         (watch.seen_changes, watch.text) = (seen_changes, Arc::clone(&text));
         text
     }
 
     /// Registers a waiter. If it has not been reported yet, reports the full list of waiters. This
     /// happens under the lock, so that the latest report is always complete.
-    pub(crate) fn wait(&self, handle: u64, waiter: u64, report: impl FnOnce(&[u64]) -> bool) {
+    pub(crate) fn register_waiter(
+        &self,
+        handle: u64,
+        waiter: u64,
+        report: impl FnOnce(&[u64]) -> bool,
+    ) {
         let mut watches = self.0.lock();
         let Some(watch) = watches.get_mut(&handle) else { return };
         if watch.waiter.replace(waiter) == Some(waiter) && watch.is_reported {
@@ -129,7 +134,7 @@ mod tests {
         assert!(watches.open(1, id(1), 0) && watches.open(2, id(2), 0));
         let reported = |handle, waiter, is_saved| {
             let mut reported = None;
-            watches.wait(handle, waiter, |waiters| {
+            watches.register_waiter(handle, waiter, |waiters| {
                 reported = Some(waiters.to_vec());
                 is_saved
             });

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use super::listing::Entry;
 use super::{
     Directory, File, Leaf, LeafIdentity, LeafLocation, LeafState, Listing, NoSuchSubtree,
-    OLD_BYTES_MAX, PublishError, Revision, SUBTREE_FILES_MAX, Subtree, Tree, in_pages,
+    OLD_BYTES_MAX, PublishError, Revision, SUBTREE_FILES_MAX, Subtree, Tree, round_up_to_pages,
 };
 use crate::name::{FileName, SubtreeId};
 use crate::namespace::AccessScope;
@@ -39,13 +39,13 @@ impl Tree {
         if self.subtrees.contains_key(&id) {
             return Err(PublishError::AlreadyPublished);
         }
-        let files = by_name(files)?;
+        let files = index_by_name(files)?;
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
         let empty = Directory { subtree: id, listing: Arc::default(), modified_ns: 0 };
         self.directories.insert(top, empty);
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
-        let set = self.revision_of(id, &files);
+        let set = self.find_or_create_revision(id, &files);
         let changes = 0;
         let previous = None;
         let scope = None;
@@ -68,8 +68,8 @@ impl Tree {
         if !self.subtrees.contains_key(&id) {
             return Err(PublishError::NotPublished);
         }
-        let files = by_name(files)?;
-        let set = self.revision_of(id, &files);
+        let files = index_by_name(files)?;
+        let set = self.find_or_create_revision(id, &files);
         if let Some(subtree) = self.subtrees.get_mut(&id)
             && subtree.set.digest != set.digest
         {
@@ -151,7 +151,7 @@ impl Tree {
     }
 
     /// Returns the revision for a set of files, reusing the current or previous one if it matches.
-    fn revision_of(&mut self, id: SubtreeId, files: &Files) -> Revision {
+    fn find_or_create_revision(&mut self, id: SubtreeId, files: &Files) -> Revision {
         let digest = digest(&self.ids, files);
         let existing = self.subtrees.get(&id).and_then(|subtree| {
             let revisions = subtree.previous.iter().chain([&subtree.set]);
@@ -201,9 +201,9 @@ impl Tree {
         changed.extend(old_listing.as_ref().map(|_| directory));
         let old_listing = old_listing.unwrap_or_default();
         let mut entries = Vec::new();
-        for (name, contents) in by_first_part(files) {
+        for (name, contents) in group_by_first_component(files) {
             let (ino, is_directory) = match contents {
-                EntryContents::File(file) => (self.put(id, location, file, changed), false),
+                EntryContents::File(file) => (self.insert_leaf(id, location, file, changed), false),
                 EntryContents::Directory(files) => {
                     let existing = old_listing.get(name).filter(|entry| entry.is_directory);
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
@@ -215,7 +215,7 @@ impl Tree {
             };
             entries.push(Entry { name: name.into(), ino, is_directory });
         }
-        let listing = Arc::new(Listing::of(entries.into_iter()));
+        let listing = Arc::new(Listing::from_sorted(entries.into_iter()));
         let subdirs: BTreeSet<Ino> = listing.directories().collect();
         changed.extend(
             self.remove_directories(old_listing.directories().filter(|ino| !subdirs.contains(ino))),
@@ -235,7 +235,7 @@ impl Tree {
         removed
     }
 
-    fn put(
+    fn insert_leaf(
         &mut self,
         id: SubtreeId,
         location: LeafLocation,
@@ -322,7 +322,7 @@ impl Tree {
     }
 
     pub(crate) fn old_bytes(&self, id: SubtreeId) -> usize {
-        self.old_leaves(id).map(|(.., size)| in_pages(size.try_into().unwrap_or(0))).sum()
+        self.old_leaves(id).map(|(.., size)| round_up_to_pages(size.try_into().unwrap_or(0))).sum()
     }
 
     /// Revokes the oldest open versions until the rest fit within the limit. Versions superseded by
@@ -399,7 +399,7 @@ impl Tree {
             let salt_bytes = salt.to_le_bytes();
             let mut salted = parts.to_vec();
             salted.push(&salt_bytes);
-            let ino = Ino(self.ids.value(domain, &salted));
+            let ino = Ino(self.ids.hash_parts(domain, &salted));
             let is_taken = self.is_file(ino) || self.directories.contains_key(&ino);
             if ino > ROOT && (!is_taken || is_same(ino)) {
                 return ino;
@@ -419,7 +419,7 @@ impl Leaf {
     }
 }
 
-fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
+fn index_by_name(files: Vec<File>) -> Result<Files, PublishError> {
     if files.len() > SUBTREE_FILES_MAX {
         return Err(PublishError::TooManyFiles { files: files.len() });
     }
@@ -438,9 +438,11 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
     }
 }
 
-/// Groups files by their first path component. [`by_name`] has already checked that no name is both
+/// Groups files by their first path component. [`index_by_name`] has already checked that no name is both
 /// a file and a directory.
-fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, EntryContents<'a>> {
+fn group_by_first_component<'a>(
+    files: Vec<(&'a str, &'a File)>,
+) -> BTreeMap<&'a str, EntryContents<'a>> {
     let mut names = BTreeMap::new();
     for (name, file) in files {
         let Some((first, rest)) = name.split_once('/') else {
@@ -467,5 +469,5 @@ fn digest(ids: &NodeIds, files: &Files) -> u64 {
             [file.name.as_str().as_bytes(), file.object.as_bytes(), version.as_slice()]
         })
         .collect();
-    ids.value(Domain::Revision, &parts)
+    ids.hash_parts(Domain::Revision, &parts)
 }

@@ -17,7 +17,7 @@ pub(crate) struct Listing(Box<[Entry]>);
 
 impl Listing {
     /// Builds a listing from entries that are already sorted and unique.
-    pub(super) fn of(sorted: impl Iterator<Item = Entry>) -> Self {
+    pub(super) fn from_sorted(sorted: impl Iterator<Item = Entry>) -> Self {
         Self(sorted.collect())
     }
 
@@ -40,6 +40,8 @@ impl Listing {
 
     /// Returns a copy with all directories, but only the files that match `keep`.
     pub(super) fn filter_files(&self, keep: impl Fn(Ino) -> bool) -> Self {
-        Self::of(self.iter().filter(|entry| entry.is_directory || keep(entry.ino)).cloned())
+        Self::from_sorted(
+            self.iter().filter(|entry| entry.is_directory || keep(entry.ino)).cloned(),
+        )
     }
 }

@@ -75,7 +75,7 @@ struct World {
 }
 
 impl World {
-    fn take(&mut self, tree: &mut Tree, operation: TreeOperation) {
+    fn apply(&mut self, tree: &mut Tree, operation: TreeOperation) {
         match operation {
             TreeOperation::Publish { subtree, files } => {
                 drop(tree.publish(id(subtree), files.into_iter().map(file).collect()));
@@ -99,7 +99,7 @@ impl World {
 }
 
 fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<OpenDescriptor> {
-    let mut directory = tree.subtree_named(id.segment().as_bytes()).ok()?.attributes.ino;
+    let mut directory = tree.lookup_subtree(id.segment().as_bytes()).ok()?.attributes.ino;
     if through_set {
         directory = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap().attributes.ino;
     }
@@ -161,7 +161,7 @@ proptest! {
         let mut tree = Tree::new(NodeIds::new([3; 16]));
         let mut world = World::default();
         for operation in steps {
-            world.take(&mut tree, operation);
+            world.apply(&mut tree, operation);
             assert_descriptors_are_consistent(&tree, &mut world.descriptors);
             assert_no_leaked_nodes(&tree);
         }

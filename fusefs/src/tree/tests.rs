@@ -35,7 +35,7 @@ fn file(name: &str, object: &str, version: u64, bytes: &[u8]) -> File {
 }
 
 fn top(tree: &Tree, id: SubtreeId) -> Ino {
-    tree.subtree_named(id.segment().as_bytes()).unwrap().attributes.ino
+    tree.lookup_subtree(id.segment().as_bytes()).unwrap().attributes.ino
 }
 
 fn lookup(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, FsError> {
@@ -95,9 +95,9 @@ fn root_appears_empty_and_requires_exact_subtree_names() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
-    assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(FsError::NoEntry));
-    assert_eq!(tree.subtree_named(b""), Err(FsError::NoEntry));
-    let entry = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
+    assert_eq!(tree.lookup_subtree(id(2).segment().as_bytes()), Err(FsError::NoEntry));
+    assert_eq!(tree.lookup_subtree(b""), Err(FsError::NoEntry));
+    let entry = tree.lookup_subtree(id(1).segment().as_bytes()).unwrap();
     assert!(!entry.cacheable, "the name must not be cached where another process could find it");
 }
 
@@ -401,7 +401,7 @@ fn open_target_reports_the_file_and_access_scope() {
         version: 4,
     };
     assert_eq!(tree.open_target(ino, false), Ok(expected.clone()));
-    let namespace = crate::namespace::PidNamespace::of(std::process::id()).unwrap();
+    let namespace = crate::namespace::PidNamespace::for_process(std::process::id()).unwrap();
     tree.admit(id(1), namespace.clone()).unwrap();
     expected.scope = Some(namespace.clone().into());
     assert_eq!(tree.open_target(ino, false), Ok(expected));

@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use coffer_fusefs::{
-    FileSystem, OpenObserver, OpenOutcome, OpenRecord, PidNamespace, PublishError, Recorded,
+    FileSystem, OpenObserver, OpenOutcome, OpenRecord, PidNamespace, PublishError, RecordStatus,
 };
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
@@ -16,7 +16,7 @@ use crate::{MountedSubtree, Recorder, errno, file, fresh_id, needs_mounts, path_
 #[ignore = "needs root: run .ci/run"]
 fn all_write_operations_are_rejected() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let tree = &mount.tree;
     let open =
         |name, flags| rustix::fs::openat(tree, name, flags | OFlags::CLOEXEC, Mode::RWXU).map(drop);
@@ -58,12 +58,12 @@ fn opens_are_denied_before_admission() {
     let system = start_system(Arc::<Recorder>::clone(&recorder));
     let id = fresh_id();
     system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
-    let tree = system.tree_of(id).unwrap();
+    let tree = system.mount_subtree(id).unwrap();
     let read = || fs::read(path_in(&tree, "token")).map_err(|error| errno(&error));
     assert_eq!(read(), Err(Errno::ACCESS));
     let listing = fs::read_dir(path_in(&tree, "")).map_err(|error| errno(&error));
     assert_eq!(listing.err(), Some(Errno::ACCESS));
-    system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
+    system.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
     assert_eq!(read(), Ok(b"sesame".to_vec()));
     let outcomes: Vec<OpenOutcome> =
         recorder.records().iter().map(|record| record.outcome).collect();
@@ -74,7 +74,7 @@ fn opens_are_denied_before_admission() {
 #[ignore = "needs root: run .ci/run"]
 fn audit_record_identifies_caller_and_version() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"first")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"first")]);
     drop(mount.read("token"));
     mount.system.replace(mount.id, vec![file("token", 2, b"second")]).unwrap();
     drop(mount.read("token"));
@@ -96,7 +96,7 @@ fn audit_record_identifies_caller_and_version() {
 struct PanickingObserver;
 
 impl OpenObserver for PanickingObserver {
-    fn opened(&self, _record: OpenRecord) -> Recorded {
+    fn opened(&self, _record: OpenRecord) -> RecordStatus {
         std::panic::panic_any("simulated audit failure")
     }
 }
@@ -112,8 +112,8 @@ fn open_fails_if_it_cannot_be_audited() {
         let system = start_system(observer);
         let id = fresh_id();
         system.publish(id, vec![file("token", 1, b"sesame")]).unwrap();
-        system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-        let tree = system.tree_of(id).unwrap();
+        system.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
+        let tree = system.mount_subtree(id).unwrap();
         for _ in 0..3 {
             let result = fs::read(path_in(&tree, "token")).map_err(|error| errno(&error));
             assert_eq!(result, Err(Errno::IO));
@@ -128,8 +128,8 @@ fn operations_on_unknown_subtree_fail() {
     let system: FileSystem = start_system(Arc::new(Recorder::default()));
     let id = fresh_id();
     assert_eq!(system.replace(id, vec![]), Err(PublishError::NotPublished));
-    assert!(system.admit(id, PidNamespace::of(std::process::id()).unwrap()).is_err());
-    assert_eq!(system.tree_of(id).unwrap_err().kind(), std::io::ErrorKind::NotFound);
+    assert!(system.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).is_err());
+    assert_eq!(system.mount_subtree(id).unwrap_err().kind(), std::io::ErrorKind::NotFound);
     system.withdraw(id);
     system.publish(id, vec![]).unwrap();
     assert_eq!(system.publish(id, vec![]), Err(PublishError::AlreadyPublished));

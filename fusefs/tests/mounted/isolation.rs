@@ -64,10 +64,10 @@ impl Drop for Namespace {
 #[ignore = "needs root: run .ci/run"]
 fn only_admitted_and_nested_namespaces_can_open_files() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let task_ns = Namespace::new();
     let other_ns = Namespace::new();
-    mount.system.admit(mount.id, PidNamespace::of(task_ns.init).unwrap()).unwrap();
+    mount.system.admit(mount.id, PidNamespace::for_process(task_ns.init).unwrap()).unwrap();
     let path = mount.path("token");
     let path = path.to_str().unwrap();
 
@@ -100,7 +100,7 @@ fn file_permissions_apply_inside_the_namespace() {
     needs_host_root();
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (12_345, 54_321, 0o440);
-    let mount = MountedSubtree::with(vec![token]);
+    let mount = MountedSubtree::with_files(vec![token]);
     // Attach the mount, because other users cannot reach it through this process's descriptors.
     let output = in_private_mounts(&mount, |mount_point| {
         let path = mount_point.join("token");
@@ -141,7 +141,7 @@ fn in_private_mounts<R: Send>(mount: &MountedSubtree, run: impl FnOnce(&Path) ->
 #[ignore = "needs root: run .ci/run"]
 fn attached_subtree_is_restricted_and_hidden_from_host() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let before = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let (contents, line, host_mounts) = in_private_mounts(&mount, |mount_point| {
         let contents = fs::read(mount_point.join("token")).unwrap();
@@ -172,10 +172,10 @@ fn attached_subtree_is_restricted_and_hidden_from_host() {
 #[ignore = "needs root: run .ci/run"]
 fn subtree_cannot_reach_other_subtrees() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"mine")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"mine")]);
     let other_id = fresh_id();
     mount.system.publish(other_id, vec![file("token", 1, b"theirs")]).unwrap();
-    let namespace = PidNamespace::of(std::process::id()).unwrap();
+    let namespace = PidNamespace::for_process(std::process::id()).unwrap();
     mount.system.admit(other_id, namespace).unwrap();
     let segment = format!("{:016x}", other_id.number());
     for path in [format!("../{segment}/token"), format!("../../{segment}/token"), segment] {
@@ -194,7 +194,7 @@ fn subtree_cannot_reach_other_subtrees() {
 #[ignore = "needs root: run .ci/run"]
 fn hidden_root_is_accessible_only_to_the_daemon() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let root = mount.system.root().try_clone_to_owned().unwrap();
     assert_eq!(fs::read_dir(path_in(&root, "")).unwrap().count(), 0);
     let segment = format!("{:016x}", mount.id.number());
@@ -211,7 +211,7 @@ fn hidden_root_is_accessible_only_to_the_daemon() {
 #[ignore = "needs root: run .ci/run"]
 fn withdrawal_invalidates_private_mappings() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let program = "import mmap,sys\n\
         f=open(sys.argv[1],'rb')\n\
         m=mmap.mmap(f.fileno(),0,mmap.MAP_PRIVATE,mmap.PROT_READ)\n\
@@ -247,18 +247,21 @@ fn forged_file_handle_is_rejected() {
         "aarch64" => "265",
         _ => panic!("the open_by_handle_at syscall number is unknown for this architecture"),
     };
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     // Keep the file open so that the kernel caches its node, which is the attacker's best case.
     let open_file = fs::File::open(mount.path("token")).unwrap();
     let ino = std::os::unix::fs::MetadataExt::ino(&open_file.metadata().unwrap());
     // From here on the file belongs to another task.
     let owner = Namespace::new();
-    mount.system.admit(mount.id, PidNamespace::of(owner.init).unwrap()).unwrap();
+    mount.system.admit(mount.id, PidNamespace::for_process(owner.init).unwrap()).unwrap();
     // The attacker reaches the shared superblock through its own directory.
     let attacker_id = fresh_id();
     mount.system.publish(attacker_id, vec![]).unwrap();
-    mount.system.admit(attacker_id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-    let attacker_tree = mount.system.tree_of(attacker_id).unwrap();
+    mount
+        .system
+        .admit(attacker_id, PidNamespace::for_process(std::process::id()).unwrap())
+        .unwrap();
+    let attacker_tree = mount.system.mount_subtree(attacker_id).unwrap();
     // A handle consists of the node ID and its generation.
     let program = "use strict; use Errno; my ($open, $dir, $ino) = @ARGV;\n\
         opendir(my $d, $dir) or die $!;\n\
@@ -285,8 +288,8 @@ fn forged_file_handle_is_rejected() {
 #[ignore = "needs root: run .ci/run"]
 fn mounts_of_a_subtree_are_independent() {
     needs_host_root();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
-    let second = mount.system.tree_of(mount.id).unwrap();
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
+    let second = mount.system.mount_subtree(mount.id).unwrap();
     let MountedSubtree { system, tree, .. } = mount;
     drop(tree);
     assert_eq!(fs::read(path_in(&second, "token")).unwrap(), b"sesame");
@@ -310,8 +313,8 @@ fn exclusive_superblock_denies_other_users_including_root() {
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (owner.uid, owner.gid, 0o400);
     system.publish(id, vec![token]).unwrap();
-    system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-    let tree = system.tree_of(id).unwrap();
+    system.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
+    let tree = system.mount_subtree(id).unwrap();
     let mount = MountedSubtree { system, id, tree, recorder };
     let results = in_private_mounts(&mount, |mount_point| {
         let path = mount_point.join("token");
@@ -340,7 +343,7 @@ fn exclusive_superblock_denies_other_users_including_root() {
 #[ignore = "needs root: run .ci/run"]
 fn file_system_detects_an_external_abort() {
     needs_host_root();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     assert!(!mount.system.is_closed());
     let abort_file = mount.system.abort_handle().unwrap();
     rustix::io::write(abort_file, b"1").unwrap();
@@ -352,7 +355,7 @@ fn file_system_detects_an_external_abort() {
 #[ignore = "needs root: run .ci/run"]
 fn passed_descriptor_is_readable_until_revoked() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let other_ns = Namespace::new();
     let target = other_ns.init.to_string();
     let cat = |open_file: &fs::File| {
@@ -386,12 +389,13 @@ fn flood(mount: &MountedSubtree, is_done: &AtomicBool) {
 #[ignore = "needs root: run .ci/run"]
 fn request_flood_does_not_starve_other_tasks() {
     needs_mounts();
-    let mount =
-        MountedSubtree::with((0..200).map(|n| file(&format!("f{n}"), 1, &[1; 4096])).collect());
+    let mount = MountedSubtree::with_files(
+        (0..200).map(|n| file(&format!("f{n}"), 1, &[1; 4096])).collect(),
+    );
     let other_id = fresh_id();
     mount.system.publish(other_id, vec![file("token", 1, b"sesame")]).unwrap();
-    mount.system.admit(other_id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-    let tree = mount.system.tree_of(other_id).unwrap();
+    mount.system.admit(other_id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
+    let tree = mount.system.mount_subtree(other_id).unwrap();
     let is_done = AtomicBool::new(false);
     let mut longest = Duration::ZERO;
     thread::scope(|scope| {

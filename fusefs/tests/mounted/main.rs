@@ -21,7 +21,7 @@ use std::{fs, thread};
 
 use coffer_fusefs::{
     ExclusiveOwner, File, FileName, FileSystem, OpenObserver, OpenRecord, Options, PidNamespace,
-    Recorded, SubtreeId,
+    RecordStatus, SubtreeId,
 };
 use coffer_memory::Guarded;
 use parking_lot::Mutex;
@@ -41,9 +41,9 @@ impl Recorder {
 }
 
 impl OpenObserver for Recorder {
-    fn opened(&self, record: OpenRecord) -> Recorded {
+    fn opened(&self, record: OpenRecord) -> RecordStatus {
         self.records.lock().push(record);
-        if self.loses { Recorded::Lost } else { Recorded::Kept }
+        if self.loses { RecordStatus::Lost } else { RecordStatus::Kept }
     }
 }
 
@@ -101,13 +101,13 @@ struct MountedSubtree {
 }
 
 impl MountedSubtree {
-    fn with(files: Vec<File>) -> Self {
+    fn with_files(files: Vec<File>) -> Self {
         let recorder = Arc::new(Recorder::default());
         let system = start_system(Arc::<Recorder>::clone(&recorder));
         let id = fresh_id();
         system.publish(id, files).unwrap();
-        system.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
-        let tree = system.tree_of(id).unwrap();
+        system.admit(id, PidNamespace::for_process(std::process::id()).unwrap()).unwrap();
+        let tree = system.mount_subtree(id).unwrap();
         Self { system, id, tree, recorder }
     }
 

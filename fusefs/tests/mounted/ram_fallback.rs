@@ -99,6 +99,6 @@ fn ram_files_rotate_atomically_during_reads() {
     let resumed = RamFiles::resume(files.root().try_clone_to_owned().unwrap()).unwrap();
     resumed.replace(&file_pair(200)).unwrap();
     assert_eq!(fs::read(path_in(&tree, "b")).unwrap(), value(200));
-    resumed.empty();
+    resumed.truncate_all();
     assert_eq!(fs::read(path_in(&tree, "b")).unwrap(), b"");
 }

@@ -21,7 +21,7 @@ fn file_has_expected_contents_mode_owner_and_mtime() {
     needs_host_root();
     let mut token = file("token", 3, b"sesame");
     (token.uid, token.gid, token.mode) = (1234, 4321, 0o7640);
-    let mount = MountedSubtree::with(vec![token, file("empty", 1, b"")]);
+    let mount = MountedSubtree::with_files(vec![token, file("empty", 1, b"")]);
     assert_eq!(mount.read("token"), Ok(b"sesame".to_vec()));
     assert_eq!(mount.read("empty"), Ok(vec![]));
     let metadata = fs::metadata(mount.path("token")).unwrap();
@@ -36,7 +36,8 @@ fn file_has_expected_contents_mode_owner_and_mtime() {
 #[ignore = "needs root: run .ci/run"]
 fn directory_lists_only_its_files_in_order() {
     needs_mounts();
-    let mount = MountedSubtree::with(["c", "a", "b"].map(|name| file(name, 1, b"x")).to_vec());
+    let mount =
+        MountedSubtree::with_files(["c", "a", "b"].map(|name| file(name, 1, b"x")).to_vec());
     assert_eq!(names(mount.path("")), ["a", "b", "c"]);
     assert_eq!(names(mount.path("..data")), ["a", "b", "c"]);
     let many_files = (0..3000).map(|number| file(&format!("file {number:05}"), 1, b"x")).collect();
@@ -51,7 +52,7 @@ fn directory_lists_only_its_files_in_order() {
 #[ignore = "needs root: run .ci/run"]
 fn missing_and_overlong_names_return_errors() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"x")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"x")]);
     assert_eq!(mount.read("other"), Err(Errno::NOENT));
     assert_eq!(mount.read("token/below"), Err(Errno::NOTDIR));
     assert_eq!(mount.read(&"n".repeat(255)), Err(Errno::NOENT));
@@ -68,7 +69,7 @@ fn missing_and_overlong_names_return_errors() {
 fn large_file_supports_random_access() {
     needs_mounts();
     let bytes: Vec<u8> = (0_u32..500_000).map(|number| number.to_le_bytes()[1]).collect();
-    let mount = MountedSubtree::with(vec![file("long", 1, &bytes)]);
+    let mount = MountedSubtree::with_files(vec![file("long", 1, &bytes)]);
     assert_eq!(mount.read("long"), Ok(bytes.clone()));
     let mut open_file = fs::File::open(mount.path("long")).unwrap();
     for (offset, len) in [(0, 1), (4095, 2), (131_071, 300_000), (499_999, 1), (4096, 4096)] {
@@ -87,7 +88,7 @@ fn large_file_supports_random_access() {
 #[ignore = "needs root: run .ci/run"]
 fn xattrs_report_secret_id_and_version() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 3, b"x")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 3, b"x")]);
     let path = mount.path("token");
     let get = |name: &str| {
         let mut value = vec![0; 100];
@@ -109,7 +110,7 @@ fn xattrs_report_secret_id_and_version() {
 #[ignore = "needs root: run .ci/run"]
 fn statfs_reports_size_and_file_count() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("a", 1, &[1; 5000]), file("b", 1, b"x")]);
+    let mount = MountedSubtree::with_files(vec![file("a", 1, &[1; 5000]), file("b", 1, b"x")]);
     let stats = rustix::fs::fstatvfs(&mount.tree).unwrap();
     assert_eq!((stats.f_blocks, stats.f_bfree, stats.f_files, stats.f_namemax), (2, 0, 2, 255));
 }
@@ -119,7 +120,7 @@ fn statfs_reports_size_and_file_count() {
 #[ignore = "needs root: run .ci/run"]
 fn rotation_updates_paths_but_not_open_descriptors() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"first")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"first")]);
     let mut old = fs::File::open(mount.path("token")).unwrap();
     assert_eq!(fs::metadata(mount.path("token")).unwrap().len(), 5);
     mount.system.replace(mount.id, vec![file("token", 2, b"the second")]).unwrap();
@@ -143,7 +144,7 @@ fn data_directory_descriptor_gives_a_consistent_snapshot() {
         let value = version.to_string();
         vec![file("cert", version, value.as_bytes()), file("key", version, value.as_bytes())]
     };
-    let mount = MountedSubtree::with(files(1));
+    let mount = MountedSubtree::with_files(files(1));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let set = rustix::fs::openat(&mount.tree, "..data", flags, Mode::empty()).unwrap();
     mount.system.replace(mount.id, files(2)).unwrap();
@@ -164,7 +165,7 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
         let byte = u8::try_from(version % 251).unwrap();
         vec![byte; 3000 + usize::try_from(version % 7).unwrap() * 1000]
     };
-    let mount = MountedSubtree::with(vec![file("token", 1, &value(1))]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, &value(1))]);
     let newest = AtomicU64::new(1);
     let is_done = AtomicBool::new(false);
     let read_loop = || {
@@ -201,7 +202,7 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
 #[ignore = "needs root: run .ci/run"]
 fn revocation_immediately_fails_open_descriptors() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
+    let mount = MountedSubtree::with_files(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
     let open = |name| fs::File::open(mount.path(name)).unwrap();
     let a = open("a");
     let b = open("b");
@@ -222,7 +223,7 @@ fn revocation_immediately_fails_open_descriptors() {
 #[ignore = "needs root: run .ci/run"]
 fn withdrawal_immediately_fails_open_descriptors() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let open_file = fs::File::open(mount.path("token")).unwrap();
     let listing = fs::read_dir(mount.path("")).unwrap();
     mount.system.withdraw(mount.id);
@@ -234,7 +235,7 @@ fn withdrawal_immediately_fails_open_descriptors() {
     let error = errno(&fs::metadata(mount.path("token")).unwrap_err());
     assert!([Errno::NOENT, Errno::STALE].contains(&error), "{error}");
     assert!(listing.flatten().next().is_none());
-    let error = mount.system.tree_of(mount.id).unwrap_err();
+    let error = mount.system.mount_subtree(mount.id).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::NotFound);
 }
 
@@ -243,7 +244,7 @@ fn withdrawal_immediately_fails_open_descriptors() {
 #[ignore = "needs root: run .ci/run"]
 fn stopping_the_file_system_fails_all_mounts() {
     needs_host_root();
-    let mount = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
+    let mount = MountedSubtree::with_files(vec![file("token", 1, b"sesame")]);
     let open_file = fs::File::open(mount.path("token")).unwrap();
     let MountedSubtree { system, tree, .. } = mount;
     system.stop().unwrap();
@@ -261,7 +262,7 @@ fn nested_files_rotate_atomically_in_both_backends() {
     let names = ["token", "tls/cert", "tls/private/key"];
     let files =
         |version: u64| names.map(|name| file(name, version, version.to_string().as_bytes()));
-    let mount = MountedSubtree::with(files(1).into());
+    let mount = MountedSubtree::with_files(files(1).into());
     let in_memory = coffer_fusefs::ram::RamFiles::publish(&files(1)).unwrap();
     let trees = [&mount.tree, &in_memory.tree().unwrap()];
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -282,6 +283,6 @@ fn nested_files_rotate_atomically_in_both_backends() {
     // Make enough changes for the first revision and its directories to be removed.
     (3..20).for_each(|version| in_memory.replace(&files(version)).unwrap());
     assert!(!crate::path_in(trees[1], "..1").exists());
-    in_memory.empty();
+    in_memory.truncate_all();
     assert_eq!(read(trees[1], "tls/private/key"), "");
 }

@@ -198,13 +198,13 @@ impl TestMount {
             | Call::ChangeMode(index)
             | Call::Write(index) => match self.open.len() {
                 0 => Ok(CallResult::Done),
-                count => on_open(&self.open[index % count], call),
+                count => call_on_descriptor(&self.open[index % count], call),
             },
         }
     }
 }
 
-fn on_open(fd: &OwnedFd, call: &Call) -> Result<CallResult, Errno> {
+fn call_on_descriptor(fd: &OwnedFd, call: &Call) -> Result<CallResult, Errno> {
     let to_result = |result: Result<(), Errno>| result.map(|()| CallResult::Done);
     let to_number = |count: usize| CallResult::Number(count.try_into().unwrap());
     match call {
@@ -307,7 +307,7 @@ fn system_calls_behave_as_on_tmpfs() {
         unreadable,
     ];
     let tmpfs_tree = tmpfs(&files);
-    let mount = MountedSubtree::with(files);
+    let mount = MountedSubtree::with_files(files);
     let test_mount =
         |tree: &OwnedFd| TestMount { tree: tree.try_clone().unwrap(), open: Vec::new() };
     let result =

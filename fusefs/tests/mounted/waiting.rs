@@ -28,7 +28,7 @@ fn read_events(events: &File) -> String {
 #[ignore = "needs root: run .ci/run"]
 fn polling_events_wakes_on_change_and_reports_versions() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("a", 1, b"x"), file("b", 7, b"y")]);
+    let mount = MountedSubtree::with_files(vec![file("a", 1, b"x"), file("b", 7, b"y")]);
     let events = File::open(mount.path("..events")).unwrap();
     assert!(!is_readable(&events, 0));
     thread::scope(|scope| {
@@ -52,7 +52,7 @@ fn polling_events_wakes_on_change_and_reports_versions() {
 #[ignore = "needs root: run .ci/run"]
 fn events_file_is_readable_but_not_listed() {
     needs_mounts();
-    let mount = MountedSubtree::with(vec![file("a", 3, b"x")]);
+    let mount = MountedSubtree::with_files(vec![file("a", 3, b"x")]);
     assert_eq!(mount.read("..events"), Ok(b"a 3\n".to_vec()));
     assert_eq!(mount.read("..data/..events"), Err(Errno::NOENT));
     assert_eq!(mount.read("..events/x"), Err(Errno::NOTDIR));

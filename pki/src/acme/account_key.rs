@@ -44,20 +44,21 @@ pub struct AccountKey {
 
 impl AccountKey {
     pub(super) fn parse(jwk: Object<'_>) -> Result<Self, Problem> {
-        Self::supported(jwk).ok_or_else(|| {
-            ProblemKind::BadPublicKey
-                .because("expected a public P-256, P-384, Ed25519 or RSA (2048 to 4096 bits) key")
+        Self::from_supported_jwk(jwk).ok_or_else(|| {
+            ProblemKind::BadPublicKey.with_detail(
+                "expected a public P-256, P-384, Ed25519 or RSA (2048 to 4096 bits) key",
+            )
         })
     }
 
-    fn supported(Object(jwk): Object<'_>) -> Option<Self> {
+    fn from_supported_jwk(Object(jwk): Object<'_>) -> Option<Self> {
         let (algorithm, bytes) = match Jwk::parse(jwk, Padding::Rejected)? {
             Jwk::P256 { x, y } => (Algorithm::Es256, uncompressed_point(&x, &y)),
             Jwk::P384 { x, y } => (Algorithm::Es384, uncompressed_point(&x, &y)),
             Jwk::Ed25519 { x } => (Algorithm::EdDsa, x.to_vec()),
             Jwk::Rsa { n, e } => {
                 // A 2,048-bit modulus takes 257 bytes with its sign.
-                let numbers = [integer(n, 257, 513)?, integer(e, 1, 5)?];
+                let numbers = [encode_integer(n, 257, 513)?, encode_integer(e, 1, 5)?];
                 (Algorithm::Rs256, der(0x30, &numbers.concat())?)
             }
         };
@@ -97,7 +98,7 @@ impl PublicKeyData for AccountKey {
 }
 
 /// Encodes a positive number as DER, if its length is within the limits.
-fn integer(mut digits: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
+fn encode_integer(mut digits: Vec<u8>, bytes_min: usize, bytes_max: usize) -> Option<Vec<u8>> {
     let is_within_max = digits.len() < bytes_max;
     if *digits.first()? >= 0x80 {
         digits.insert(0, 0);

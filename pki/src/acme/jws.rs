@@ -72,7 +72,7 @@ impl Jws {
         }
         let parts = Parts::parse(Object(&parse_object("the JWS", bytes)?))?;
         let algorithm = parts.text("alg")?.and_then(Algorithm::parse).ok_or_else(|| {
-            ProblemKind::BadSignatureAlgorithm.because("sign with ES256, ES384, EdDSA or RS256")
+            ProblemKind::BadSignatureAlgorithm.with_detail("sign with ES256, ES384, EdDSA or RS256")
         })?;
         let header = Object(&parts.header);
         let sender = match (header.member("jwk", as_object)?, parts.text("kid")?) {
@@ -88,13 +88,13 @@ impl Jws {
     pub fn verify(&self, key: &AccountKey, url: &str) -> Result<&[u8], Problem> {
         if key.algorithm != self.algorithm {
             let detail = format!("this key must sign with {}", key.algorithm.as_str());
-            return Err(ProblemKind::BadSignatureAlgorithm.because(detail));
+            return Err(ProblemKind::BadSignatureAlgorithm.with_detail(detail));
         }
         if !key.has_signed(self.parts.signed.as_bytes(), &self.parts.signature) {
             return Err(malformed("the JWS signature is not valid"));
         }
         if self.url != url {
-            return Err(ProblemKind::Unauthorized.because(
+            return Err(ProblemKind::Unauthorized.with_detail(
                 "the JWS was signed for another URL. A proxy must preserve the Host header",
             ));
         }

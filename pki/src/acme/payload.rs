@@ -62,7 +62,7 @@ pub struct NewOrder {
     pub identifiers: Vec<Identifier>,
     pub not_after_secs: Option<u64>,
     pub profile: Option<String>,
-    /// The certificate that this order renews; see [`certificate_id`].
+    /// The certificate that this order renews; see [`parse_certificate_id`].
     pub replaces: Option<String>,
 }
 
@@ -76,12 +76,12 @@ pub struct Identifier {
 impl Identifier {
     /// Returns the name in normal form.
     pub fn name(&self) -> Result<Name, Problem> {
-        let reject = |detail: String| Err(ProblemKind::RejectedIdentifier.because(detail));
+        let reject = |detail: String| Err(ProblemKind::RejectedIdentifier.with_detail(detail));
         match (self.kind.as_str(), Name::parse(&self.value)) {
             ("dns", Ok(name @ Name::Dns(_))) | ("ip", Ok(name @ Name::Ip(_))) => Ok(name),
             ("dns" | "ip", Ok(name)) => reject(format!("{name} is not of type {}", self.kind)),
             ("dns" | "ip", Err(error)) => reject(error.to_string()),
-            _ => Err(ProblemKind::UnsupportedIdentifier.because("expected the type dns or ip")),
+            _ => Err(ProblemKind::UnsupportedIdentifier.with_detail("expected the type dns or ip")),
         }
     }
 }
@@ -116,7 +116,7 @@ impl<'a> Operation<'a> {
 }
 
 /// Parses a certificate ID of RFC 9773 into its authority key identifier and serial number.
-pub fn certificate_id(text: &str) -> Option<(Vec<u8>, Serial)> {
+pub fn parse_certificate_id(text: &str) -> Option<(Vec<u8>, Serial)> {
     let (authority, serial) = text.split_once('.').filter(|_| text.len() <= TEXT_BYTES_MAX)?;
     Some((decode_url(authority)?, Serial::from_bytes(&decode_url(serial)?)?))
 }
@@ -131,7 +131,7 @@ fn path(url: &str) -> Option<&str> {
 }
 
 /// Returns a string that is short and safe to print.
-fn as_word(value: &Value) -> Option<String> {
+fn as_printable_string(value: &Value) -> Option<String> {
     let text = value.as_str().filter(|text| text.len() <= TEXT_BYTES_MAX)?;
     text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| text.to_owned())
 }
@@ -148,12 +148,12 @@ fn parse_new_account(body: Object<'_>) -> Result<Operation<'static>, Problem> {
 fn parse_contacts(body: Object<'_>) -> Result<Option<Vec<String>>, Problem> {
     let Some(contacts) = body.member("contact", Value::as_array)? else { return Ok(None) };
     let detail = format!("expected at most {CONTACTS_MAX} contacts like mailto:ops@example.com");
-    let parse = |contact| match as_word(contact) {
+    let parse = |contact| match as_printable_string(contact) {
         Some(url) if !url.starts_with("mailto:") => {
-            Err(ProblemKind::UnsupportedContact.because(&detail))
+            Err(ProblemKind::UnsupportedContact.with_detail(&detail))
         }
         Some(url) if url.contains('@') && contacts.len() <= CONTACTS_MAX => Ok(url),
-        _ => Err(ProblemKind::InvalidContact.because(&detail)),
+        _ => Err(ProblemKind::InvalidContact.with_detail(&detail)),
     };
     contacts.iter().map(parse).collect::<Result<_, _>>().map(Some)
 }
@@ -181,8 +181,8 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
     }
     let parse_identifier = |entry: &Value| {
         Some(Identifier {
-            kind: as_word(entry.get("type")?)?,
-            value: as_word(entry.get("value")?)?,
+            kind: as_printable_string(entry.get("type")?)?,
+            value: as_printable_string(entry.get("value")?)?,
         })
     };
     let identifiers = entries.iter().map(parse_identifier).collect::<Option<_>>().ok_or_else(|| {
@@ -196,15 +196,15 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
     Ok(NewOrder {
         identifiers,
         not_after_secs: body.member("notAfter", as_secs)?,
-        profile: body.member("profile", as_word)?,
-        replaces: body.member("replaces", as_word)?,
+        profile: body.member("profile", as_printable_string)?,
+        replaces: body.member("replaces", as_printable_string)?,
     })
 }
 
 fn parse_revocation(body: Object<'_>) -> Result<Operation<'static>, Problem> {
     let code = body.member("reason", Value::as_i64)?.unwrap_or(0);
     let reason = u8::try_from(code).ok().and_then(Reason::from_code).ok_or_else(|| {
-        ProblemKind::BadRevocationReason.because("the reason must be 0, 1, 3, 4 or 5")
+        ProblemKind::BadRevocationReason.with_detail("the reason must be 0, 1, 3, 4 or 5")
     })?;
     Ok(Operation::Revoke { certificate: body.required("certificate", as_bytes)?, reason })
 }

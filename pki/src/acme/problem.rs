@@ -54,7 +54,7 @@ kinds! {
 }
 
 impl ProblemKind {
-    pub fn because(self, detail: impl Into<String>) -> Problem {
+    pub fn with_detail(self, detail: impl Into<String>) -> Problem {
         Problem { kind: self, detail: detail.into(), subproblems: Vec::new(), account: None }
     }
 }
@@ -62,18 +62,19 @@ impl ProblemKind {
 impl Problem {
     /// Returns the error for a resource that is missing or belongs to another account.
     pub fn not_found() -> Self {
-        ProblemKind::NotFound.because("this resource does not exist, or has expired")
+        ProblemKind::NotFound.with_detail("this resource does not exist, or has expired")
     }
 
     /// Returns the error for an unusable nonce. acme.sh retries only if it finds these words.
     pub fn bad_nonce() -> Self {
-        ProblemKind::BadNonce.because("JWS has an invalid anti-replay nonce: retry with a new one")
+        ProblemKind::BadNonce
+            .with_detail("JWS has an invalid anti-replay nonce: retry with a new one")
     }
 
     /// Returns the error for every invalid external account binding, so that it does not reveal
     /// which keys exist.
     pub fn bad_binding() -> Self {
-        ProblemKind::Unauthorized.because(
+        ProblemKind::Unauthorized.with_detail(
             "the external account binding is invalid, or its key accepts no more accounts. Check the key ID and the HMAC key, and see: coffer cert acme ls",
         )
     }

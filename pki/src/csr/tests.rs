@@ -3,7 +3,7 @@
 use super::*;
 use crate::identity::verify_chain;
 use crate::leaf::Role;
-use crate::tests::fixture::{NOW, Root, bytes_of, new_key, plan};
+use crate::tests::fixture::{NOW, Root, decode_hex, new_key, plan};
 use rcgen::SigningKey as _;
 
 macro_rules! vector {
@@ -39,7 +39,7 @@ fn request(version: u8, attributes: &[u8], key: &SigningKey<'_>) -> Vec<u8> {
 
 /// Converts a PEM request to DER.
 fn body(pem: &str) -> Vec<u8> {
-    pem::blocks(pem, KIND).unwrap().remove(0)
+    pem::decode_blocks(pem, KIND).unwrap().remove(0)
 }
 
 // Covers cases C1, C2, C3, C4 in docs/attacks.md.
@@ -48,7 +48,7 @@ fn only_the_public_key_is_used() {
     let root = Root::new();
     for (name, pem) in [vector!("plain"), vector!("greedy"), vector!("sha384")] {
         let key = read(pem.as_bytes()).expect(name);
-        assert_eq!(key.point(), bytes_of(KEY.trim()).as_slice(), "{name}");
+        assert_eq!(key.point(), decode_hex(KEY.trim()).as_slice(), "{name}");
         assert_eq!(read(&body(pem)), Ok(key), "{name} in DER");
         // The `greedy` vector asks for CA status, the manager role, and another node's identity.
         let leaf = root.leaf(&plan(Role::Worker), &key);
@@ -65,7 +65,7 @@ fn only_the_public_key_is_used() {
 #[test]
 fn generated_csr_is_valid_and_contains_only_the_key() {
     let key = new_key();
-    let pem = make(&key).unwrap();
+    let pem = create(&key).unwrap();
     assert_eq!(read(pem.as_bytes()), Ok(key.public_key()));
     assert_eq!(read(pem.replace('\n', "\r\n").as_bytes()), Ok(key.public_key()));
     let der = body(&pem);
@@ -97,7 +97,7 @@ fn unsupported_keys_and_algorithms_are_rejected() {
 #[test]
 fn off_curve_points_are_rejected() {
     let plain = body(vector!("plain").1);
-    let point = bytes_of(KEY.trim());
+    let point = decode_hex(KEY.trim());
     let offset = plain.windows(65).position(|part| part == point).unwrap();
     for (name, coordinates) in
         [("zero", [0_u8; 64]), ("ones", [1; 64]), ("larger than the prime", [0xff; 64])]
@@ -111,7 +111,7 @@ fn off_curve_points_are_rejected() {
 // Covers cases C9, C10 in docs/attacks.md.
 #[test]
 fn malformed_framing_and_trailing_data_are_rejected() {
-    let pem = make(&new_key()).unwrap();
+    let pem = create(&new_key()).unwrap();
     let der = body(&pem);
     let trailing = [&der[..], &[0]].concat();
     let twice = [&der[..], &der].concat();
@@ -144,7 +144,7 @@ fn malformed_framing_and_trailing_data_are_rejected() {
 // Covers cases C5, C6, C7, C8 in docs/attacks.md.
 #[test]
 fn changing_any_byte_invalidates_the_csr() {
-    let der = body(&make(&new_key()).unwrap());
+    let der = body(&create(&new_key()).unwrap());
     for index in 0..der.len() {
         let mut changed = der.clone();
         changed[index] ^= 1;

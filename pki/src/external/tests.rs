@@ -19,8 +19,9 @@ fn response(der: &[u8]) -> String {
 #[test]
 fn sign_request_matches_swarm_format() {
     let key = new_key();
-    let request = csr::make(&key).unwrap();
-    let body: Value = serde_json::from_str(&sign_request(&REQUESTED, request.as_bytes())).unwrap();
+    let request = csr::create(&key).unwrap();
+    let body: Value =
+        serde_json::from_str(&build_sign_request(&REQUESTED, request.as_bytes())).unwrap();
     assert_eq!(body["hosts"], json!(["swarm-manager", NODE, "swarm-ca"]));
     assert_eq!(
         body["subject"],
@@ -28,8 +29,8 @@ fn sign_request_matches_swarm_format() {
     );
     assert_eq!(body["certificate_request"], request.as_str());
     // A DER request is converted to PEM.
-    let der = pem::blocks(&request, "CERTIFICATE REQUEST").unwrap().remove(0);
-    let body: Value = serde_json::from_str(&sign_request(&REQUESTED, &der)).unwrap();
+    let der = pem::decode_blocks(&request, "CERTIFICATE REQUEST").unwrap().remove(0);
+    let body: Value = serde_json::from_str(&build_sign_request(&REQUESTED, &der)).unwrap();
     let sent_csr = body["certificate_request"].as_str().unwrap();
     assert_eq!(csr::read(sent_csr.as_bytes()).unwrap(), key.public_key());
 }
@@ -93,7 +94,7 @@ fn mismatched_certificate_is_rejected() {
         assert_eq!(error_for(&der, &root, NOW), expected);
     }
     let valid_leaf = issue(&plan_for(Role::Manager));
-    let foreign = error_for(&valid_leaf, &Root::of(2, NOW), NOW);
+    let foreign = error_for(&valid_leaf, &Root::with_generation(2, NOW), NOW);
     assert_eq!(foreign, CaResponseError::Certificate(IdentityError::UnknownIssuer));
     let expired = error_for(&valid_leaf, &root, NOW + DAY + 1);
     assert_eq!(expired, CaResponseError::Certificate(IdentityError::Expired { secs: 1 }));
@@ -140,7 +141,7 @@ fn external_cross_certificate_is_validated() {
     let plan =
         RootPlan { cluster: CLUSTER, generation: 2, now_secs: NOW, serial: [9; SERIAL_BYTES] };
     let new = issue_printable_root(&plan, &key).unwrap();
-    let body: Value = serde_json::from_str(&cross_sign_request(&new, &key).unwrap()).unwrap();
+    let body: Value = serde_json::from_str(&build_cross_sign_request(&new, &key).unwrap()).unwrap();
     assert_eq!(
         (&body["profile"], &body["subject"]["names"]),
         (&json!("CA"), &json!([{ "O": CLUSTER }]))
@@ -155,9 +156,9 @@ fn external_cross_certificate_is_validated() {
         parse_cross_response(response(der).as_bytes(), new, old, NOW)
             .map(|pem| fixture::single_der(&pem))
     };
-    let cross = new.crossed_by(&old, NOW);
+    let cross = new.cross_signed_by(&old, NOW);
     assert_eq!(parse(&cross, &new.pem, &old.pem), Ok(cross.clone()));
-    let other = Root::of(3, NOW);
+    let other = Root::with_generation(3, NOW);
     assert_eq!(parse(&cross, &other.pem, &old.pem), Err(CaResponseError::Key));
     let foreign = parse(&cross, &new.pem, &other.pem);
     assert_eq!(foreign, Err(CaResponseError::Certificate(IdentityError::Signature)));

@@ -31,16 +31,16 @@ fn add_unit(params: &mut CertificateParams, unit: &str) {
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), unit);
 }
 
-fn common_name(params: &mut CertificateParams, name: impl Into<DnValue>) {
+fn set_common_name(params: &mut CertificateParams, name: impl Into<DnValue>) {
     params.distinguished_name.push(DnType::CommonName, name);
 }
 
-fn uri(params: &mut CertificateParams, uri: &str) {
+fn set_uri(params: &mut CertificateParams, uri: &str) {
     params.subject_alt_names.retain(|name| !matches!(name, SanType::URI(_)));
     params.subject_alt_names.push(SanType::URI(uri.try_into().unwrap()));
 }
 
-fn dns(params: &mut CertificateParams, name: &str) {
+fn add_dns_name(params: &mut CertificateParams, name: &str) {
     params.subject_alt_names.push(SanType::DnsName(name.try_into().unwrap()));
 }
 
@@ -103,34 +103,34 @@ fn subject_ids_must_be_lowercase_alphanumeric() {
     let bad_subject = Err(IdentityError::Subject);
     let bad_id = Err(IdentityError::Id);
     assert_verification(&[
-        ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), bad_id),
-        ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), bad_id),
+        ("trailing space", |params| set_common_name(params, "n0de56789abcdefghijklmnop "), bad_id),
+        ("capitals", |params| set_common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), bad_id),
         (
             "lookalike character",
-            |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"),
+            |params| set_common_name(params, "n0de56789abcdefghijklmn\u{43e}p"),
             bad_id,
         ),
-        ("nul", |params| common_name(params, "n0de56789abcdefghijklmnop\0"), bad_id),
-        ("long", |params| common_name(params, "n".repeat(64)), bad_id),
-        ("none", |params| common_name(params, ""), bad_id),
+        ("nul", |params| set_common_name(params, "n0de56789abcdefghijklmnop\0"), bad_id),
+        ("long", |params| set_common_name(params, "n".repeat(64)), bad_id),
+        ("none", |params| set_common_name(params, ""), bad_id),
         (
             "BMPString encoding",
             |params| {
-                common_name(params, DnValue::BmpString(NODE.try_into().unwrap()));
+                set_common_name(params, DnValue::BmpString(NODE.try_into().unwrap()));
             },
             bad_subject,
         ),
         (
             "TeletexString encoding",
             |params| {
-                common_name(params, DnValue::TeletexString(NODE.try_into().unwrap()));
+                set_common_name(params, DnValue::TeletexString(NODE.try_into().unwrap()));
             },
             bad_subject,
         ),
         (
             "printable",
             |params| {
-                common_name(params, DnValue::PrintableString(NODE.try_into().unwrap()));
+                set_common_name(params, DnValue::PrintableString(NODE.try_into().unwrap()));
             },
             Ok(()),
         ),
@@ -153,7 +153,7 @@ fn alternative_names_must_match_the_subject() {
         format!("{id}?"),
         format!("{id}/{}", "x".repeat(2_048 - id.len())),
     ] {
-        let leaf = root.forge(|params| uri(params, &bad_uri));
+        let leaf = root.forge(|params| set_uri(params, &bad_uri));
         assert_eq!(verify_chain(&[&leaf], &root.pem, NOW).map(|_| ()), bad_names, "{bad_uri}");
     }
     assert_verification(&[
@@ -179,8 +179,8 @@ fn alternative_names_must_match_the_subject() {
             },
             Ok(()),
         ),
-        ("another node's DNS name", |params| dns(params, "another"), bad_names),
-        ("the other role's DNS name", |params| dns(params, "swarm-worker"), bad_names),
+        ("another node's DNS name", |params| add_dns_name(params, "another"), bad_names),
+        ("the other role's DNS name", |params| add_dns_name(params, "swarm-worker"), bad_names),
         (
             "IP address",
             |params| {
@@ -201,7 +201,7 @@ fn alternative_names_must_match_the_subject() {
             |params| {
                 params.distinguished_name.push(DnType::OrganizationalUnitName, "swarm-worker");
                 params.subject_alt_names.remove(0);
-                dns(params, "swarm-worker");
+                add_dns_name(params, "swarm-worker");
             },
             bad_names,
         ),
@@ -307,8 +307,8 @@ fn unsupported_key_types_are_rejected() {
     let root = Root::new();
     for algorithm in [&rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let public = new_key().public_key();
-        let params = leaf::params(&plan(Role::Worker), &public, NOW + DAY).unwrap();
+        let public_key = new_key().public_key();
+        let params = leaf::params(&plan(Role::Worker), &public_key, NOW + DAY).unwrap();
         let der = root.sign(&params, &key);
         let expected = IdentityError::Certificate(CertificateError::Key(PublicKeyError));
         assert_eq!(verify_chain(&[&der], &root.pem, NOW), Err(expected), "{algorithm:?}");
@@ -377,10 +377,10 @@ fn certificate_must_be_signed_by_a_trusted_root() {
     assert_eq!(verify_chain(&[&leaf], &other.pem, NOW), Err(IdentityError::UnknownIssuer));
 
     // Sign with a different key under the root's exact name.
-    let public = new_key().public_key();
-    let params = leaf::params(&plan(Role::Manager), &public, NOW + DAY).unwrap();
+    let public_key = new_key().public_key();
+    let params = leaf::params(&plan(Role::Manager), &public_key, NOW + DAY).unwrap();
     let impostor = Root { pem: root.pem.clone(), key: new_key() };
-    let forged = impostor.sign(&params, &public);
+    let forged = impostor.sign(&params, &public_key);
     assert_eq!(verify_chain(&[&forged], &root.pem, NOW), Err(IdentityError::Signature));
     // If two roots have the same name, verification finds the one that signed the certificate.
     let twin = fixture::to_pem(&twin_of(&root, &impostor));
@@ -390,7 +390,7 @@ fn certificate_must_be_signed_by_a_trusted_root() {
 
     // A manager's key cannot act as a CA, even if its certificate is in the chain.
     let fake_ca = Root { pem: fixture::to_pem(&leaf), key };
-    let grandchild = fake_ca.sign(&params, &public);
+    let grandchild = fake_ca.sign(&params, &public_key);
     let chain = [grandchild.as_slice(), &leaf];
     assert_eq!(verify_chain(&chain, &root.pem, NOW), Err(IdentityError::UnknownIssuer));
     let self_signed = params.self_signed(&new_key()).unwrap();
@@ -410,7 +410,7 @@ fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
     let texts: Vec<&str> = texts.collect();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, texts[0]);
-    common_name(&mut params, texts[1]);
+    set_common_name(&mut params, texts[1]);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     impostor.sign(&params, &key)
@@ -456,11 +456,11 @@ fn roots_must_be_ca_certificates() {
 // Covers case C54 in docs/attacks.md.
 #[test]
 fn cross_certificates_bridge_missed_rotations() {
-    let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::of(generation, NOW));
+    let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::with_generation(generation, NOW));
     let [first, second, third] = &roots;
     let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
-    let third_link = third.crossed_by(second, NOW);
-    let second_link = second.crossed_by(first, NOW);
+    let third_link = third.cross_signed_by(second, NOW);
+    let second_link = second.cross_signed_by(first, NOW);
     let verify_with =
         |chain: &[&[u8]], root: &Root| verify_chain(chain, &root.pem, NOW).map(|_| ());
     let full_chain: [&[u8]; 3] = [&leaf, &third_link, &second_link];
@@ -476,8 +476,12 @@ fn cross_certificates_bridge_missed_rotations() {
         assert_eq!(verify_with(chain, root), expected, "{name}");
     }
     // A cycle of cross-signed roots does not establish trust.
-    let cycle =
-        [&leaf[..], &third_link, &second.crossed_by(third, NOW), &third.crossed_by(second, NOW)];
+    let cycle = [
+        &leaf[..],
+        &third_link,
+        &second.cross_signed_by(third, NOW),
+        &third.cross_signed_by(second, NOW),
+    ];
     assert_eq!(verify_with(&cycle, first), Err(IdentityError::UnknownIssuer));
     let result = verify_chain(&full_chain, &first.pem, ROOT_END + 1);
     assert_eq!(
@@ -490,10 +494,10 @@ fn cross_certificates_bridge_missed_rotations() {
 // Covers case 19 in docs/attacks.md.
 #[test]
 fn intermediate_must_be_a_ca_and_the_actual_signer() {
-    let old = Root::of(1, NOW);
-    let new = Root::of(2, NOW);
+    let old = Root::with_generation(1, NOW);
+    let new = Root::with_generation(2, NOW);
     let leaf = new.leaf(&plan(Role::Manager), &new_key().public_key());
-    let link = new.crossed_by(&old, NOW);
+    let link = new.cross_signed_by(&old, NOW);
     verify_chain(&[&leaf, &link], &old.pem, NOW).unwrap();
     let error_for =
         |chain: &[&[u8]], roots: &str| verify_chain(chain, roots, NOW).map(|_| ()).unwrap_err();
@@ -503,18 +507,21 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     // Once the rotation window closes and the old root is removed, its certificates are rejected.
     let old_leaf = old.leaf(&plan(Role::Manager), &new_key().public_key());
     assert_eq!(
-        error_for(&[&old_leaf, &old.crossed_by(&Root::of(3, NOW), NOW)], &new.pem),
+        error_for(
+            &[&old_leaf, &old.cross_signed_by(&Root::with_generation(3, NOW), NOW)],
+            &new.pem
+        ),
         IdentityError::UnknownIssuer
     );
     // This root has the new root's name but a different key.
     let twin = Root { pem: new.forged_twin(), key: new_key() };
     assert_eq!(error_for(&[&leaf], &twin.pem), IdentityError::Signature);
-    let public = new.key.public_key();
+    let public_key = new.key.public_key();
     let cross_with = |change: Change| {
         let der = fixture::single_der(&new.pem);
-        let mut params = cross::params_like(&Certificate::read(&der).unwrap()).unwrap();
+        let mut params = cross::params_from_root(&Certificate::read(&der).unwrap()).unwrap();
         change(&mut params);
-        old.sign(&params, &public)
+        old.sign(&params, &public_key)
     };
     verify_chain(&[&leaf, &cross_with(|_| {})], &old.pem, NOW).unwrap();
     let changes: [(&str, Change); 3] = [
@@ -549,14 +556,14 @@ fn chain_length_and_certificate_size_are_limited() {
         assert_eq!(verify_chain(&chain, &root.pem, NOW).map(|_| ()), expected, "{count}");
     }
     let malformed = Err(IdentityError::Certificate(CertificateError::Malformed));
-    assert_eq!(Claim::of(&[&leaf[..], &[0]].concat()), malformed, "trailing byte");
-    assert_eq!(Claim::of(&[&leaf[..], &leaf].concat()), malformed, "twice");
+    assert_eq!(Claim::from_der(&[&leaf[..], &[0]].concat()), malformed, "trailing byte");
+    assert_eq!(Claim::from_der(&[&leaf[..], &leaf].concat()), malformed, "twice");
     for length in 0..leaf.len() {
-        assert_eq!(Claim::of(&leaf[..length]), malformed, "{length} bytes");
+        assert_eq!(Claim::from_der(&leaf[..length]), malformed, "{length} bytes");
     }
     let bytes = CERTIFICATE_BYTES_MAX + 1;
     let too_large = Err(IdentityError::Certificate(CertificateError::TooLarge { bytes }));
-    assert_eq!(Claim::of(&vec![0x30; bytes]), too_large);
+    assert_eq!(Claim::from_der(&vec![0x30; bytes]), too_large);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::tests::fixture::{DAY, HOUR, NODE, NOW, Root, new_key, plan, to_pem};
 
-fn facts(number: u8) -> CertificateSummary {
+fn sample_summary(number: u8) -> CertificateSummary {
     CertificateSummary {
         subject: Subject::Node { id: NODE.to_owned(), role: Role::Worker },
         certificate: Digest([number; DIGEST_BYTES]),
@@ -23,12 +23,12 @@ fn chain(count: u8) -> Vec<Record> {
     for number in 0..count {
         let (last_number, digest) =
             records.last().map_or((0, CHAIN_START), |last| (last.number, last.chain));
-        records.push(Record::after(last_number, digest, NOW, facts(number)));
+        records.push(Record::new_after(last_number, digest, NOW, sample_summary(number)));
     }
     records
 }
 
-fn verified(records: &[Record], full_chain: &[Record]) -> Result<Option<u64>, ChainError> {
+fn verify_against(records: &[Record], full_chain: &[Record]) -> Result<Option<u64>, ChainError> {
     let head = full_chain.last().map_or(CHAIN_START, |last| last.chain);
     verify(records, u64::try_from(full_chain.len()).unwrap(), head)
 }
@@ -39,7 +39,7 @@ fn summary_holds_the_identifying_fields() {
     let key = new_key().public_key();
     for role in [Role::Worker, Role::Manager] {
         let der = root.leaf(&plan(role), &key);
-        let summary = CertificateSummary::of(&to_pem(&der));
+        let summary = CertificateSummary::from_pem(&to_pem(&der));
         assert_eq!(summary.subject, Subject::Node { id: NODE.to_owned(), role });
         assert_eq!(
             (summary.certificate, summary.key),
@@ -48,14 +48,14 @@ fn summary_holds_the_identifying_fields() {
         assert_eq!((summary.not_before_secs, summary.not_after_secs), (NOW - HOUR, NOW + DAY));
         assert!(!summary.serial.is_empty() && summary.serial[0] != 0, "{:?}", summary.serial);
     }
-    assert_eq!(CertificateSummary::of(&root.pem).subject, Subject::Authority);
+    assert_eq!(CertificateSummary::from_pem(&root.pem).subject, Subject::Authority);
     let no_eku = root.forge(|params| params.extended_key_usages.clear());
-    let summary = CertificateSummary::of(&to_pem(&no_eku));
+    let summary = CertificateSummary::from_pem(&to_pem(&no_eku));
     assert_eq!((summary.subject, summary.certificate), (Subject::Unread, Digest::of(&no_eku)));
     for text in
         ["", "not a certificate", "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"]
     {
-        let summary = CertificateSummary::of(text);
+        let summary = CertificateSummary::from_pem(text);
         assert_eq!(
             (summary.subject, summary.certificate),
             (Subject::Unread, Digest::of(text.as_bytes()))
@@ -71,11 +71,11 @@ fn record_encoding_is_stable_and_canonical() {
         Subject::Node { id: NODE.to_owned(), role: Role::Worker },
         Subject::Node { id: NODE.to_owned(), role: Role::Manager },
     ] {
-        let record = Record::after(
+        let record = Record::new_after(
             6,
             Digest([3; DIGEST_BYTES]),
             NOW,
-            CertificateSummary { subject, ..facts(7) },
+            CertificateSummary { subject, ..sample_summary(7) },
         );
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record.clone()));
@@ -84,7 +84,7 @@ fn record_encoding_is_stable_and_canonical() {
         }
         assert_eq!(Record::decode(&[&bytes[..], &[0]].concat()), None);
     }
-    let record = Record::after(6, Digest([3; DIGEST_BYTES]), NOW, facts(7));
+    let record = Record::new_after(6, Digest([3; DIGEST_BYTES]), NOW, sample_summary(7));
     let bytes = record.encode();
     for kind in [0, 1] {
         // The kind follows the version, number and time. Neither of these kinds may have an ID.
@@ -93,8 +93,13 @@ fn record_encoding_is_stable_and_canonical() {
         assert_eq!(Record::decode(&modified), None, "{kind}");
     }
     for (serial, is_valid) in [(vec![1; 20], true), (vec![1; 21], false), (vec![0, 1], false)] {
-        let bytes =
-            Record::after(6, CHAIN_START, NOW, CertificateSummary { serial, ..facts(7) }).encode();
+        let bytes = Record::new_after(
+            6,
+            CHAIN_START,
+            NOW,
+            CertificateSummary { serial, ..sample_summary(7) },
+        )
+        .encode();
         assert_eq!(Record::decode(&bytes).is_some(), is_valid, "{bytes:?}");
     }
     let digest = HEXLOWER.encode(&Digest::of(&bytes).0);
@@ -110,11 +115,14 @@ const GOLDEN: (usize, &str) =
 #[test]
 fn chain_verifies_from_any_starting_record() {
     let full_chain = chain(5);
-    assert_eq!(verified(&full_chain, &full_chain), Ok(Some(1)));
+    assert_eq!(verify_against(&full_chain, &full_chain), Ok(Some(1)));
     for from in 1..5 {
-        assert_eq!(verified(&full_chain[from..], &full_chain), Ok(Some(full_chain[from].number)));
+        assert_eq!(
+            verify_against(&full_chain[from..], &full_chain),
+            Ok(Some(full_chain[from].number))
+        );
     }
-    assert_eq!(verified(&[], &[]), Ok(None));
+    assert_eq!(verify_against(&[], &[]), Ok(None));
 }
 
 // Covers case C78 in docs/attacks.md.
@@ -125,24 +133,28 @@ fn missing_changed_and_extra_records_are_detected() {
         let mut incomplete = full_chain.clone();
         incomplete.remove(removed_index);
         let missing = ChainError::Missing { number: full_chain[removed_index].number };
-        assert_eq!(verified(&incomplete, &full_chain), Err(missing), "{removed_index}");
+        assert_eq!(verify_against(&incomplete, &full_chain), Err(missing), "{removed_index}");
     }
-    assert_eq!(verified(&[], &full_chain), Err(ChainError::Missing { number: 1 }));
+    assert_eq!(verify_against(&[], &full_chain), Err(ChainError::Missing { number: 1 }));
     for index in 0..5 {
         let mut changed = full_chain.clone();
         changed[index].summary.not_after_secs += 1;
         let number = full_chain[index].number;
-        assert_eq!(verified(&changed, &full_chain), Err(ChainError::Changed { number }), "{index}");
+        assert_eq!(
+            verify_against(&changed, &full_chain),
+            Err(ChainError::Changed { number }),
+            "{index}"
+        );
         // Recomputing the rest of the chain produces a different head.
         for i in index..5 {
             let before = i.checked_sub(1).map_or(CHAIN_START, |before| changed[before].chain);
-            changed[i].chain = changed[i].chained(before);
+            changed[i].chain = changed[i].chain_digest(before);
         }
-        assert_eq!(verified(&changed, &full_chain), Err(ChainError::Head), "{index}");
+        assert_eq!(verify_against(&changed, &full_chain), Err(ChainError::Head), "{index}");
     }
     let mut longer = full_chain.clone();
-    longer.push(Record::after(5, full_chain[4].chain, NOW, facts(9)));
-    assert_eq!(verified(&longer, &full_chain), Err(ChainError::Head));
+    longer.push(Record::new_after(5, full_chain[4].chain, NOW, sample_summary(9)));
+    assert_eq!(verify_against(&longer, &full_chain), Err(ChainError::Head));
 }
 
 proptest! {
@@ -166,7 +178,7 @@ proptest! {
         bytes[position] ^= flip;
         if let Some(changed) = Record::decode(&bytes) {
             let records = [full_chain[0].clone(), changed, full_chain[2].clone()];
-            prop_assert!(verified(&records, &full_chain).is_err());
+            prop_assert!(verify_against(&records, &full_chain).is_err());
         }
     }
 }

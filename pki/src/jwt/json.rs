@@ -4,15 +4,15 @@
 use serde_json::{Map, Value};
 
 /// Parses an object, rejecting duplicate keys at any depth.
-pub(crate) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
+pub(crate) fn parse_object(bytes: &[u8]) -> Option<Map<String, Value>> {
     let value: Value = serde_json::from_slice(bytes).ok()?;
-    let has_unique_keys = members_written(bytes) == members_read(&value);
+    let has_unique_keys = count_raw_members(bytes) == count_parsed_members(&value);
     if let (Value::Object(object), true) = (value, has_unique_keys) { Some(object) } else { None }
 }
 
 /// Counts the object members in valid JSON text, where each colon outside a string marks exactly
 /// one member.
-fn members_written(json: &[u8]) -> usize {
+fn count_raw_members(json: &[u8]) -> usize {
     let mut is_in_string = false;
     let mut is_escaped = false;
     let colons = json.iter().filter(|byte| {
@@ -24,12 +24,12 @@ fn members_written(json: &[u8]) -> usize {
 }
 
 /// Counts the object members in a parsed value. The parser's depth limit bounds the recursion.
-fn members_read(value: &Value) -> usize {
+fn count_parsed_members(value: &Value) -> usize {
     match value {
         Value::Object(members) => {
-            members.values().map(members_read).fold(members.len(), usize::saturating_add)
+            members.values().map(count_parsed_members).fold(members.len(), usize::saturating_add)
         }
-        Value::Array(elements) => elements.iter().map(members_read).sum(),
+        Value::Array(elements) => elements.iter().map(count_parsed_members).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     }
 }
@@ -48,7 +48,7 @@ mod tests {
             ("[]", false),
             ("{} {}", false),
         ] {
-            assert_eq!(object(text.as_bytes()).is_some(), is_accepted, "{text}");
+            assert_eq!(parse_object(text.as_bytes()).is_some(), is_accepted, "{text}");
         }
     }
 }

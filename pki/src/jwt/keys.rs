@@ -57,7 +57,7 @@ pub enum KeySetError {
 impl KeySet {
     /// Parses a JWKS, ignoring keys for other uses or algorithms.
     pub fn parse(bytes: &[u8]) -> Result<Self, KeySetError> {
-        let document = json::object(bytes).ok_or(KeySetError::Malformed)?;
+        let document = json::parse_object(bytes).ok_or(KeySetError::Malformed)?;
         let jwks = document.get("keys").and_then(Value::as_array).ok_or(KeySetError::Malformed)?;
         if jwks.len() > KEYS_MAX {
             return Err(KeySetError::TooMany);
@@ -65,7 +65,7 @@ impl KeySet {
         if jwks.iter().any(|key| key.get("d").is_some()) {
             return Err(KeySetError::Private);
         }
-        let usable: Vec<_> = jwks.iter().filter_map(key_from).collect();
+        let usable: Vec<_> = jwks.iter().filter_map(parse_jwk).collect();
         if usable.is_empty() { Err(KeySetError::Empty) } else { Ok(Self(usable)) }
     }
 
@@ -122,7 +122,7 @@ impl Key {
     }
 }
 
-fn key_from(jwk: &Value) -> Option<(Option<String>, Key)> {
+fn parse_jwk(jwk: &Value) -> Option<(Option<String>, Key)> {
     let text = |name| jwk.get(name).and_then(Value::as_str);
     let key = match Jwk::parse(jwk.as_object()?, Padding::Ignored)? {
         Jwk::Rsa { n, e } if MODULUS_BYTES.contains(&n.len()) && e.len() <= 8 => Key::Rsa { n, e },

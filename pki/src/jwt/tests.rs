@@ -56,8 +56,8 @@ impl Signer {
     fn sign(&self, header: Value, claims: Value) -> String {
         let defaults =
             json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
-        let header = changed(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
-        self.sign_text(&header.to_string(), &changed(defaults, claims).to_string())
+        let header = merge(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
+        self.sign_text(&header.to_string(), &merge(defaults, claims).to_string())
     }
 
     fn keys(&self) -> KeySet {
@@ -66,7 +66,7 @@ impl Signer {
 }
 
 /// Merges `changes` into `object`. A `null` removes the member.
-fn changed(mut object: Value, changes: Value) -> Value {
+fn merge(mut object: Value, changes: Value) -> Value {
     let members = object.as_object_mut().unwrap();
     members.extend(changes.as_object().unwrap().clone());
     members.retain(|_, value| !value.is_null());
@@ -81,7 +81,7 @@ fn keys(jwks: &[Value]) -> Result<KeySet, KeySetError> {
     KeySet::parse(json!({"keys": jwks}).to_string().as_bytes())
 }
 
-fn verified(token: &str, keys: &KeySet) -> Result<(), JwtError> {
+fn verify_token(token: &str, keys: &KeySet) -> Result<(), JwtError> {
     Jwt::parse(token)?.verify(keys, EXPECTED, NOW).map(drop)
 }
 
@@ -91,11 +91,11 @@ fn rs256_and_es256_tokens_verify_unless_modified() {
     let keys = KeySet::parse(signer.keys().to_json().as_bytes()).unwrap();
     assert_eq!(keys, signer.keys());
     for token in [BY_OPENSSL.to_owned(), signer.sign(json!({}), json!({}))] {
-        assert_eq!(verified(&token, &keys), Ok(()));
+        assert_eq!(verify_token(&token, &keys), Ok(()));
         for position in 0..token.len() {
             let mut tampered = token.clone().into_bytes();
             tampered[position] = if tampered[position] == b'A' { b'B' } else { b'A' };
-            assert!(verified(str::from_utf8(&tampered).unwrap(), &keys).is_err(), "{position}");
+            assert!(verify_token(str::from_utf8(&tampered).unwrap(), &keys).is_err(), "{position}");
         }
     }
 }
@@ -106,7 +106,7 @@ fn malformed_tokens_are_rejected() {
     let valid = signer.sign(json!({}), json!({}));
     let header = r#"{"alg":"ES256","kid":"ec"}"#;
     let claims = r#"{"iss":"https://ci","aud":"coffer:c","exp":1800000300}"#;
-    assert_eq!(verified(&signer.sign_text(header, claims), &signer.keys()), Ok(()));
+    assert_eq!(verify_token(&signer.sign_text(header, claims), &signer.keys()), Ok(()));
     for (case, token) in [
         ("two parts", valid.rsplit_once('.').unwrap().0.to_owned()),
         ("four parts", format!("{valid}.")),
@@ -117,10 +117,10 @@ fn malformed_tokens_are_rejected() {
         ("duplicate claim", signer.sign_text(header, &claims.replace('{', r#"{"aud":"other","#))),
         ("not an object", signer.sign_text(header, "[]")),
     ] {
-        assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Malformed), "{case}");
+        assert_eq!(verify_token(&token, &signer.keys()), Err(JwtError::Malformed), "{case}");
     }
     let oversized = signer.sign(json!({}), json!({"a": "a".repeat(JWT_BYTES_MAX * 3 / 4)}));
-    assert_eq!(verified(&oversized, &signer.keys()), Err(JwtError::TooLarge));
+    assert_eq!(verify_token(&oversized, &signer.keys()), Err(JwtError::TooLarge));
 }
 
 #[test]
@@ -142,14 +142,14 @@ fn each_header_check_is_enforced() {
         (json!({"typ": "logout+jwt"}), Err(JwtError::Type)),
     ] {
         assert_eq!(
-            verified(&signer.sign(header.clone(), json!({})), &signer.keys()),
+            verify_token(&signer.sign(header.clone(), json!({})), &signer.keys()),
             expected,
             "{header}"
         );
     }
     let without_kid = signer.sign(json!({"kid": null}), json!({}));
     assert_eq!(
-        verified(&without_kid, &keys(&[signer.jwk()]).unwrap()),
+        verify_token(&without_kid, &keys(&[signer.jwk()]).unwrap()),
         Ok(()),
         "the key ID should be optional with a single key"
     );
@@ -160,12 +160,12 @@ fn embedded_keys_and_algorithm_confusion_are_rejected() {
     let signer = Signer::new();
     let forger = Signer::new();
     let forged = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
-    assert_eq!(verified(&forged, &signer.keys()), Err(JwtError::Signature));
+    assert_eq!(verify_token(&forged, &signer.keys()), Err(JwtError::Signature));
     let token = forger.sign(json!({"alg": "HS256", "kid": "rsa"}), json!({}));
     let signed = token.rsplit_once('.').unwrap().0;
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, MODULUS.as_bytes()), signed.as_bytes());
     let token = format!("{signed}.{}", encode_url(tag.as_ref()));
-    assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Algorithm));
+    assert_eq!(verify_token(&token, &signer.keys()), Err(JwtError::Algorithm));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn each_claim_check_is_enforced() {
         (json!({"iat": null, "exp": NOW + 86_401}), Err(JwtError::Lifetime)),
     ] {
         assert_eq!(
-            verified(&signer.sign(json!({}), claims.clone()), &signer.keys()),
+            verify_token(&signer.sign(json!({}), claims.clone()), &signer.keys()),
             expected,
             "{claims}"
         );
@@ -239,11 +239,11 @@ fn unusable_keys_are_ignored_and_private_keys_rejected() {
         json!({"n": short_modulus}),
         json!({"kty": "oct"}),
     ] {
-        let unusable = changed(rsa_jwk(), change);
+        let unusable = merge(rsa_jwk(), change);
         assert_eq!(keys(std::slice::from_ref(&unusable)), Err(KeySetError::Empty), "{unusable}");
         assert_eq!(keys(&[unusable, rsa_jwk()]).unwrap().count(), 1);
     }
-    assert_eq!(keys(&[changed(rsa_jwk(), json!({"d": "AQAB"}))]), Err(KeySetError::Private));
+    assert_eq!(keys(&[merge(rsa_jwk(), json!({"d": "AQAB"}))]), Err(KeySetError::Private));
     assert_eq!(keys(&vec![rsa_jwk(); KEYS_MAX + 1]), Err(KeySetError::TooMany));
 }
 

@@ -10,37 +10,37 @@ use ring::rand::SystemRandom;
 fn issued_certificate_passes_verification() {
     let root = Root::new();
     for role in [Role::Worker, Role::Manager] {
-        let public = new_key().public_key();
-        let leaf = root.leaf(&plan(role), &public);
+        let public_key = new_key().public_key();
+        let leaf = root.leaf(&plan(role), &public_key);
         let expected = Claim {
             cluster: CLUSTER.to_owned(),
             node: NODE.to_owned(),
             role,
-            key: public.digest(),
+            key: public_key.digest(),
             not_before_secs: NOW - HOUR,
             not_after_secs: NOW + DAY,
         };
         assert_eq!(verify_chain(&[&leaf], &root.pem, NOW), Ok(expected.clone()));
-        assert_eq!(Claim::of(&leaf), Ok(expected));
+        assert_eq!(Claim::from_der(&leaf), Ok(expected));
     }
 }
 
 #[test]
 fn node_certificate_encoding_is_stable() {
     let random = SystemRandom::new();
-    let root_key = SigningKey::parse(&fixture::bytes_of(fixture::KEY), &random).unwrap();
+    let root_key = SigningKey::parse(&fixture::decode_hex(fixture::KEY), &random).unwrap();
     let root = fixture::root_at(&root_key, NOW);
     // Use the curve's generator point as the public key.
-    let point = fixture::bytes_of(concat!(
+    let point = fixture::decode_hex(concat!(
         "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296",
         "4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5",
     ));
-    let public = PublicKey::from_point(&point).unwrap();
+    let public_key = PublicKey::from_point(&point).unwrap();
     for (role, expected) in [
         (Role::Worker, (604, "28a7cf9cdbef343c283127f6c825936d33c48dbd8107ff53d9d56d1ec63c0b17")),
         (Role::Manager, (618, "c94fc5e9abe11cfbad987d3be1629e3bc27f24f99e2c3fa77ca5c9091294e4fa")),
     ] {
-        let leaf = issue_leaf(&plan(role), &public, &root, &root_key).unwrap();
+        let leaf = issue_leaf(&plan(role), &public_key, &root, &root_key).unwrap();
         let (length, digest) = fixture::signed_part_digest(&leaf);
         assert_eq!((length, digest.as_str()), expected, "{role:?}");
     }
@@ -89,7 +89,7 @@ fn certificate_has_expected_names_and_issuer() {
 #[test]
 fn lifetime_is_bounded_by_minimum_and_root_expiry() {
     let root = Root::new();
-    let public = new_key().public_key();
+    let public_key = new_key().public_key();
     for (lifetime, now, end) in [
         (HOUR, NOW, Some(NOW + HOUR)),
         (LIFETIME_DEFAULT_SECS, NOW, Some(NOW + 90 * DAY)),
@@ -101,7 +101,7 @@ fn lifetime_is_bounded_by_minimum_and_root_expiry() {
         (HOUR - 1, NOW, None),
     ] {
         let plan = LeafPlan { lifetime_secs: lifetime, now_secs: now, ..plan(Role::Worker) };
-        let result = issue_leaf(&plan, &public, &root.pem, &root.key);
+        let result = issue_leaf(&plan, &public_key, &root.pem, &root.key);
         match end {
             Some(end) => {
                 let claim = verify_chain(&[&fixture::single_der(&result.unwrap())], &root.pem, now)
@@ -138,15 +138,15 @@ fn dates_after_2049_round_trip() {
 fn issuance_fails_with_unusable_root_or_key() {
     let root = Root::new();
     let other = Root::new();
-    let public = new_key().public_key();
+    let public_key = new_key().public_key();
     let worker = || plan(Role::Worker);
     let two_roots = [root.pem.as_str(), other.pem.as_str()].concat();
-    let leaf = root.leaf(&worker(), &public);
+    let leaf = root.leaf(&worker(), &public_key);
     let leaf = fixture::to_pem(&leaf);
     let mismatch = "signing key does not match the root certificate";
-    for (name, plan, root_pem, key, public, expected) in [
-        ("other key", worker(), &root.pem, &other.key, public, mismatch),
-        ("other root", worker(), &other.pem, &root.key, public, mismatch),
+    for (name, plan, root_pem, key, public_key, expected) in [
+        ("other key", worker(), &root.pem, &other.key, public_key, mismatch),
+        ("other root", worker(), &other.pem, &root.key, public_key, mismatch),
         (
             "root's key",
             worker(),
@@ -160,7 +160,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             worker(),
             &two_roots,
             &root.key,
-            public,
+            public_key,
             "expected one root certificate, found 2",
         ),
         (
@@ -168,7 +168,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             worker(),
             &String::new(),
             &root.key,
-            public,
+            public_key,
             "root certificate is not valid PEM",
         ),
         (
@@ -176,7 +176,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             worker(),
             &leaf,
             &root.key,
-            public,
+            public_key,
             "root certificate cannot be used for signing",
         ),
         (
@@ -184,7 +184,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             LeafPlan { now_secs: ROOT_END + 5, ..worker() },
             &root.pem,
             &root.key,
-            public,
+            public_key,
             "root certificate expired 5 s ago; rotate the root",
         ),
         (
@@ -192,7 +192,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             LeafPlan { now_secs: NOW - HOUR - 5, ..worker() },
             &root.pem,
             &root.key,
-            public,
+            public_key,
             "root certificate is not valid for another 5 s; check this node's clock",
         ),
         (
@@ -200,11 +200,11 @@ fn issuance_fails_with_unusable_root_or_key() {
             LeafPlan { now_secs: 0, ..worker() },
             &root.pem,
             &root.key,
-            public,
+            public_key,
             "root certificate is not valid for another 1799996400 s; check this node's clock",
         ),
     ] {
-        let result = issue_leaf(&plan, &public, root_pem, key);
+        let result = issue_leaf(&plan, &public_key, root_pem, key);
         assert_eq!(result.expect_err(name).to_string(), expected, "{name}");
     }
 }
@@ -213,14 +213,14 @@ fn issuance_fails_with_unusable_root_or_key() {
 #[test]
 fn invalid_ids_are_rejected() {
     let root = Root::new();
-    let public = new_key().public_key();
+    let public_key = new_key().public_key();
     let worker = || plan(Role::Worker);
     let long_id = "n".repeat(64);
     for id in
         ["", "UPPER", "a b", "a.b", "*", "a\n", "a\0", "n\u{f6}de", "xn--node", "a/b", &long_id]
     {
         for plan in [LeafPlan { node: id, ..worker() }, LeafPlan { cluster: id, ..worker() }] {
-            let result = issue_leaf(&plan, &public, &root.pem, &root.key);
+            let result = issue_leaf(&plan, &public_key, &root.pem, &root.key);
             assert!(matches!(result, Err(LeafError::Id)), "{id:?}");
         }
     }
@@ -230,10 +230,10 @@ fn invalid_ids_are_rejected() {
 #[test]
 fn serial_numbers_are_always_positive_and_full_length() {
     let root = Root::new();
-    let public = new_key().public_key();
+    let public_key = new_key().public_key();
     for (fill_byte, first) in [(0x00, 0x40), (0xff, 0x7f), (0x80, 0x40), (0x3f, 0x7f)] {
         let plan = LeafPlan { serial: [fill_byte; SERIAL_BYTES], ..plan(Role::Worker) };
-        let der = root.leaf(&plan, &public);
+        let der = root.leaf(&plan, &public_key);
         let leaf = Certificate::read(&der).unwrap();
         assert_eq!(leaf.parsed.raw_serial().len(), SERIAL_BYTES, "{fill_byte:02x}");
         assert_eq!(leaf.parsed.raw_serial()[0], first, "{fill_byte:02x}");

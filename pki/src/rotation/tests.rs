@@ -45,7 +45,7 @@ fn each_phase_has_expected_signer_trust_and_ack() {
     ] {
         let rotation = rotation(RotationMode::Careful, phase);
         assert_eq!((rotation.signer(), rotation.trusted()), (signer, trusted), "{phase:?}");
-        assert_eq!(rotation.turn().map(|ack| ack.turn), turn, "{phase:?}");
+        assert_eq!(rotation.expected_ack().map(|ack| ack.turn), turn, "{phase:?}");
         assert!(rotation.trusts(rotation.signer()), "the signer should be trusted in {phase:?}");
         assert!(!rotation.trusts(Generation(3)));
     }
@@ -75,10 +75,13 @@ fn phases_advance_in_order_and_stale_transitions_fail() {
         let is_allowed = transitions.contains(&(before, after));
         assert_eq!(
             entered,
-            if is_allowed { Ok(expected) } else { Err(OutOfStep) },
+            if is_allowed { Ok(expected) } else { Err(StaleTransition) },
             "{before:?} {after:?}"
         );
-        assert_eq!(rotation(RotationMode::Careful, before).enter(6, after, NOW), Err(OutOfStep));
+        assert_eq!(
+            rotation(RotationMode::Careful, before).enter(6, after, NOW),
+            Err(StaleTransition)
+        );
     }
 }
 
@@ -157,10 +160,10 @@ fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     assert_eq!(step(careful(Phase::Retiring), &half_renewed, NOW), RotationAction::Renew(vec![1]));
     let retired = nodes([worker(NEW, 2), worker(NEW, 1)]);
     assert_eq!(step(careful(Phase::Retiring), &retired, NOW + 600), RotationAction::Wait);
-    let finish = Finish { signer: NEW, dropped: OLD, is_denied: false };
+    let finish = RotationOutcome { signer: NEW, dropped: OLD, is_denied: false };
     let finished = nodes([worker(NEW, 2), worker(NEW, 2)]);
     assert_eq!(step(careful(Phase::Retiring), &finished, NOW), RotationAction::Finish(finish));
-    let finish = Finish { signer: OLD, dropped: NEW, is_denied: true };
+    let finish = RotationOutcome { signer: OLD, dropped: NEW, is_denied: true };
     assert_eq!(step(careful(Phase::Withdrawing), &retired, NOW), RotationAction::Wait);
     assert_eq!(step(careful(Phase::Withdrawing), &finished, NOW), RotationAction::Finish(finish));
     assert_eq!(
@@ -324,7 +327,7 @@ impl World {
         let node = &mut self.nodes[n];
         node.trust = generations.filter(|generation| trusts(*generation)).collect();
         node.seen_secs = self.now_secs;
-        node.ack = node.ack.max(rotation.and_then(|rotation| rotation.turn()));
+        node.ack = node.ack.max(rotation.and_then(|rotation| rotation.expected_ack()));
         let is_trusted = trusts(node.leaf) && !self.denied.contains(&node.leaf);
         if node.requested_secs.take().is_some() || !is_trusted {
             (node.leaf, node.cross_signer) = (signer, cross_signer);
@@ -355,7 +358,7 @@ impl World {
                 }
             }
             RotationAction::Wait => {}
-            RotationAction::Finish(Finish { signer, dropped, is_denied }) => {
+            RotationAction::Finish(RotationOutcome { signer, dropped, is_denied }) => {
                 self.cross_signer = rotation.cross_signer(signer).filter(|_| !is_denied);
                 self.steady = signer;
                 if is_denied {

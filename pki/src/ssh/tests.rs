@@ -43,13 +43,13 @@ fn wrong_namespace_message_or_short_key_is_rejected() {
 #[test]
 fn modified_or_truncated_signature_is_rejected() {
     for (armored, key) in SIGNED {
-        let bytes = pem::blocks(armored, "SSH SIGNATURE").unwrap().remove(0);
+        let bytes = pem::decode_blocks(armored, "SSH SIGNATURE").unwrap().remove(0);
         for position in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[position] ^= 1;
-            assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {position}");
+            assert_eq!(verify_blob(&changed, NAMESPACE, MESSAGE), None, "{key} at {position}");
             assert_eq!(
-                signer(&bytes[..position], NAMESPACE, MESSAGE),
+                verify_blob(&bytes[..position], NAMESPACE, MESSAGE),
                 None,
                 "{key} truncated at {position}"
             );
@@ -60,7 +60,7 @@ fn modified_or_truncated_signature_is_rejected() {
 #[test]
 fn hardware_key_requires_user_presence() {
     let encode_strings =
-        |parts: &[&[u8]]| parts.iter().flat_map(|part| with_length(part)).collect::<Vec<_>>();
+        |parts: &[&[u8]]| parts.iter().flat_map(|part| encode_string(part)).collect::<Vec<_>>();
     let kind = b"sk-ssh-ed25519@openssh.com";
     let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let key = encode_strings(&[kind, pair.public_key().as_ref(), b"ssh:"]);

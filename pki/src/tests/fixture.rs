@@ -29,7 +29,7 @@ pub(crate) const KEY: &str = concat!(
     "d9b5e2d593a5a7259bd9f05d8858b9aa511e",
 );
 
-pub(crate) fn bytes_of(hex: &str) -> Vec<u8> {
+pub(crate) fn decode_hex(hex: &str) -> Vec<u8> {
     let pairs = hex.as_bytes().chunks(2).map(|pair| std::str::from_utf8(pair).unwrap());
     pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
@@ -54,7 +54,7 @@ impl Root {
     }
 
     /// Creates a root with the given generation.
-    pub(crate) fn of(generation: u32, now_secs: u64) -> Self {
+    pub(crate) fn with_generation(generation: u32, now_secs: u64) -> Self {
         let key = new_key();
         let serial = [9; SERIAL_BYTES];
         let plan = RootPlan { cluster: CLUSTER, generation, now_secs, serial };
@@ -64,12 +64,12 @@ impl Root {
     /// Returns a root certificate with the same name but a different key.
     pub(crate) fn forged_twin(&self) -> String {
         let root = single_der(&self.pem);
-        let params = cross::params_like(&Certificate::read(&root).unwrap()).unwrap();
+        let params = cross::params_from_root(&Certificate::read(&root).unwrap()).unwrap();
         params.self_signed(&new_key()).unwrap().pem()
     }
 
     /// Returns this root cross-signed by `issuer`, as DER.
-    pub(crate) fn crossed_by(&self, issuer: &Self, now_secs: u64) -> Vec<u8> {
+    pub(crate) fn cross_signed_by(&self, issuer: &Self, now_secs: u64) -> Vec<u8> {
         let subject_pem = &self.pem;
         let issuer_pem = &issuer.pem;
         let plan = CrossPlan { subject_pem, issuer_pem, now_secs, serial: [5; SERIAL_BYTES] };
@@ -77,26 +77,26 @@ impl Root {
     }
 
     /// Issues a valid node certificate.
-    pub(crate) fn leaf(&self, plan: &LeafPlan<'_>, public: &PublicKey) -> Vec<u8> {
-        single_der(&leaf::issue_leaf(plan, public, &self.pem, &self.key).unwrap())
+    pub(crate) fn leaf(&self, plan: &LeafPlan<'_>, public_key: &PublicKey) -> Vec<u8> {
+        single_der(&leaf::issue_leaf(plan, public_key, &self.pem, &self.key).unwrap())
     }
 
     /// Issues a manager certificate with `change` applied.
     pub(crate) fn forge(&self, change: impl FnOnce(&mut CertificateParams)) -> Vec<u8> {
-        let public = new_key().public_key();
-        let mut params = leaf::params(&plan(Role::Manager), &public, NOW + DAY).unwrap();
+        let public_key = new_key().public_key();
+        let mut params = leaf::params(&plan(Role::Manager), &public_key, NOW + DAY).unwrap();
         change(&mut params);
-        self.sign(&params, &public)
+        self.sign(&params, &public_key)
     }
 
     pub(crate) fn sign(
         &self,
         params: &CertificateParams,
-        public: &impl rcgen::PublicKeyData,
+        public_key: &impl rcgen::PublicKeyData,
     ) -> Vec<u8> {
         let root = single_der(&self.pem);
         let issuer = Issuer::from_ca_cert_der(&root.as_slice().into(), &self.key).unwrap();
-        params.signed_by(public, &issuer).unwrap().der().to_vec()
+        params.signed_by(public_key, &issuer).unwrap().der().to_vec()
     }
 }
 

@@ -79,11 +79,11 @@ pub struct Summary {
 
 impl Summary {
     /// Reads the first certificate in `text`.
-    pub fn of_pem(text: &str) -> Option<Self> {
-        Self::of_der(&pem::embedded(text, pem::CERTIFICATE).next()??)
+    pub fn from_pem(text: &str) -> Option<Self> {
+        Self::from_der(&pem::decode_embedded(text, pem::CERTIFICATE).next()??)
     }
 
-    pub fn of_der(der: &[u8]) -> Option<Self> {
+    pub fn from_der(der: &[u8]) -> Option<Self> {
         let parsed = parse(der, CHAIN_BYTES_MAX).ok()?;
         let (not_before_secs, not_after_secs) = validity(&parsed);
         Some(Self {
@@ -105,7 +105,7 @@ impl Chain {
         if text.len() > CHAIN_BYTES_MAX {
             return Err(ChainError::TooLarge { bytes: text.len() });
         }
-        let blocks: Vec<_> = pem::embedded(text, pem::CERTIFICATE).collect();
+        let blocks: Vec<_> = pem::decode_embedded(text, pem::CERTIFICATE).collect();
         if !(1..=CHAIN_LENGTH_MAX).contains(&blocks.len()) {
             return Err(ChainError::Length { count: blocks.len() });
         }
@@ -202,7 +202,7 @@ impl Ca {
             der: der.to_vec(),
             subject: parsed.subject().as_raw().to_vec(),
             key: SubjectKey { der: parsed.public_key().raw.to_vec(), id: subject_key_id(&parsed) },
-            verifier: AuthorityKey::of(parsed.public_key()).map_err(|_| CaError::Key)?,
+            verifier: AuthorityKey::from_spki(parsed.public_key()).map_err(|_| CaError::Key)?,
             validity: validity(&parsed),
             path_length: constraints.value.path_len_constraint,
             signs_crls: usage.is_none_or(|usage| usage.crl_sign()),
@@ -241,7 +241,8 @@ impl Ca {
         if parsed.issuer().as_raw() != self.subject {
             return Err(CaError::Issuer);
         }
-        let scheme = SignatureScheme::of(&parsed.signature).ok_or(CaError::Algorithm)?;
+        let scheme =
+            SignatureScheme::from_identifier(&parsed.signature).ok_or(CaError::Algorithm)?;
         let content = parsed.tbs_certificate.as_ref();
         let signature = &parsed.signature_value.data;
         let is_signed = encode::signed(content, &scheme.der(), signature) == der

@@ -32,7 +32,7 @@ pub enum ImportError {
 
 /// A verified chain, as PEM without any surrounding text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedChain {
     /// The signing CA and any intermediates.
     pub chain: String,
     pub root: String,
@@ -46,7 +46,7 @@ pub fn import(
     key_pkcs8: &[u8],
     now_secs: u64,
     random: &dyn SecureRandom,
-) -> Result<Imported, ImportError> {
+) -> Result<ImportedChain, ImportError> {
     let chain = Chain::parse(chain_pem)?;
     chain.require(|index, ca| verify_link(ca, chain.cas().split_at(index.saturating_add(1)).1))?;
     let Some((root, intermediates @ [_, ..])) = chain.cas().split_last() else {
@@ -63,9 +63,9 @@ pub fn import(
     let signer = Signer::new(chain_pem, key_pkcs8, random).map_err(|error| {
         if error == SignError::KeyMismatch { ImportError::KeyMismatch } else { ImportError::Key }
     })?;
-    trial(&signer, now_secs, random).ok_or(ImportError::Trial)?;
+    issue_test_certificate(&signer, now_secs, random).ok_or(ImportError::Trial)?;
     let to_pem = |ca: &Ca| pem::format(pem::CERTIFICATE, &ca.der);
-    Ok(Imported {
+    Ok(ImportedChain {
         chain: intermediates.iter().map(to_pem).collect(),
         root: to_pem(root),
         not_after_secs,
@@ -87,7 +87,11 @@ fn verify_link(ca: &Ca, issuers: &[Ca]) -> Result<(), CaError> {
 }
 
 /// Issues and verifies a certificate. It is discarded, so its name need not be a permitted one.
-fn trial(signer: &Signer<'_>, now_secs: u64, random: &dyn SecureRandom) -> Option<()> {
+fn issue_test_certificate(
+    signer: &Signer<'_>,
+    now_secs: u64,
+    random: &dyn SecureRandom,
+) -> Option<()> {
     let plan = LeafPlan {
         serial: Serial::from_random([0; SERIAL_BYTES]),
         now_secs,
@@ -98,6 +102,6 @@ fn trial(signer: &Signer<'_>, now_secs: u64, random: &dyn SecureRandom) -> Optio
         usage: Usage::Server,
     };
     let key = NewKey::generate(KeyType::P256, random).ok()?;
-    let leaf = signer.unchecked_leaf(&plan, &key.public).ok()?;
+    let leaf = signer.issue_leaf_unchecked(&plan, &key.public).ok()?;
     signer.chain.first().verify(pem::pem_to_der(&leaf.pem).ok()?.first()?).ok()
 }

@@ -72,7 +72,7 @@ impl SubjectKey {
         key_digest(&self.der)
     }
 
-    pub(super) fn of(key: &AuthorityKey) -> Self {
+    pub(super) fn from_authority_key(key: &AuthorityKey) -> Self {
         Self { der: key.subject_public_key_info(), id: key.identifier() }
     }
 
@@ -96,7 +96,8 @@ impl Csr {
             return Err(CsrError::TooLarge { bytes: bytes.len() });
         }
         let Ok(text) = std::str::from_utf8(bytes) else { return Self::parse_der(bytes) };
-        let mut blocks = pem::embedded(text, LABEL).chain(pem::embedded(text, OLD_LABEL));
+        let mut blocks =
+            pem::decode_embedded(text, LABEL).chain(pem::decode_embedded(text, OLD_LABEL));
         match (blocks.next(), blocks.next()) {
             (Some(Some(der)), None) => Self::parse_der(&der),
             _ => Err(CsrError::Malformed),
@@ -121,11 +122,12 @@ impl Csr {
                 (SubjectKey::ed25519(point), ED25519.to_vec(), is_signed)
             }
             None => {
-                let key = AuthorityKey::of(&content.subject_pki).map_err(|_| CsrError::Key)?;
-                let scheme = SignatureScheme::of(&request.signature_algorithm);
+                let key =
+                    AuthorityKey::from_spki(&content.subject_pki).map_err(|_| CsrError::Key)?;
+                let scheme = SignatureScheme::from_identifier(&request.signature_algorithm);
                 let scheme = scheme.ok_or(CsrError::Algorithm)?;
                 (
-                    SubjectKey::of(&key),
+                    SubjectKey::from_authority_key(&key),
                     scheme.der(),
                     key.has_signed(scheme, content.raw, &signature.data),
                 )
@@ -163,17 +165,17 @@ impl NewKey {
             }
         };
         let pair = KeyPair::parse(&key, random)?;
-        let public = pair.public();
+        let public_key = pair.public();
         let csr =
-            pair.sign(&encode::request(&encode::distinguished_name(&[]), &public.der, &[]))?;
-        Ok(Self { key, public, csr: pem::format(LABEL, &csr) })
+            pair.sign(&encode::request(&encode::distinguished_name(&[]), &public_key.der, &[]))?;
+        Ok(Self { key, public: public_key, csr: pem::format(LABEL, &csr) })
     }
 }
 
 /// Returns whether a PKCS #8 key belongs to the first certificate of a chain.
 pub fn key_matches(key_pem: &str, chain_pem: &str, random: &dyn SecureRandom) -> bool {
     let pair = KeyDocument::from_pem(key_pem).and_then(|key| KeyPair::parse(&key, random));
-    let parsed = pair.ok().zip(Summary::of_pem(chain_pem));
+    let parsed = pair.ok().zip(Summary::from_pem(chain_pem));
     parsed.is_some_and(|(pair, certificate)| pair.public().digest() == certificate.key)
 }
 
@@ -192,7 +194,7 @@ impl<'r> KeyPair<'r> {
     fn public(&self) -> SubjectKey {
         match self {
             Self::Ed25519(pair) => SubjectKey::ed25519(pair.public_key().as_ref()),
-            Self::Other(key) => SubjectKey::of(&key.authority_key()),
+            Self::Other(key) => SubjectKey::from_authority_key(&key.authority_key()),
         }
     }
 

@@ -116,15 +116,15 @@ pub struct Crl {
 pub fn create_root(plan: &CaPlan<'_>, random: &dyn SecureRandom) -> Result<NewCa, SignError> {
     let key = KeyDocument::generate(random)?;
     let signing_key = SigningKey::parse(key.expose(), random)?;
-    let (subject, public) = ca_identity(plan.cluster, "root", &signing_key);
+    let (subject, public_key) = ca_identity(plan.cluster, "root", &signing_key);
     let draft = Draft {
         serial: plan.serial,
         validity: period(plan.now_secs, ROOT_LIFETIME_SECS),
         subject: &subject,
-        key: &public,
+        key: &public_key,
         extensions: encode::ca_extensions(None),
     };
-    Ok(NewCa { certificate: draft.sign(&subject, &public.id, &signing_key)?, key })
+    Ok(NewCa { certificate: draft.sign(&subject, &public_key.id, &signing_key)?, key })
 }
 
 /// Creates a PEM request that asks another CA to certify a PKCS #8 key as a signing CA.
@@ -134,8 +134,8 @@ pub fn request_ca(
     random: &dyn SecureRandom,
 ) -> Result<String, SignError> {
     let key = SigningKey::parse(key, random)?;
-    let (subject, public) = ca_identity(cluster, "CA", &key);
-    let content = encode::request(&subject, &public.der, &encode::ca_extensions(Some(0)));
+    let (subject, public_key) = ca_identity(cluster, "CA", &key);
+    let content = encode::request(&subject, &public_key.der, &encode::ca_extensions(Some(0)));
     Ok(pem::format(request::LABEL, &sign(&key, &content)?))
 }
 
@@ -164,24 +164,24 @@ impl<'r> Signer<'r> {
     }
 
     /// Issues a workload's certificate, within the limits of every CA in the chain.
-    pub fn leaf(&self, plan: &LeafPlan<'_>, key: &SubjectKey) -> Result<Leaf, SignError> {
+    pub fn issue_leaf(&self, plan: &LeafPlan<'_>, key: &SubjectKey) -> Result<Leaf, SignError> {
         match plan_error(plan).or_else(|| self.refusal(plan, key)) {
             Some(error) => Err(error),
-            None => self.unchecked_leaf(plan, key),
+            None => self.issue_leaf_unchecked(plan, key),
         }
     }
 
     /// Creates a CA below this one that can sign only workloads' certificates.
-    pub fn signing_ca(&self, plan: &CaPlan<'_>) -> Result<NewCa, SignError> {
+    pub fn create_signing_ca(&self, plan: &CaPlan<'_>) -> Result<NewCa, SignError> {
         self.chain.require_path_length(1)?;
         let key = KeyDocument::generate(self.random)?;
         let signing_key = SigningKey::parse(key.expose(), self.random)?;
-        let (subject, public) = ca_identity(plan.cluster, "CA", &signing_key);
+        let (subject, public_key) = ca_identity(plan.cluster, "CA", &signing_key);
         let certificate = self.sign(Draft {
             serial: plan.serial,
             validity: self.period(plan.now_secs, SIGNING_CA_LIFETIME_SECS)?,
             subject: &subject,
-            key: &public,
+            key: &public_key,
             extensions: encode::ca_extensions(Some(0)),
         })?;
         Ok(NewCa { certificate, key })
@@ -207,7 +207,7 @@ impl<'r> Signer<'r> {
     }
 
     /// Signs a revocation list. `number` must increase from one list to the next.
-    pub fn crl(
+    pub fn sign_crl(
         &self,
         now_secs: u64,
         number: u64,
@@ -259,7 +259,7 @@ impl<'r> Signer<'r> {
         })
     }
 
-    pub(super) fn unchecked_leaf(
+    pub(super) fn issue_leaf_unchecked(
         &self,
         plan: &LeafPlan<'_>,
         key: &SubjectKey,
@@ -343,8 +343,9 @@ fn period(now_secs: u64, ttl_secs: u64) -> (u64, u64) {
 /// Returns a CA's subject and public key. Verifiers look up issuers and revocation lists by name,
 /// so the subject contains the key's fingerprint to make it unique.
 fn ca_identity(cluster: &str, role: &str, key: &SigningKey<'_>) -> (Der, SubjectKey) {
-    let public = SubjectKey::of(&key.authority_key());
-    let name = format!("Coffer workload {role} {:.12}", HEXLOWER.encode(public.digest().bytes()));
+    let public_key = SubjectKey::from_authority_key(&key.authority_key());
+    let name =
+        format!("Coffer workload {role} {:.12}", HEXLOWER.encode(public_key.digest().bytes()));
     let attributes = [(encode::ORGANIZATION, cluster), (encode::COMMON_NAME, &name)];
-    (encode::distinguished_name(&attributes), public)
+    (encode::distinguished_name(&attributes), public_key)
 }

@@ -35,7 +35,7 @@ fn new_root() -> (NewCa, Signer<'static>) {
 
 fn new_signer() -> Signer<'static> {
     let (root, signer) = new_root();
-    let ca = signer.signing_ca(&ca_plan()).unwrap();
+    let ca = signer.create_signing_ca(&ca_plan()).unwrap();
     Signer::new(&(ca.certificate + &root.certificate), ca.key.expose(), random()).unwrap()
 }
 
@@ -57,6 +57,6 @@ fn plan(names: &str) -> LeafPlan<'static> {
     }
 }
 
-fn parsed(pem: &str) -> X509Certificate<'static> {
+fn parse_certificate(pem: &str) -> X509Certificate<'static> {
     X509Certificate::from_der(single_der(pem).leak()).unwrap().1
 }

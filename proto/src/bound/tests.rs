@@ -14,13 +14,13 @@ fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     field
 }
 
-fn many(element: &[u8]) -> Vec<u8> {
+fn repeat_element(element: &[u8]) -> Vec<u8> {
     element.repeat((4 << 20) / element.len() - 10)
 }
 
 fn estimated_bytes(shape: &Shape, bytes: &[u8]) -> usize {
     let mut budget = MemoryBudget(1 << 30);
-    assert!(budget.message(shape, bytes).is_ok());
+    assert!(budget.charge_message(shape, bytes).is_ok());
     (1 << 30) - budget.0
 }
 
@@ -28,15 +28,15 @@ fn estimated_bytes(shape: &Shape, bytes: &[u8]) -> usize {
 fn messages_with_millions_of_elements_are_rejected() {
     let in_command = |number, payload: &[u8]| field(2, &field(number, payload));
     for (case, message) in [
-        ("values", in_command(11, &many(&field(2, b"")))),
-        ("labels", in_command(11, &field(2, &many(&field(3, b"\x0a\x03abc"))))),
-        ("values with a label", in_command(11, &many(&field(2, &field(3, b""))))),
-        ("texts", in_command(19, &many(&field(2, b"a")))),
-        ("empty strings", in_command(19, &many(&field(2, b"")))),
-        ("reports", in_command(16, &many(&field(2, &field(3, &field(1, b"")))))),
+        ("values", in_command(11, &repeat_element(&field(2, b"")))),
+        ("labels", in_command(11, &field(2, &repeat_element(&field(3, b"\x0a\x03abc"))))),
+        ("values with a label", in_command(11, &repeat_element(&field(2, &field(3, b""))))),
+        ("texts", in_command(19, &repeat_element(&field(2, b"a")))),
+        ("empty strings", in_command(19, &repeat_element(&field(2, b"")))),
+        ("reports", in_command(16, &repeat_element(&field(2, &field(3, &field(1, b"")))))),
         ("packed numbers", field(3, &field(1, &field(1, &vec![1; 4 << 20])))),
-        ("numbers", field(3, &field(1, &many(b"\x08\x01")))),
-        ("reports split across fields", field(2, &many(&field(16, &field(2, b""))))),
+        ("numbers", field(3, &field(1, &repeat_element(b"\x08\x01")))),
+        ("reports split across fields", field(2, &repeat_element(&field(16, &field(2, b""))))),
     ] {
         let error = decode_stored::<stored::Entry>(&message[..]).unwrap_err();
         let is_too_large = matches!(error, BoundError::TooLarge(STORED_MEMORY_BYTES_MAX));
@@ -97,11 +97,11 @@ fn largest_request_fits_the_storage_limit() {
 
 #[test]
 fn small_messages_cannot_exceed_the_limit() {
-    fn worst(shape: &Shape) -> usize {
+    fn worst_case_ratio(shape: &Shape) -> usize {
         // An encoded element takes at least two bytes.
         let field_cost = |(_, kind): &(u32, Kind)| match kind {
-            Kind::One(shape) => worst(shape),
-            Kind::List(shape) => (LIST_CAPACITY * shape.bytes / 2).max(worst(shape)),
+            Kind::One(shape) => worst_case_ratio(shape),
+            Kind::List(shape) => (LIST_CAPACITY * shape.bytes / 2).max(worst_case_ratio(shape)),
             // The first entry of a map inside an element takes four bytes.
             Kind::Map(shape) => MAP_CAPACITY_FIRST * shape.bytes / 4,
             Kind::Text | Kind::Texts | Kind::Numbers => 64,
@@ -115,16 +115,20 @@ fn small_messages_cannot_exceed_the_limit() {
         stored::Entry::SHAPE,
         stored::SnapshotRecord::SHAPE,
     ] {
-        assert!(worst(shape) * SMALL_BYTES < MESSAGE_MEMORY_BYTES_MAX, "{}", worst(shape));
+        assert!(
+            worst_case_ratio(shape) * SMALL_BYTES < MESSAGE_MEMORY_BYTES_MAX,
+            "{}",
+            worst_case_ratio(shape)
+        );
     }
 }
 
 #[test]
 fn truncated_or_invalid_input_does_not_panic() {
-    let message = many(&field(11, &field(2, b"abc")));
+    let message = repeat_element(&field(11, &field(2, b"abc")));
     for length in (message.len() - 50)..message.len() {
         // Any result is fine as long as there is no panic.
-        drop(bound::<stored::Command>(&message[..length], 1 << 30));
+        drop(check_memory_limit::<stored::Command>(&message[..length], 1 << 30));
     }
     for bytes in [
         vec![0xff; 1 << 20],
@@ -132,7 +136,7 @@ fn truncated_or_invalid_input_does_not_panic() {
         vec![0x0e; 1 << 20],
         b"\x12\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01".repeat(1 << 17),
     ] {
-        let result = bound::<stored::Entry>(&bytes, 1 << 30);
+        let result = check_memory_limit::<stored::Entry>(&bytes, 1 << 30);
         assert!(matches!(result, Err(BoundError::Malformed)));
     }
 }
@@ -153,7 +157,7 @@ static OUTSIDE: Shape = Shape {
 };
 
 /// Encodes a field whose wire type has no length prefix.
-fn number(field: u8, wire_type: u8, bytes: &[u8]) -> Vec<u8> {
+fn scalar_field(field: u8, wire_type: u8, bytes: &[u8]) -> Vec<u8> {
     [&[field << 3 | wire_type], bytes].concat()
 }
 
@@ -181,15 +185,19 @@ fn each_field_kind_has_the_expected_cost() {
         ("an empty string", field(5, b""), 0),
         ("a string in a list", field(6, b"abc"), 4 * 24 + 32),
         ("an empty string in a list", field(6, b""), 4 * 24),
-        ("a number", number(7, 0, &[0x80, 0x01]), 4 * 8),
-        ("an eight-byte number", number(7, 1, &[0xff; 8]), 4 * 8),
-        ("a four-byte number", number(7, 5, &[0xff; 4]), 4 * 8),
+        ("a number", scalar_field(7, 0, &[0x80, 0x01]), 4 * 8),
+        ("an eight-byte number", scalar_field(7, 1, &[0xff; 8]), 4 * 8),
+        ("a four-byte number", scalar_field(7, 5, &[0xff; 4]), 4 * 8),
         ("three numbers in one field", field(7, &[1, 2, 3]), 3 * 4 * 8),
         ("two packed two-byte numbers", field(7, &[0x80, 0x01, 0xff, 0x01]), 2 * 4 * 8),
         ("two packed eight-byte numbers", field(7, &[0xff; 16]), 2 * 4 * 8),
-        ("an unknown numeric field", number(8, 0, &[1]), 0),
+        ("an unknown numeric field", scalar_field(8, 0, &[1]), 0),
         ("an unknown length-delimited field", field(8, &[0xff; 300]), 0),
-        ("a group, which is skipped", [number(8, 3, b""), number(8, 4, b"")].concat(), 0),
+        (
+            "a group, which is skipped",
+            [scalar_field(8, 3, b""), scalar_field(8, 4, b"")].concat(),
+            0,
+        ),
     ] {
         assert_eq!(estimated_bytes(&OUTSIDE, &message), cost, "{case}");
         // The next field must still be parsed correctly.
@@ -205,15 +213,16 @@ fn each_field_kind_has_the_expected_cost() {
 #[test]
 fn message_exactly_at_the_limit_is_accepted() {
     let element = field(3, b"");
-    assert!(MemoryBudget(432).message(&OUTSIDE, &element).is_ok());
-    assert!(matches!(MemoryBudget(431).message(&OUTSIDE, &element), Err(BudgetError::Full)));
+    assert!(MemoryBudget(432).charge_message(&OUTSIDE, &element).is_ok());
+    assert!(matches!(MemoryBudget(431).charge_message(&OUTSIDE, &element), Err(BudgetError::Full)));
 }
 
 #[test]
 fn truncated_numbers_are_malformed() {
     for (wire_type, bytes) in [(0, &[0x80][..]), (1, &[0; 7]), (5, &[0; 3]), (6, &[0; 8]), (7, &[])]
     {
-        let result = MemoryBudget(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
+        let result =
+            MemoryBudget(1 << 30).charge_message(&OUTSIDE, &scalar_field(7, wire_type, bytes));
         assert!(matches!(result, Err(BudgetError::Malformed)), "wire type {wire_type}");
     }
 }
@@ -222,10 +231,13 @@ fn truncated_numbers_are_malformed() {
 fn only_messages_above_the_threshold_are_scanned() {
     let broken = vec![0xff; SMALL_BYTES + 1];
     assert!(
-        bound::<stored::Entry>(&broken[1..], 0).is_ok(),
+        check_memory_limit::<stored::Entry>(&broken[1..], 0).is_ok(),
         "small malformed messages are left for prost to reject"
     );
-    assert!(matches!(bound::<stored::Entry>(&broken, 1 << 30), Err(BoundError::Malformed)));
+    assert!(matches!(
+        check_memory_limit::<stored::Entry>(&broken, 1 << 30),
+        Err(BoundError::Malformed)
+    ));
 }
 
 #[test]

@@ -28,7 +28,7 @@ impl Routes<()> for Echo {
                 erase_stream(Ok(Response::new(tokio_stream::iter(texts))))
             }),
             "/join" => call.client_streaming(|request| async {
-                erase_message(Ok(Response::new(text(&joined(request.into_inner()).await))))
+                erase_message(Ok(Response::new(text(&join_texts(request.into_inner()).await))))
             }),
             "/streaming" => call.streaming(|request: Request<Streaming<Text>>| async {
                 erase_stream(Ok(Response::new(request.into_inner())))
@@ -58,7 +58,7 @@ fn path(path: &'static str) -> PathAndQuery {
     PathAndQuery::from_static(path)
 }
 
-async fn joined(texts: Streaming<Text>) -> String {
+async fn join_texts(texts: Streaming<Text>) -> String {
     texts.map(|text| text.unwrap().subscription_id).collect().await
 }
 
@@ -83,11 +83,11 @@ async fn streams_carry_every_message_in_order() {
 
     let response =
         client::server_streaming(&mut grpc, path("/twice"), Request::new(text("a"))).await;
-    assert_eq!(joined(response.unwrap().into_inner()).await, "aa");
+    assert_eq!(join_texts(response.unwrap().into_inner()).await, "aa");
     let response = client::client_streaming::<Text>(&mut grpc, path("/join"), texts()).await;
     assert_eq!(response.unwrap().into_inner(), text("ab"));
     let response = client::streaming(&mut grpc, path("/streaming"), texts()).await;
-    assert_eq!(joined(response.unwrap().into_inner()).await, "ab");
+    assert_eq!(join_texts(response.unwrap().into_inner()).await, "ab");
 }
 
 #[tokio::test]

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bench::creates::{Creator, Reader};
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Latencies, Table, median};
-use bench::load::{connections, load};
+use bench::load::{connection_count, run_load};
 use bench::wire::Wire;
 use clap::Parser;
 use coffer_core::access::{
@@ -60,7 +60,7 @@ struct Args {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let dir = std::path::absolute(&args.dir)?;
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
@@ -79,13 +79,19 @@ async fn main() -> Result<()> {
             [0, 1].map(|side| median(pairs.iter().map(|cpu_times| cpu_times[side][column])));
         let ratio =
             median(pairs.iter().map(|[baseline, current]| current[column] / baseline[column]));
-        table.row(vec![json!(label), json!(baseline), json!(current), json!(ratio), json!("1.05")]);
+        table.add_row(vec![
+            json!(label),
+            json!(baseline),
+            json!(current),
+            json!(ratio),
+            json!("1.05"),
+        ]);
     }
     for (label, micros, target) in [
         ("one access decision", decision_us()?, "2 us"),
         ("list 100 secrets, p50", list_us(&cofferd, &dir).await?, "2000 us"),
     ] {
-        table.row(vec![json!(label), json!(null), json!(micros), json!(null), json!(target)]);
+        table.add_row(vec![json!(label), json!(null), json!(micros), json!(null), json!(target)]);
     }
     table.print(args.json);
     Ok(())
@@ -98,20 +104,20 @@ async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Resu
         bind_all(&daemon).await?;
     }
     let config = format!("{ALLOWED_PREFIX}-config");
-    Reader::new(daemon.connect().await?, &config).make(1024).await?;
+    Reader::new(daemon.connect().await?, &config).create_config(1024).await?;
     let mut channels = Vec::new();
-    for _ in 0..connections(CLIENTS) {
+    for _ in 0..connection_count(CLIENTS) {
         channels.push(daemon.connect_as(FIRST_UID).await?);
     }
     let channels = || channels.iter().cloned().cycle().take(CLIENTS);
     let secs = Duration::from_secs_f64(secs);
     let server_pids = [daemon.pid()];
     let readers = channels().map(|channel| Reader::new(channel, &config));
-    let reads = load(readers.collect(), secs, &server_pids, &[]).await?;
+    let reads = run_load(readers.collect(), secs, &server_pids, &[]).await?;
     let creators = channels()
         .enumerate()
         .map(|(n, channel)| Creator::new(channel, format!("{ALLOWED_PREFIX}-{n}"), 1, 1024));
-    Ok([load(creators.collect(), secs, &server_pids, &[]).await?.server_us, reads.server_us])
+    Ok([run_load(creators.collect(), secs, &server_pids, &[]).await?.server_us, reads.server_us])
 }
 
 fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {

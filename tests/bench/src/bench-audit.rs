@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bench::daemon::{AUDIT_MAX_BYTES, Daemon, sibling};
+use bench::daemon::{AUDIT_MAX_BYTES, Daemon, sibling_binary};
 use bench::figures::{Table, median};
 use clap::Parser;
 use coffer_audit::{Record, Settings};
@@ -45,7 +45,8 @@ struct Args {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let cofferd = std::path::absolute(args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")))?;
+    let cofferd =
+        std::path::absolute(args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd")))?;
     let mut daemon = Daemon::init(&cofferd, &std::path::absolute(&args.dir)?).await?;
     daemon.stop(Signal::TERM)?;
     let socket = daemon.socket();
@@ -84,7 +85,7 @@ async fn main() -> Result<()> {
         ("startup to first write", full_secs, Some(empty_secs + 2.0)),
         ("startup to first query", query_secs, None),
     ] {
-        table.row(vec![json!(label), json!(seconds), json!(null), json!(target)]);
+        table.add_row(vec![json!(label), json!(seconds), json!(null), json!(target)]);
     }
     let id = secret(77);
     for line in [
@@ -99,14 +100,14 @@ async fn main() -> Result<()> {
         "audit --who user-7 --call rotate --since 365d".to_owned(),
     ] {
         let runs = [coffer(&line)?, coffer(&line)?, coffer(&line)?];
-        table.row(vec![
+        table.add_row(vec![
             json!(line),
             json!(median(runs.map(|run| run.0))),
             json!(runs[0].1),
             json!(2),
         ]);
     }
-    table.row(vec![
+    table.add_row(vec![
         json!("audit verify"),
         json!(coffer("audit verify")?.0),
         json!(null),

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bench::creates::Creator;
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Table, median};
-use bench::load::{Client, load};
+use bench::load::{Client, run_load};
 use bench::openbao::OpenBao;
 use bench::wire::Wire;
 use bench::{Failure, nodes, renewing};
@@ -91,16 +91,16 @@ struct Bench {
 fn main() -> Result<(), Failure> {
     let mut args = Args::parse();
     if let Some(out_dir) = &args.follow {
-        return renewing::follow(out_dir);
+        return renewing::log_new_certificates(out_dir);
     }
     args.dir = args.dir.canonicalize()?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let mut bench = Bench::start(args).await?;
-        bench.renewals().await?;
-        bench.wave().await?;
-        bench.signing().await?;
+        bench.measure_renewals().await?;
+        bench.measure_renewal_wave().await?;
+        bench.measure_signing().await?;
         bench.table.print(bench.args.json);
         Ok(())
     })
@@ -108,7 +108,7 @@ fn main() -> Result<(), Failure> {
 
 impl Bench {
     async fn start(args: Args) -> Result<Self, Failure> {
-        let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+        let program = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
         let managers = Daemon::cluster(&program, &args.dir, 3).await?;
         let name = PROFILE.into();
         let dns = vec![format!(".{DOMAIN}")];
@@ -125,7 +125,7 @@ impl Bench {
         Ok(Self { args, managers, signers, table })
     }
 
-    async fn renewals(&mut self) -> Result<(), Failure> {
+    async fn measure_renewals(&mut self) -> Result<(), Failure> {
         for (per, kind) in [(0, "service"), (1, "task")] {
             let dns = vec![format!("web.{DOMAIN}")];
             let grant =
@@ -134,7 +134,7 @@ impl Bench {
                 renewing::measure(&self.managers, &self.args.dir, grant, self.args.renewals);
             let [p99_us] = measurement.await?.percentiles([0.99]);
             let label = format!("renewal to the last of 3 files, per={kind}, p99 (ms)");
-            self.table.row(vec![
+            self.table.add_row(vec![
                 json!(label),
                 json!(p99_us / 1e3),
                 json!(null),
@@ -145,7 +145,7 @@ impl Bench {
         Ok(())
     }
 
-    async fn wave(&mut self) -> Result<(), Failure> {
+    async fn measure_renewal_wave(&mut self) -> Result<(), Failure> {
         let mut tasks = JoinSet::new();
         for mut signer in self.signers.clone() {
             let count = self.args.records.div_ceil(self.args.clients);
@@ -173,7 +173,7 @@ impl Bench {
 
     async fn creation_p99_ms(&self, prefix: String) -> Result<f64, Failure> {
         let creator = Creator::new(self.managers[0].connect().await?, prefix, 1, 64);
-        Ok(load(vec![creator], self.time(), &[], &[]).await?.latencies[1] / 1e3)
+        Ok(run_load(vec![creator], self.time(), &[], &[]).await?.latencies[1] / 1e3)
     }
 
     /// Signs at the wave's rate, however long each response takes, until a request fails.
@@ -190,7 +190,7 @@ impl Bench {
         Status::invalid_argument("--clients must be at least 1")
     }
 
-    async fn signing(&mut self) -> Result<(), Failure> {
+    async fn measure_signing(&mut self) -> Result<(), Failure> {
         let duration = self.time();
         let bao = OpenBao::start(&self.args.bao, &self.args.dir, DOMAIN).await?;
         let pids: Vec<_> = self.managers.iter().map(Daemon::pid).collect();
@@ -200,12 +200,12 @@ impl Bench {
             let start = Instant::now();
             let node_rate =
                 nodes::renew(&fleet, duration).await? as f64 / start.elapsed().as_secs_f64();
-            let coffer = load(self.signers.clone(), duration, &pids, &[]).await?;
+            let coffer = run_load(self.signers.clone(), duration, &pids, &[]).await?;
             let mut clients = Vec::new();
             for Signer { csr, name, .. } in &self.signers {
                 clients.push(bao.signer(csr, name).await?);
             }
-            let openbao = load(clients, duration, &[bao.pid()], &[]).await?;
+            let openbao = run_load(clients, duration, &[bao.pid()], &[]).await?;
             vs_nodes.push((coffer.per_second, node_rate));
             vs_bao.push((coffer.per_second, openbao.per_second));
             cpu.push((coffer.server_us, openbao.server_us));
@@ -226,6 +226,6 @@ impl Bench {
         let result = median_of(|round| round.0);
         let baseline = median_of(|round| round.1);
         let ratio = median_of(|(result, baseline)| result / baseline);
-        self.table.row(vec![json!(label), result, baseline, ratio, json!(target)]);
+        self.table.add_row(vec![json!(label), result, baseline, ratio, json!(target)]);
     }
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use bench::Failure;
 use bench::consul::ConsulCluster;
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::engine::Engine;
 use bench::figures::{Table, median};
-use bench::load::{Client, load};
+use bench::load::{Client, run_load};
 use bench::machine::Meter;
 use bench::vault::Servers;
 use clap::Parser;
@@ -87,11 +87,11 @@ fn main() -> Result<(), Failure> {
 }
 
 async fn start(args: &Args) -> Result<(Vec<Daemon>, Servers), Failure> {
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
     let run = |line: &str| managers[0].coffer(line);
     run(&format!("cluster update --consul-addr {PORT}"))?;
-    let mut coffer = Servers::trusting(&run("cluster api --ca")?)?;
+    let mut coffer = Servers::with_ca(&run("cluster api --ca")?)?;
     coffer.token = run("access token create -qy bench --role developer --names consul/*")?;
     (coffer.addrs, coffer.pids) =
         managers.iter().map(|manager| (format!("{}:{PORT}", manager.ip()), manager.pid())).unzip();
@@ -119,7 +119,7 @@ async fn compare(args: &Args, systems: [&Servers; 2]) -> Result<(), Failure> {
     for (row, (label, target)) in rows.into_iter().take(rounds[0].0.len()).enumerate() {
         let coffer = median(rounds.iter().map(|round| round.0[row]));
         let consul = median(rounds.iter().map(|round| round.1[row]));
-        table.row(vec![
+        table.add_row(vec![
             json!(label),
             json!(coffer),
             json!(consul),
@@ -134,22 +134,22 @@ async fn compare(args: &Args, systems: [&Servers; 2]) -> Result<(), Failure> {
 /// Returns one figure for each row of the table.
 async fn measure(args: &Args, servers: &Servers) -> Result<Vec<f64>, Failure> {
     if args.brief {
-        let (_, wake_ms) = watch(args, servers).await?;
-        return Ok(vec![writes(args, servers, 1).await?, wake_ms]);
+        let (_, wake_ms) = measure_blocking_queries(args, servers).await?;
+        return Ok(vec![measure_writes(args, servers, 1).await?, wake_ms]);
     }
     let idle_cpu = cpu_percent(args, servers).await;
-    let (waiting_cpu, wake_ms) = watch(args, servers).await?;
+    let (waiting_cpu, wake_ms) = measure_blocking_queries(args, servers).await?;
     Ok(vec![
-        writes(args, servers, 1).await?,
+        measure_writes(args, servers, 1).await?,
         wake_ms,
-        writes(args, servers, 3).await?,
+        measure_writes(args, servers, 3).await?,
         idle_cpu,
         waiting_cpu,
     ])
 }
 
 /// Returns the writes per second, with the clients spread across the first `nodes` servers.
-async fn writes(args: &Args, servers: &Servers, nodes: usize) -> Result<f64, Failure> {
+async fn measure_writes(args: &Args, servers: &Servers, nodes: usize) -> Result<f64, Failure> {
     let mut writers = Vec::new();
     for number in 0..args.clients {
         let mut writer =
@@ -157,12 +157,12 @@ async fn writes(args: &Args, servers: &Servers, nodes: usize) -> Result<f64, Fai
         writer.ask().await?;
         writers.push(writer);
     }
-    Ok(load(writers, Duration::from_secs_f64(args.secs), &servers.pids, &[]).await?.per_second)
+    Ok(run_load(writers, Duration::from_secs_f64(args.secs), &servers.pids, &[]).await?.per_second)
 }
 
 /// Blocks queries on one key, across all servers. Returns the CPU use while they wait, and the
 /// milliseconds from sending a write until the last of them has the new value.
-async fn watch(args: &Args, servers: &Servers) -> Result<(f64, f64), Failure> {
+async fn measure_blocking_queries(args: &Args, servers: &Servers) -> Result<(f64, f64), Failure> {
     let mut watchers = JoinSet::new();
     for number in 0..args.watchers {
         let mut connection = servers.connect(number % servers.addrs.len()).await?;
@@ -187,7 +187,7 @@ async fn cpu_percent(args: &Args, servers: &Servers) -> f64 {
     sleep(SETTLE).await;
     let meter = Meter::start(&servers.pids);
     sleep(Duration::from_secs_f64(args.secs)).await;
-    meter.used().servers.iter().sum::<Duration>().as_secs_f64() * 100.0 / args.secs
+    meter.usage().servers.iter().sum::<Duration>().as_secs_f64() * 100.0 / args.secs
 }
 
 /// Writes a value that the key has not had before, because an identical write is cheaper.

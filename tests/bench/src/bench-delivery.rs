@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bench::daemon::{self, Daemon, sibling};
+use bench::daemon::{self, Daemon, sibling_binary};
 use bench::figures::{Latencies, Table};
 use bench::reader::{self, Observation, ROTATED_SECRET, SIZES, now_ns};
 use bench::wire::Wire;
@@ -67,32 +67,32 @@ fn main() -> Result<(), Failure> {
 async fn measure(args: &Args) -> Result<Table, Failure> {
     let mut table = Table::new(&["measurement", "best", "p50", "p99", "worst", "unit"]);
     if args.brief {
-        Bench::new(args)?.opens(&mut table).await?;
+        Bench::new(args)?.measure_reads(&mut table).await?;
         return Ok(table);
     }
-    mounts(&mut table)?;
+    measure_mounts(&mut table)?;
     let bench = Bench::new(args)?;
-    bench.opens(&mut table).await?;
-    bench.takeover(&mut table).await?;
-    bench.rotation(&mut table).await?;
+    bench.measure_reads(&mut table).await?;
+    bench.measure_takeover(&mut table).await?;
+    bench.measure_rotation(&mut table).await?;
     if args.agents > 0 {
-        bench.agents(&mut table).await?;
+        bench.measure_many_workers(&mut table).await?;
     }
     Ok(table)
 }
 
-fn row(table: &mut Table, label: &str, mut latencies: Latencies) {
+fn add_row(table: &mut Table, label: &str, mut latencies: Latencies) {
     let [best, p50, p99, worst] = latencies.percentiles([0.0, 0.5, 0.99, 1.0]);
     let values = [best, p50, p99, worst].map(|us| json!(us / 1e3));
-    table.row([vec![json!(label)], values.to_vec(), vec![json!("ms")]].concat());
+    table.add_row([vec![json!(label)], values.to_vec(), vec![json!("ms")]].concat());
 }
 
 /// Measures the time and memory needed to publish and mount 1,000 subtrees.
-fn mounts(table: &mut Table) -> Result<(), Failure> {
+fn measure_mounts(table: &mut Table) -> Result<(), Failure> {
     struct AcceptAll;
     impl coffer_fusefs::OpenObserver for AcceptAll {
-        fn opened(&self, _: coffer_fusefs::OpenRecord) -> coffer_fusefs::Recorded {
-            coffer_fusefs::Recorded::Kept
+        fn opened(&self, _: coffer_fusefs::OpenRecord) -> coffer_fusefs::RecordStatus {
+            coffer_fusefs::RecordStatus::Kept
         }
     }
     let threads = std::num::NonZeroUsize::MIN;
@@ -124,21 +124,21 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
             content: Arc::clone(&content),
         };
         filesystem.publish(id, vec![file])?;
-        mounts.push(filesystem.tree_of(id)?);
+        mounts.push(filesystem.mount_subtree(id)?);
         latencies.push(task_start.elapsed());
     }
     let elapsed = start.elapsed();
     let [process_kb, kernel_kb] =
         [process_memory() - process_before, kernel_memory() - kernel_before]
             .map(|bytes| bytes / 1e6);
-    row(table, "publish and mount one task's files", latencies);
+    add_row(table, "publish and mount one task's files", latencies);
     let total_ms = json!(elapsed.as_secs_f64() * 1e3);
     let single_value = |label: &str, value, unit: &str| {
         vec![json!(label), json!(value), json!(null), json!(null), json!(null), json!(unit)]
     };
-    table.row(single_value("publish and mount for 1,000 tasks", total_ms, "ms"));
-    table.row(single_value("process memory per task", json!(process_kb), "KB"));
-    table.row(single_value("kernel memory per task", json!(kernel_kb), "KB"));
+    table.add_row(single_value("publish and mount for 1,000 tasks", total_ms, "ms"));
+    table.add_row(single_value("process memory per task", json!(process_kb), "KB"));
+    table.add_row(single_value("kernel memory per task", json!(kernel_kb), "KB"));
     drop(mounts);
     filesystem.stop()?;
     Ok(())
@@ -177,12 +177,12 @@ impl<'a> Bench<'a> {
         set_mode(scratch.path(), 0o755)?;
         fs::copy(std::env::current_exe()?, scratch.path().join("reader"))?;
         set_mode(&scratch.path().join("reader"), 0o755)?;
-        let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+        let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
         Ok(Self { args, cofferd, scratch })
     }
 
     /// Creates the output directory for tasks in the given mode.
-    fn out(&self, mode: &str) -> Result<PathBuf, Failure> {
+    fn create_output_dir(&self, mode: &str) -> Result<PathBuf, Failure> {
         let path = self.scratch.path().join(mode);
         fs::create_dir_all(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
@@ -190,13 +190,13 @@ impl<'a> Bench<'a> {
     }
 
     /// Creates a global service that reads the given secrets.
-    async fn serve(
+    async fn create_reader_service(
         &self,
         wire: &Wire,
         mode: &str,
         secrets: &[(&str, Vec<u8>)],
     ) -> Result<PathBuf, Failure> {
-        let out_dir = self.out(mode)?;
+        let out_dir = self.create_output_dir(mode)?;
         let mut client = SecretsClient::new(wire.clone());
         let mut grants = Vec::new();
         for (name, value) in secrets {
@@ -231,19 +231,20 @@ impl<'a> Bench<'a> {
     }
 
     /// Compares read latency with tmpfs.
-    async fn opens(&self, table: &mut Table) -> Result<(), Failure> {
+    async fn measure_reads(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::init(&self.cofferd, &self.args.dir).await?;
         let secrets = SIZES.map(|(name, size)| (name, vec![0xa5; size]));
-        let out_dir = self.serve(&daemon.connect().await?, "opens", &secrets).await?;
-        wait("the tmpfs comparison", || written(&out_dir).contains("done")).await?;
-        for line in written(&out_dir).lines().filter(|line| *line != "done") {
+        let out_dir =
+            self.create_reader_service(&daemon.connect().await?, "opens", &secrets).await?;
+        wait("the tmpfs comparison", || read_combined_output(&out_dir).contains("done")).await?;
+        for line in read_combined_output(&out_dir).lines().filter(|line| *line != "done") {
             let numbers: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
             let [size, threads, coffer_ns, tmpfs_ns] = numbers[..] else {
                 return Err("cannot parse the reader's output".into());
             };
             let label = format!("open, read and close {size} B, {threads} threads");
             for (value, unit) in [(coffer_ns / 1e3, "us"), (coffer_ns / tmpfs_ns, "x tmpfs")] {
-                table.row(vec![
+                table.add_row(vec![
                     json!(label),
                     json!(value),
                     json!(null),
@@ -257,10 +258,14 @@ impl<'a> Bench<'a> {
     }
 
     /// Measures how long a reader stalls when its daemon is killed.
-    async fn takeover(&self, table: &mut Table) -> Result<(), Failure> {
+    async fn measure_takeover(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::init_supervised(&self.cofferd, &self.args.dir).await?;
         let out_dir = self
-            .serve(&daemon.connect().await?, "gaps", &[(ROTATED_SECRET, b"0".to_vec())])
+            .create_reader_service(
+                &daemon.connect().await?,
+                "gaps",
+                &[(ROTATED_SECRET, b"0".to_vec())],
+            )
             .await?;
         wait("the reader to start", || {
             fs::read_dir(&out_dir).is_ok_and(|mut files| files.next().is_some())
@@ -269,34 +274,42 @@ impl<'a> Bench<'a> {
         let mut latencies = Latencies::default();
         for _ in 0..self.args.kills {
             sleep(Duration::from_millis(1_500)).await;
-            let before = written(&out_dir).lines().count();
+            let before = read_combined_output(&out_dir).lines().count();
             let child = daemon.child().ok_or("the supervisor has no running daemon")?;
             kill_process(child, Signal::KILL)?;
-            wait("the reader to report a stall", || written(&out_dir).lines().count() > before)
-                .await?;
+            wait("the reader to report a stall", || {
+                read_combined_output(&out_dir).lines().count() > before
+            })
+            .await?;
             sleep(Duration::from_millis(200)).await;
-            let output = written(&out_dir);
+            let output = read_combined_output(&out_dir);
             if output.contains("failed") {
                 return Err(format!("a read failed: {output}").into());
             }
             let stalls = output.lines().skip(before).filter_map(|line| line.parse::<u64>().ok());
             latencies.push(Duration::from_micros(stalls.max().unwrap_or(0)));
         }
-        row(table, "read stall when the daemon is killed", latencies);
+        add_row(table, "read stall when the daemon is killed", latencies);
         Ok(())
     }
 
     /// Measures the time from a rotation request until three tasks on three nodes have all seen it.
-    async fn rotation(&self, table: &mut Table) -> Result<(), Failure> {
+    async fn measure_rotation(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
-        let out_dir = self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
-        wait("all tasks to start", || written(&out_dir).lines().count() == managers.len()).await?;
+        let out_dir =
+            self.create_reader_service(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
+        wait("all tasks to start", || {
+            read_combined_output(&out_dir).lines().count() == managers.len()
+        })
+        .await?;
         let (acknowledged, sent) = self.rotate(&wire).await?;
         let expected = managers.len() * (sent.len() + 1);
-        wait("all tasks to see the new value", || written(&out_dir).lines().count() >= expected)
-            .await
-            .ok();
+        wait("all tasks to see the new value", || {
+            read_combined_output(&out_dir).lines().count() >= expected
+        })
+        .await
+        .ok();
         let parse_output = |text: &String| -> Vec<Observation> {
             let parse_line = |line: &str| {
                 let (value, time_ns) = line.split_once(' ')?;
@@ -304,9 +317,9 @@ impl<'a> Bench<'a> {
             };
             text.lines().filter_map(parse_line).collect()
         };
-        let observations: Vec<_> = texts(&out_dir).iter().map(parse_output).collect();
-        row(table, "rotation acknowledged", acknowledged);
-        row(
+        let observations: Vec<_> = read_task_outputs(&out_dir).iter().map(parse_output).collect();
+        add_row(table, "rotation acknowledged", acknowledged);
+        add_row(
             table,
             "rotation seen by three tasks on three nodes",
             propagation_times(&observations, &sent)?,
@@ -315,7 +328,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Measures rotation latency with many simulated workers.
-    async fn agents(&self, table: &mut Table) -> Result<(), Failure> {
+    async fn measure_many_workers(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
         let mut swarm = SwarmClient::new(wire.clone());
@@ -338,7 +351,7 @@ impl<'a> Bench<'a> {
             });
             sleep(Duration::from_millis(3)).await;
         }
-        self.serve(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
+        self.create_reader_service(&wire, "follow", &[(ROTATED_SECRET, b"0".to_vec())]).await?;
         for _ in 0..self.args.agents {
             tokio::time::timeout(Duration::from_secs(60), receiver.recv()).await?;
         }
@@ -352,7 +365,7 @@ impl<'a> Bench<'a> {
             observations[number].push(observation);
         }
         let label = format!("rotation seen by all {} workers", self.args.agents);
-        row(table, &label, propagation_times(&observations, &sent)?);
+        add_row(table, &label, propagation_times(&observations, &sent)?);
         Ok(())
     }
 
@@ -401,13 +414,13 @@ fn propagation_times(
 }
 
 /// Returns each task's output from a directory.
-fn texts(out_dir: &Path) -> Vec<String> {
+fn read_task_outputs(out_dir: &Path) -> Vec<String> {
     let files = fs::read_dir(out_dir).into_iter().flatten().flatten();
     files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
 }
 
-fn written(out_dir: &Path) -> String {
-    texts(out_dir).concat()
+fn read_combined_output(out_dir: &Path) -> String {
+    read_task_outputs(out_dir).concat()
 }
 
 async fn wait(description: &str, mut is_ready: impl FnMut() -> bool) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::etcd::Etcd;
 use bench::failover::{self, FailoverCluster};
 use bench::figures::{Table, median};
@@ -57,7 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let dir = std::path::absolute(&args.dir)?;
     let mut managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
     let mut etcd = match args.alone {
@@ -75,9 +75,9 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     }
     eprintln!();
     let mut table = Table::new(&["system", "failovers", "best (ms)", "median (ms)", "worst (ms)"]);
-    row(&mut table, "coffer", &coffer_gaps);
+    add_row(&mut table, "coffer", &coffer_gaps);
     if etcd.is_some() {
-        row(&mut table, "etcd TLS", &etcd_gaps);
+        add_row(&mut table, "etcd TLS", &etcd_gaps);
     }
     table.print(args.json);
     Ok(())
@@ -89,15 +89,15 @@ async fn fail_over<O: FailoverCluster>(
     nodes: &mut O,
     round: usize,
 ) -> io::Result<Duration> {
-    let leader = failover::leader(nodes).await?;
+    let leader = failover::wait_for_leader(nodes).await?;
     let writers = probes::start(nodes, leader, args.clients, round).await?;
     let signal = if args.planned { Signal::TERM } else { Signal::KILL };
-    let stopped_at = writers.settled().await?;
+    let stopped_at = writers.wait_until_steady().await?;
     nodes.stop(leader, signal)?;
     let gap = if args.planned {
         writers.longest_gap(stopped_at).await?
     } else {
-        writers.first_after(stopped_at).await?
+        writers.time_to_first_write(stopped_at).await?
     };
     drop(writers);
     nodes.start_again(leader).await?;
@@ -105,9 +105,15 @@ async fn fail_over<O: FailoverCluster>(
     Ok(gap)
 }
 
-fn row(table: &mut Table, server: &str, gaps: &[Duration]) {
+fn add_row(table: &mut Table, server: &str, gaps: &[Duration]) {
     let ms: Vec<f64> = gaps.iter().map(|gap| gap.as_secs_f64() * 1e3).collect();
     let best = ms.iter().copied().fold(f64::INFINITY, f64::min);
     let worst = ms.iter().copied().fold(0.0, f64::max);
-    table.row(vec![json!(server), json!(ms.len()), json!(best), json!(median(ms)), json!(worst)]);
+    table.add_row(vec![
+        json!(server),
+        json!(ms.len()),
+        json!(best),
+        json!(median(ms)),
+        json!(worst),
+    ]);
 }

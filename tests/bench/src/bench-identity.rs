@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Table, median};
 use bench::nodes::{self, Client};
 use bench::{Failure, handshakes, machine, signing};
@@ -103,11 +103,11 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         with_parsing.0.push(rates.opened);
         bare.0.push(rates.bare);
     }
-    table.row(coffer.row("sign a CSR, one thread", Some(&bare)));
-    table.row(with_parsing.row("sign a CSR, parsing the root key each time", Some(&bare)));
-    table.row(bare.row("baseline: one verification and one signature", None));
+    table.add_row(coffer.row("sign a CSR, one thread", Some(&bare)));
+    table.add_row(with_parsing.row("sign a CSR, parsing the root key each time", Some(&bare)));
+    table.add_row(bare.row("baseline: one verification and one signature", None));
 
-    let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let program = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let managers = Daemon::cluster(&program, &args.dir, args.servers).await?;
     let fleet = nodes::join(&managers, args.nodes).await?;
     let mut issued = Measurement::default();
@@ -118,12 +118,12 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         let meter = machine::Meter::start(&managers.iter().map(Daemon::pid).collect::<Vec<_>>());
         let renewed = nodes::renew(&fresh, secs).await?;
         issued.0.push(renewed as f64 / start.elapsed().as_secs_f64());
-        let server_cpu: Duration = meter.used().servers.iter().sum();
+        let server_cpu: Duration = meter.usage().servers.iter().sum();
         cpu_us.push(server_cpu.as_secs_f64() * 1e6 / (renewed as f64).max(1.0));
     }
     let label = format!("certificate renewals, {} managers, {} nodes", args.servers, args.nodes);
-    table.row(issued.row(&label, None));
-    table.row(vec![
+    table.add_row(issued.row(&label, None));
+    table.add_row(vec![
         json!("total manager CPU per certificate (us)"),
         json!(null),
         json!(median(cpu_us)),
@@ -132,7 +132,7 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     ]);
     let mut join_latencies = fleet.joins;
     let [median_us, max_us] = join_latencies.percentiles([0.5, 1.0]);
-    table.row(vec![
+    table.add_row(vec![
         json!("join latency (ms): median, maximum"),
         json!(median_us / 1e3),
         json!(max_us / 1e3),
@@ -149,7 +149,7 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         let bare_count = count_handshakes(&bare_server.client, bare_server.addr.clone()).await?;
         bare.0.push(bare_count / secs.as_secs_f64());
     }
-    table.row(coffer.row("mutual TLS handshakes", Some(&bare)));
-    table.row(bare.row("baseline: mutual TLS handshakes with plain rustls", None));
+    table.add_row(coffer.row("mutual TLS handshakes", Some(&bare)));
+    table.add_row(bare.row("baseline: mutual TLS handshakes with plain rustls", None));
     Ok(table)
 }

@@ -59,11 +59,11 @@ struct Measurement {
 }
 
 impl Measurement {
-    fn of(mut latencies: Latencies, elapsed: Duration, meter: &Meter) -> Self {
+    fn new(mut latencies: Latencies, elapsed: Duration, meter: &Meter) -> Self {
         Self {
             per_second: latencies.count() as f64 / elapsed.as_secs_f64(),
             latencies: latencies.percentiles([0.5, 0.99]),
-            other_cpu: meter.used().other_cpu,
+            other_cpu: meter.usage().other_cpu,
         }
     }
 }
@@ -83,7 +83,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn measure(args: &Args, runtime: &Runtime, dir: &Path) -> Result<Table, Box<dyn Error>> {
-    let baseline_file = zeroed(&dir.join("bare"))?;
+    let baseline_file = create_zeroed_file(&dir.join("bare"))?;
     let mut baseline = Vec::new();
     let mut results: Vec<Vec<Measurement>> = args.callers.iter().map(|_| Vec::new()).collect();
     let secs = Duration::from_secs_f64(args.secs);
@@ -107,9 +107,9 @@ fn measure(args: &Args, runtime: &Runtime, dir: &Path) -> Result<Table, Box<dyn 
     let mut table = Table::new(&headings);
     let baseline_rates =
         (best(&baseline).per_second, median(baseline.iter().map(|round| round.per_second)));
-    add(&mut table, "baseline: write and flush", 1, &baseline, baseline_rates);
+    add_row(&mut table, "baseline: write and flush", 1, &baseline, baseline_rates);
     for (callers, rounds) in args.callers.iter().zip(&results) {
-        add(&mut table, "log append", *callers, rounds, baseline_rates);
+        add_row(&mut table, "log append", *callers, rounds, baseline_rates);
     }
     Ok(table)
 }
@@ -119,7 +119,7 @@ fn best(rounds: &[Measurement]) -> &Measurement {
     rounds.iter().max_by(by_rate).expect("at least one round has run")
 }
 
-fn add(
+fn add_row(
     table: &mut Table,
     label: &str,
     callers: usize,
@@ -130,7 +130,7 @@ fn add(
     let median_rate = median(rounds.iter().map(|round| round.per_second));
     let other_cpu = median(rounds.iter().map(|round| round.other_cpu)) * 100.0;
     let [p50, p99] = best.latencies;
-    table.row(vec![
+    table.add_row(vec![
         json!(label),
         json!(callers),
         json!(best.per_second.round()),
@@ -144,7 +144,7 @@ fn add(
 }
 
 /// Creates a zero-filled file with all blocks allocated.
-fn zeroed(path: &Path) -> std::io::Result<File> {
+fn create_zeroed_file(path: &Path) -> std::io::Result<File> {
     let file = File::create_new(path)?;
     let zeros = vec![0; 1 << 20];
     for offset in (0..BASELINE_BYTES).step_by(zeros.len()) {
@@ -168,7 +168,7 @@ fn measure_baseline(file: &File, size: usize, secs: Duration) -> std::io::Result
         latencies.push(sent_at.elapsed());
         offset = (offset + step) % (BASELINE_BYTES - step);
     }
-    Ok(Measurement::of(latencies, start.elapsed(), &meter))
+    Ok(Measurement::new(latencies, start.elapsed(), &meter))
 }
 
 /// The log writer and the next index, locked together so that entries are submitted in order.
@@ -186,7 +186,7 @@ fn measure_log(
 ) -> Result<Measurement, Box<dyn Error>> {
     let path = dir.join("log");
     std::fs::create_dir(&path)?;
-    let disk_key = DiskKey::filled(entropy::fill)?;
+    let disk_key = DiskKey::generate(entropy::fill)?;
     let key = LogKey { context: b"bench".to_vec(), disk_key: Arc::new(disk_key) };
     let on_fault = Box::new(|fault: log::Fault| {
         let cause = fault.source().map_or_else(String::new, ToString::to_string);
@@ -202,7 +202,7 @@ fn measure_log(
     let meter = Meter::start(&[]);
     let start = Instant::now();
     let latencies = runtime.block_on(run_callers(&tail, callers, size, secs));
-    let measurement = Measurement::of(latencies, start.elapsed(), &meter);
+    let measurement = Measurement::new(latencies, start.elapsed(), &meter);
     drop(tail);
     std::fs::remove_dir_all(&path)?;
     Ok(measurement)
@@ -217,7 +217,7 @@ async fn run_callers(
 ) -> Latencies {
     let end = Instant::now() + secs;
     let callers: Vec<_> =
-        (0..callers).map(|_| tokio::spawn(caller(Arc::clone(tail), size, end))).collect();
+        (0..callers).map(|_| tokio::spawn(run_caller(Arc::clone(tail), size, end))).collect();
     let mut latencies = Latencies::default();
     for caller in callers {
         latencies.merge(caller.await.expect("the caller task should not panic"));
@@ -225,7 +225,7 @@ async fn run_callers(
     latencies
 }
 
-async fn caller(tail: Arc<Mutex<Tail>>, size: usize, end: Instant) -> Latencies {
+async fn run_caller(tail: Arc<Mutex<Tail>>, size: usize, end: Instant) -> Latencies {
     let payload = vec![0xa5; size];
     let mut latencies = Latencies::default();
     loop {

@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::Table;
-use bench::load::{Client, load};
+use bench::load::{Client, run_load};
 use bench::session::Session;
 use clap::Parser;
 use coffer_pki::pem::encode_url;
@@ -56,12 +56,12 @@ struct Args {
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let mut managers = Daemon::cluster(&cofferd, &std::path::absolute(&args.dir)?, 3).await?;
     for manager in &mut managers {
         manager.enable_remote_api().await?;
     }
-    let jwts: Arc<[String]> = trust(&managers[0], args.pipelines).await?.into();
+    let jwts: Arc<[String]> = register_pipelines(&managers[0], args.pipelines).await?.into();
     let pids: Vec<_> = managers.iter().map(Daemon::pid).collect();
     let mut table = Table::new(&[
         "logins/s",
@@ -78,7 +78,7 @@ async fn main() -> Result<()> {
             next: n * 31,
         };
         let jobs = (0..args.clients).map(new_job).collect();
-        let measurement = load(jobs, Duration::from_secs_f64(args.secs), &pids, &[]).await?;
+        let measurement = run_load(jobs, Duration::from_secs_f64(args.secs), &pids, &[]).await?;
         let values = [
             measurement.per_second,
             measurement.latencies[0],
@@ -86,14 +86,16 @@ async fn main() -> Result<()> {
             measurement.server_us,
             measurement.other_cpu * 100.0,
         ];
-        table.row(values.into_iter().map(|value| json!(value)).chain([json!("1000/s")]).collect());
+        table.add_row(
+            values.into_iter().map(|value| json!(value)).chain([json!("1000/s")]).collect(),
+        );
     }
     table.print(args.json);
     Ok(())
 }
 
 /// Registers the issuer and the pipelines, and returns one JWT per pipeline.
-async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
+async fn register_pipelines(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
     let output = Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA"])
         .stderr(Stdio::null())

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bench::creates::{Creator, Reader};
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::etcd::{Etcd, Getter, Putter};
 use bench::figures::{Table, median};
-use bench::load::{Client, Measurement, connections, load};
+use bench::load::{Client, Measurement, connection_count, run_load};
 use bench::machine;
 use bench::session::Session;
 use clap::{Parser, ValueEnum};
@@ -95,10 +95,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let dir = std::path::absolute(&args.dir)?;
     if let Some(values) = args.memory {
-        return memory(args, &cofferd, &dir, values).await;
+        return measure_memory(args, &cofferd, &dir, values).await;
     }
     let program = (args.batch == 1 && !args.alone).then_some(&args.etcd);
     let new_results =
@@ -107,12 +107,12 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     for round in 0..args.rounds {
         let (managers, session) = if args.remote {
             let managers = Daemon::cluster_with_api(&cofferd, &dir, args.servers).await?;
-            let session = Session::of_developer(&managers[0]).await?;
+            let session = Session::log_in_as_developer(&managers[0]).await?;
             (managers, Some(session))
         } else {
             (Daemon::cluster(&cofferd, &dir, args.servers).await?, None)
         };
-        Reader::new(managers[0].connect().await?, READ).make(args.size).await?;
+        Reader::new(managers[0].connect().await?, READ).create_config(args.size).await?;
         let etcd = match &program {
             Some(program) => Some(Etcd::start(program, &dir, args.servers).await?),
             None => None,
@@ -141,7 +141,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
 
 /// Prints the median node's memory. File pages are left out, because the kernel can evict those of
 /// etcd's database.
-async fn memory(
+async fn measure_memory(
     args: &Args,
     cofferd: &Path,
     dir: &Path,
@@ -156,11 +156,11 @@ async fn memory(
     let empty_mib = median_mib(pids(&managers));
     let wire = managers[0].connect().await?;
     fill(values, |prefix| Creator::new(wire.clone(), prefix, 1, args.size)).await?;
-    table.row(vec![json!("coffer"), json!(empty_mib), json!(median_mib(pids(&managers)))]);
+    table.add_row(vec![json!("coffer"), json!(empty_mib), json!(median_mib(pids(&managers)))]);
     let empty_mib = median_mib(etcd.pids());
     let wire = etcd.connect().await?;
     fill(values, |prefix| Putter::new(wire.clone(), prefix, args.size)).await?;
-    table.row(vec![json!("etcd TLS"), json!(empty_mib), json!(median_mib(etcd.pids()))]);
+    table.add_row(vec![json!("etcd TLS"), json!(empty_mib), json!(median_mib(etcd.pids()))]);
     table.print(args.json);
     Ok(())
 }
@@ -196,7 +196,7 @@ async fn measure_coffer_load(
 ) -> Result<Measurement, Box<dyn Error>> {
     let target = usize::from(args.what == Workload::ReadFollower && managers.len() > 1);
     let mut channels = Vec::new();
-    for _ in 0..connections(clients) {
+    for _ in 0..connection_count(clients) {
         channels.push(match session {
             Some(session) => session.connect(&managers[target].api_addr()).await?,
             None => managers[target].connect().await?,
@@ -211,10 +211,10 @@ async fn measure_coffer_load(
             let prefix = format!("c{clients}-{number}");
             Creator::new(channel(number), prefix, args.batch, args.size)
         };
-        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
+        run_load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     } else {
         let client = |number: usize| Reader::new(channel(number), READ);
-        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
+        run_load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     })
 }
 
@@ -226,7 +226,7 @@ async fn measure_etcd_load(
 ) -> Result<Measurement, Box<dyn Error>> {
     let to_follower = args.what == Workload::ReadFollower && idle_managers.len() > 1;
     let mut channels = Vec::new();
-    for _ in 0..connections(clients) {
+    for _ in 0..connection_count(clients) {
         channels.push(match to_follower {
             true => etcd.connect_to_follower().await?,
             false => etcd.connect().await?,
@@ -239,12 +239,12 @@ async fn measure_etcd_load(
     Ok(if args.what == Workload::Create {
         let client =
             |number: usize| Putter::new(channel(number), format!("c{clients}-{number}"), args.size);
-        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
+        run_load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     } else {
         Putter::new(channel(0), READ.to_owned(), args.size).put().await?;
         let key = format!("{READ}-0");
         let client = |number: usize| Getter::new(channel(number), &key);
-        load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
+        run_load((0..clients).map(client).collect(), secs, &server_pids, &idle_pids).await?
     })
 }
 
@@ -266,9 +266,9 @@ fn table(args: &Args, results: &[Measurements]) -> Table {
     for measurements in results {
         let Measurements { clients, coffer, etcd } = measurements;
         let ratios = (!etcd.is_empty()).then(|| ratios(coffer, etcd));
-        table.row(row("coffer", *clients, args.batch, coffer, ratios));
+        table.add_row(row("coffer", *clients, args.batch, coffer, ratios));
         if !etcd.is_empty() {
-            table.row(row("etcd TLS", *clients, 1, etcd, None));
+            table.add_row(row("etcd TLS", *clients, 1, etcd, None));
         }
     }
     table

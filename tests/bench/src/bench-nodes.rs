@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bench::Failure;
 use bench::agents::{self, WorkerControl};
 use bench::creates::Creator;
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Latencies, Table};
 use clap::Parser;
 use coffer_proto::v1::nodes_client::NodesClient;
@@ -70,7 +70,7 @@ fn main() -> Result<(), Failure> {
 }
 
 async fn measure(args: &Args, worker_runtime: &Handle) -> Result<Table, Failure> {
-    let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let program = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let managers = Daemon::cluster(&program, &args.dir, args.servers).await?;
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
@@ -197,6 +197,6 @@ async fn measure_during(
         json!(p99 / 1e3),
         json!(ratio),
     ];
-    table.row([vec![json!(label)], cells.to_vec()].concat());
+    table.add_row([vec![json!(label)], cells.to_vec()].concat());
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bench::applying;
 use bench::creates::Creator;
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Latencies, Table};
 use bench::machine::Meter;
 use bench::wire::Wire;
@@ -59,7 +59,7 @@ struct Report(Table);
 
 impl Report {
     fn add(&mut self, label: &str, value: Value, unit: &str) {
-        self.0.row(vec![json!(label), value, json!(unit)]);
+        self.0.add_row(vec![json!(label), value, json!(unit)]);
     }
 }
 
@@ -70,7 +70,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(measure(&args, &mut report))?;
     drop(runtime);
-    let client_cpu = meter.used().client;
+    let client_cpu = meter.usage().client;
     let timings = applying::measure(args.secrets, args.size)?;
     let ns = |time: Duration| json!(time.as_nanos());
     report.add("State::apply of a create", ns(timings.alone), "ns");
@@ -82,18 +82,18 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>> {
-    let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let program = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let mut manager = Daemon::init(&program, &std::path::absolute(&args.dir)?).await?;
     tokio::time::sleep(SETTLE).await;
-    memory(report, &manager, "idle");
+    report_memory(report, &manager, "idle");
     let meter = Meter::start(&[manager.pid()]);
     fill(args, &manager, report).await?;
-    report.add("CPU used by other processes", json!(meter.used().other_cpu * 100.0), "%");
-    report.add("daemon CPU time", json!(meter.used().servers[0].as_secs_f64()), "s");
-    memory(report, &manager, "right after loading");
+    report.add("CPU used by other processes", json!(meter.usage().other_cpu * 100.0), "%");
+    report.add("daemon CPU time", json!(meter.usage().servers[0].as_secs_f64()), "s");
+    report_memory(report, &manager, "right after loading");
     tokio::time::sleep(SETTLE).await;
-    memory(report, &manager, "idle after loading");
-    pages(&manager, report).await?;
+    report_memory(report, &manager, "idle after loading");
+    measure_listing(&manager, report).await?;
     for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
         let stopping_at = Instant::now();
         manager.restart(signal)?;
@@ -104,12 +104,12 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
         report.add(&name, json!((started - stopping_at).as_secs_f64() * 1e3), "ms");
         let name = format!("startup to first list response after {signal_name}");
         report.add(&name, json!(started.elapsed().as_secs_f64() * 1e3), "ms");
-        memory(report, &manager, "after restart");
+        report_memory(report, &manager, "after restart");
     }
-    pauses(args, &manager, report).await
+    measure_snapshot_pauses(args, &manager, report).await
 }
 
-fn memory(report: &mut Report, manager: &Daemon, phase: &str) {
+fn report_memory(report: &mut Report, manager: &Daemon, phase: &str) {
     for (name, label) in [("VmRSS", "resident memory"), ("VmHWM", "peak resident memory")] {
         let mib = manager.memory(name) as f64 / MIB;
         report.add(&format!("{label}, {phase}"), json!(mib), "MiB");
@@ -146,7 +146,7 @@ async fn list(client: &mut SecretsClient<Wire>) -> Result<bool, tonic::Status> {
     Ok(client.list(request).await?.into_inner().values.len() == 100)
 }
 
-async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
+async fn measure_listing(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let mut client = SecretsClient::new(manager.connect().await?);
     let mut latencies = Latencies::default();
     for _ in 0..PAGES {
@@ -161,7 +161,7 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
 }
 
 /// Returns the name of the newest finished snapshot, and whether another is being written.
-fn snapshots(dir: &Path) -> (Option<String>, bool) {
+fn snapshot_status(dir: &Path) -> (Option<String>, bool) {
     let entries = std::fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
     let names: Vec<_> =
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
@@ -171,21 +171,25 @@ fn snapshots(dir: &Path) -> (Option<String>, bool) {
 
 /// Creates secrets continuously with one client, and separately reports the requests that overlap a
 /// snapshot.
-async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
+async fn measure_snapshot_pauses(
+    args: &Args,
+    manager: &Daemon,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
     let dir = manager.state_dir().join("cluster").join("snapshots");
     // Use larger values than usual, so that one client can fill the log.
     let mut creator = Creator::new(manager.connect().await?, "p".to_owned(), 1, 16 * 1024);
     let mut between_snapshots = Latencies::default();
     let mut during_snapshots = Latencies::default();
-    let (mut last, _) = snapshots(&dir);
+    let (mut last, _) = snapshot_status(&dir);
     let mut snapshot_count = 0;
     let start = Instant::now();
     while snapshot_count < args.snapshots && start.elapsed().as_secs_f64() < args.patience {
-        let (_, was_writing) = snapshots(&dir);
+        let (_, was_writing) = snapshot_status(&dir);
         let sent_at = Instant::now();
         creator.create().await?;
         let elapsed = sent_at.elapsed();
-        let (newest, is_writing) = snapshots(&dir);
+        let (newest, is_writing) = snapshot_status(&dir);
         if was_writing || is_writing || newest != last {
             &mut during_snapshots
         } else {

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bench::creates::Creator;
-use bench::daemon::{Daemon, sibling};
+use bench::daemon::{Daemon, sibling_binary};
 use bench::figures::{Table, median};
-use bench::load::{Measurement, connections, load};
+use bench::load::{Measurement, connection_count, run_load};
 use bench::swarm::Swarm;
 use bench::{api, rotating};
 use clap::Parser;
@@ -65,11 +65,11 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
-    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+    let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
     let dir = std::path::absolute(&args.dir)?;
     let engines = std::path::absolute(&args.engines)?;
     if let Some(rotations) = args.rotations {
-        return rotate(args, &cofferd, &engines, &dir, rotations).await;
+        return measure_rotation(args, &cofferd, &engines, &dir, rotations).await;
     }
     if let Some(list_size) = args.api {
         let managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
@@ -89,7 +89,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
 }
 
 /// Measures password rotation for a running service on both systems.
-async fn rotate(
+async fn measure_rotation(
     args: &Args,
     cofferd: &Path,
     engines: &Path,
@@ -112,7 +112,7 @@ async fn rotate(
         ("speedup over swarm", ratios, "x"),
     ] {
         let values = values.map(|value| json!(value));
-        table.row([vec![json!(label)], values.to_vec(), vec![json!(unit)]].concat());
+        table.add_row([vec![json!(label)], values.to_vec(), vec![json!(unit)]].concat());
     }
     table.print(args.json);
     Ok(())
@@ -153,7 +153,7 @@ async fn measure_coffer(
     bytes: usize,
 ) -> Result<Measurement, Box<dyn Error>> {
     let mut channels = Vec::new();
-    for _ in 0..connections(clients) {
+    for _ in 0..connection_count(clients) {
         channels.push(managers[0].connect().await?);
     }
     let client = |number: usize| {
@@ -162,7 +162,7 @@ async fn measure_coffer(
     };
     let secs = Duration::from_secs_f64(args.secs);
     let clients = (0..clients).map(client).collect();
-    Ok(load(clients, secs, &pids(managers), &idle_swarm.pids()).await?)
+    Ok(run_load(clients, secs, &pids(managers), &idle_swarm.pids()).await?)
 }
 
 async fn measure_swarm(
@@ -177,7 +177,7 @@ async fn measure_swarm(
         creators.push(swarm.creator(format!("c{clients}-{bytes}-{number}"), bytes).await?);
     }
     let secs = Duration::from_secs_f64(args.secs);
-    Ok(load(creators, secs, &swarm.pids(), &pids(idle_managers)).await?)
+    Ok(run_load(creators, secs, &swarm.pids(), &pids(idle_managers)).await?)
 }
 
 fn table(rounds: &[Rounds]) -> Table {
@@ -197,8 +197,8 @@ fn table(rounds: &[Rounds]) -> Table {
     for (Rounds { coffer, swarm }, workload) in rounds.iter().zip(WORKLOADS) {
         let round_ratios = coffer.iter().zip(swarm).map(|(a, b)| a.per_second / b.per_second);
         let ratios = [best(coffer).per_second / best(swarm).per_second, median(round_ratios)];
-        table.row(row("coffer", workload, coffer, Some(ratios)));
-        table.row(row("swarm", workload, swarm, None));
+        table.add_row(row("coffer", workload, coffer, Some(ratios)));
+        table.add_row(row("swarm", workload, swarm, None));
     }
     table
 }

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bench::daemon::{Daemon, Scratch, sibling};
+use bench::daemon::{Daemon, Scratch, sibling_binary};
 use bench::engine::Engine;
 use bench::figures::{Latencies, Table, median};
-use bench::load::{Client, load};
+use bench::load::{Client, run_load};
 use bench::reader::{self, now_ns};
 use bench::renewing::{self, last_switch_ns};
 use bench::vault::{OpenBaoCluster, Servers};
@@ -106,11 +106,11 @@ fn main() -> Result<(), Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut bench = Bench::start(args).await?;
         if bench.args.brief {
-            bench.throughput(&bao, &PLACEMENTS[..1]).await?;
+            bench.measure_throughput(&bao, &PLACEMENTS[..1]).await?;
         } else {
-            bench.delivery(&bao).await?;
-            bench.throughput(&bao, &PLACEMENTS).await?;
-            bench.listing().await?;
+            bench.measure_delivery(&bao).await?;
+            bench.measure_throughput(&bao, &PLACEMENTS).await?;
+            bench.measure_listing().await?;
         }
         bench.table.print(bench.args.json);
         Ok(())
@@ -119,10 +119,10 @@ fn main() -> Result<(), Failure> {
 
 impl Bench {
     async fn start(args: Args) -> Result<Self, Failure> {
-        let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
+        let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
         let managers = Daemon::cluster_with_api(&cofferd, &args.dir, 3).await?;
         let run = |line| managers[0].coffer(line);
-        let mut servers = Servers::trusting(&run("cluster api --ca")?)?;
+        let mut servers = Servers::with_ca(&run("cluster api --ca")?)?;
         servers.token = run("access token create -qy bench --role developer --names secret/*")?;
         (servers.addrs, servers.pids) =
             managers.iter().map(|manager| (manager.api_addr(), manager.pid())).unzip();
@@ -131,7 +131,7 @@ impl Bench {
     }
 
     /// Times writes until the last of three tasks has read the new value.
-    async fn delivery(&mut self, bao: &Path) -> Result<(), Failure> {
+    async fn measure_delivery(&mut self, bao: &Path) -> Result<(), Failure> {
         let scratch = Scratch::new(&self.args.dir, "delivery")?;
         let [task, out_dir, ca] = ["task", "out", "ca.pem"].map(|name| scratch.path().join(name));
         fs::copy(std::env::current_exe()?, &task)?;
@@ -142,7 +142,7 @@ impl Bench {
         let run = |line: &str| self.managers[0].coffer(line);
         fs::write(&ca, run("cluster api --ca")?)?;
         let put = || {
-            self.servers.set_up(
+            self.servers.post_with_retry(
                 0,
                 "/secret/data/live",
                 json!({ "data": { "now": now_ns().to_string() } }),
@@ -175,13 +175,13 @@ impl Bench {
             from_exit.push(between(exit_ns, end_ns));
         }
         run("service rm reader")?;
-        self.latency("connect and write, to the last of 3 files", from_request, "<= 50");
-        self.latency("exit of bao kv put to the last of 3 files", from_exit, "<= 50");
-        self.latency("launch of bao kv put to the last of 3 files", from_launch, "");
+        self.add_latency_row("connect and write, to the last of 3 files", from_request, "<= 50");
+        self.add_latency_row("exit of bao kv put to the last of 3 files", from_exit, "<= 50");
+        self.add_latency_row("launch of bao kv put to the last of 3 files", from_launch, "");
         Ok(())
     }
 
-    async fn throughput(
+    async fn measure_throughput(
         &mut self,
         bao: &Path,
         placements: &[(usize, &str)],
@@ -192,7 +192,9 @@ impl Bench {
             |method, folder: &str, paths| Workload { method, folder: folder.into(), paths };
         for servers in [&self.servers, &cluster.servers] {
             for node in 0..servers.addrs.len() {
-                servers.set_up(node, "/secret/data/ready", json!({ "data": { "a": "b" } })).await?;
+                servers
+                    .post_with_retry(node, "/secret/data/ready", json!({ "data": { "a": "b" } }))
+                    .await?;
             }
             self.fill(servers, &new_workload("POST", "read", PATHS_PER_CLIENT)).await?;
             self.fill(servers, &new_workload("POST", "rewritten", PATHS_PER_CLIENT)).await?;
@@ -213,9 +215,9 @@ impl Bench {
                         workload.folder = format!("new-{nodes}-{round}");
                     }
                     let rate = async |servers: &Servers| {
-                        let clients = self.clients(servers, nodes, &workload).await?;
+                        let clients = self.connect_clients(servers, nodes, &workload).await?;
                         Ok::<_, Failure>(
-                            load(clients, duration, &servers.pids, &[]).await?.per_second,
+                            run_load(clients, duration, &servers.pids, &[]).await?.per_second,
                         )
                     };
                     let coffer = rate(&self.servers).await?;
@@ -225,7 +227,7 @@ impl Bench {
                 let median_of =
                     |column: usize| json!(median(rounds.iter().map(|round| round[column])));
                 let label = json!(format!("{label} {placement} (ops/s)"));
-                self.table.row(vec![
+                self.table.add_row(vec![
                     label,
                     median_of(0),
                     median_of(1),
@@ -237,7 +239,7 @@ impl Bench {
         Ok(())
     }
 
-    async fn listing(&mut self) -> Result<(), Failure> {
+    async fn measure_listing(&mut self) -> Result<(), Failure> {
         let paths = self.args.paths.div_ceil(self.args.clients);
         self.fill(&self.servers, &Workload { method: "POST", folder: "many".into(), paths })
             .await?;
@@ -253,13 +255,13 @@ impl Bench {
                 latencies.push(start.elapsed());
                 assert_eq!(listed["data"]["keys"].as_array().map(Vec::len), Some(count));
             }
-            self.latency(&format!("list a folder of {count} {kind}"), latencies, "< 10");
+            self.add_latency_row(&format!("list a folder of {count} {kind}"), latencies, "< 10");
         }
         Ok(())
     }
 
     /// Connects the clients, spread across the first `nodes` servers.
-    async fn clients(
+    async fn connect_clients(
         &self,
         servers: &Servers,
         nodes: usize,
@@ -284,7 +286,7 @@ impl Bench {
         const BATCH: usize = 200;
         for sent in (0..workload.paths).step_by(BATCH) {
             let mut tasks = JoinSet::new();
-            for mut client in self.clients(servers, 1, workload).await? {
+            for mut client in self.connect_clients(servers, 1, workload).await? {
                 client.sent = sent;
                 tasks.spawn(async move {
                     while client.sent < client.workload.paths.min(sent + BATCH) {
@@ -298,10 +300,10 @@ impl Bench {
         Ok(())
     }
 
-    fn latency(&mut self, label: &str, mut latencies: Latencies, target: &str) {
+    fn add_latency_row(&mut self, label: &str, mut latencies: Latencies, target: &str) {
         let [p99_us] = latencies.percentiles([0.99]);
         let label = format!("{label}, p99 (ms)");
-        self.table.row(vec![
+        self.table.add_row(vec![
             json!(label),
             json!(p99_us / 1e3),
             json!(null),

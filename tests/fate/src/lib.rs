@@ -44,7 +44,7 @@ pub fn set_clock_skew(nanos: i64) {
 }
 
 /// Returns the next number in the seeded sequence.
-pub fn number() -> u64 {
+pub fn next_random() -> u64 {
     // This is splitmix64, which produces every 64-bit value exactly once per period.
     let mut mixed = RNG_STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -77,7 +77,7 @@ unsafe extern "C" {
 const RTLD_NEXT: isize = -1;
 
 /// Returns the real libc function with this name, caching the lookup.
-fn real(name: &CStr, cache: &AtomicPtr<c_void>) -> *mut c_void {
+fn real_libc_function(name: &CStr, cache: &AtomicPtr<c_void>) -> *mut c_void {
     let cached = cache.load(Ordering::Relaxed);
     if !cached.is_null() {
         return cached;
@@ -102,7 +102,7 @@ fn is_deterministic() -> bool {
 unsafe fn fill(bytes: *mut u8, count: usize) {
     let mut offset = 0;
     while offset < count {
-        let random = number().to_ne_bytes();
+        let random = next_random().to_ne_bytes();
         let len = random.len().min(count - offset);
         // SAFETY: `offset + len` is at most `count`, and the caller guarantees that many writable
         // bytes.
@@ -124,9 +124,9 @@ pub unsafe extern "C" fn getrandom(bytes: *mut c_void, length: usize, flags: c_u
         return length.cast_signed();
     }
     type Function = unsafe extern "C" fn(*mut c_void, usize, c_uint) -> isize;
-    // SAFETY: `real` returns the libc function with this name, which has this signature.
+    // SAFETY: `real_libc_function` returns the libc function with this name, which has this signature.
     unsafe {
-        std::mem::transmute::<*mut c_void, Function>(real(c"getrandom", &REAL))(
+        std::mem::transmute::<*mut c_void, Function>(real_libc_function(c"getrandom", &REAL))(
             bytes, length, flags,
         )
     }
@@ -158,10 +158,10 @@ pub unsafe extern "C" fn syscall(
         return b;
     }
     type Function = unsafe extern "C" fn(c_long, ...) -> c_long;
-    // SAFETY: `real` returns libc's variadic `syscall`. Arguments that the caller did not pass hold
+    // SAFETY: `real_libc_function` returns libc's variadic `syscall`. Arguments that the caller did not pass hold
     // arbitrary values, but the kernel does not read them.
     unsafe {
-        std::mem::transmute::<*mut c_void, Function>(real(c"syscall", &REAL))(
+        std::mem::transmute::<*mut c_void, Function>(real_libc_function(c"syscall", &REAL))(
             number, a, b, c, d, e, f,
         )
     }
@@ -195,8 +195,10 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, out: *mut c_void) -> c_int 
         return 0;
     }
     type Function = unsafe extern "C" fn(c_int, *mut c_void) -> c_int;
-    // SAFETY: `real` returns the libc function with this name, which has this signature.
+    // SAFETY: `real_libc_function` returns the libc function with this name, which has this signature.
     unsafe {
-        std::mem::transmute::<*mut c_void, Function>(real(c"clock_gettime", &REAL))(clock, out)
+        std::mem::transmute::<*mut c_void, Function>(real_libc_function(c"clock_gettime", &REAL))(
+            clock, out,
+        )
     }
 }

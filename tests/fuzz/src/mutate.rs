@@ -11,13 +11,13 @@ const BYTES_MAX: usize = 96 << 10;
 pub fn mutant(inputs: &[Vec<u8>], rng: &mut SeededRng) -> Vec<u8> {
     let mut bytes = inputs[rng.below(inputs.len())].clone();
     for _ in 0..1 + rng.below(4) {
-        change(&mut bytes, inputs, rng);
+        apply_mutation(&mut bytes, inputs, rng);
     }
     bytes.truncate(BYTES_MAX);
     bytes
 }
 
-fn change(bytes: &mut Vec<u8>, inputs: &[Vec<u8>], rng: &mut SeededRng) {
+fn apply_mutation(bytes: &mut Vec<u8>, inputs: &[Vec<u8>], rng: &mut SeededRng) {
     let length = bytes.len();
     // Favor the start of the input, since headers drive most parsing decisions.
     let span = if rng.next_bool() { length.min(128) } else { length };

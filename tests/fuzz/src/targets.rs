@@ -13,12 +13,12 @@ use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::template::{Subject, Template, TemplateLookup, WorkBudget};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
-use coffer_pki::acme::{Jws, Nonce, Operation, Sender, certificate_id};
+use coffer_pki::acme::{Jws, Nonce, Operation, Sender, parse_certificate_id};
 use coffer_pki::csr::{self, CSR_BYTES_MAX};
 use coffer_pki::external::{self, RequestedIdentity};
 use coffer_pki::identity::{Claim, Role};
-use coffer_pki::import::{Import, import};
-use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, discovered_url};
+use coffer_pki::import::{ImportRequest, import};
+use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, parse_discovery_url};
 use coffer_pki::key::KeyDocument;
 use coffer_pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
 use coffer_pki::pem::{encode_url, pem_to_der};
@@ -56,7 +56,7 @@ pub fn acme_json(data: &[u8]) {
             for name in order.identifiers.iter().filter_map(|identifier| identifier.name().ok()) {
                 assert!(name.to_string().len() <= 253);
             }
-            std::hint::black_box(order.replaces.as_deref().and_then(certificate_id));
+            std::hint::black_box(order.replaces.as_deref().and_then(parse_certificate_id));
         }
         Ok(_) => {}
         Err(problem) => assert!(!problem.detail.contains(char::is_control)),
@@ -94,8 +94,9 @@ pub fn log_segment(data: &[u8]) {
     if data.len() > first_len {
         image.put("0000000000000002.seg", data[first_len..].to_vec());
     }
-    let disk_key =
-        Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).expect("allocating a key should succeed"));
+    let disk_key = Arc::new(
+        DiskKey::generate(|bytes| bytes.fill(1)).expect("allocating a key should succeed"),
+    );
     let key = LogKey { context: b"node".to_vec(), disk_key };
     let disk = Arc::new(FaultyDisk::from(image));
     let opened = log::open(disk, key, OPTIONS, Box::new(|| [9; 32]), Box::new(|_| {}));
@@ -117,7 +118,7 @@ pub fn policy_file(data: &[u8]) {
 
 /// Fuzzes snapshots, using the golden cluster's keys.
 pub fn snapshot(data: &[u8]) {
-    let ring = Keyring::first(|key| key.fill(3)).expect("allocating a key should succeed");
+    let ring = Keyring::with_first_key(|key| key.fill(3)).expect("allocating a key should succeed");
     let cluster = ClusterId::from_entropy([1; 17]);
     let mut bytes = 0;
     let add = |record: &[u8]| {
@@ -161,7 +162,7 @@ pub fn join_token(data: &[u8]) {
 
 /// Fuzzes the parsing of unverified node certificates.
 pub fn certificate(data: &[u8]) {
-    if let Ok(claim) = Claim::of(data) {
+    if let Ok(claim) = Claim::from_der(data) {
         for id in [&claim.cluster, &claim.node] {
             assert!(id.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()));
             assert!(data.windows(id.len()).any(|window| window == id.as_bytes()));
@@ -181,13 +182,13 @@ pub fn csr(data: &[u8]) {
 /// have the same node and key.
 pub fn ca_answer(data: &[u8]) {
     let request = include_bytes!("../../../pki/vectors/plain.pem");
-    let public = csr::read(request).expect("the test CSR should be valid");
+    let public_key = csr::read(request).expect("the test CSR should be valid");
     let root = include_str!("../../../pki/vectors/authority-p384.pem");
     let identity = RequestedIdentity { cluster: "cluster", node: "node", role: Role::Manager };
-    if let Ok(pem) = external::parse_response(data, &identity, &public, root, 1_800_000_000) {
+    if let Ok(pem) = external::parse_response(data, &identity, &public_key, root, 1_800_000_000) {
         let der = pem_to_der(&pem).expect("our own PEM output should parse");
-        let claim = Claim::of(&der[0]).expect("an accepted certificate should parse");
-        assert_eq!((claim.node.as_str(), claim.key), ("node", public.digest()));
+        let claim = Claim::from_der(&der[0]).expect("an accepted certificate should parse");
+        assert_eq!((claim.node.as_str(), claim.key), ("node", public_key.digest()));
     }
 }
 
@@ -206,7 +207,7 @@ pub fn strangers(data: &[u8]) {
 
 /// Fuzzes PEM bundles. The decoded size must be consistent with the length of the base64 input.
 pub fn pem(data: &[u8]) {
-    if Validity::of_first(data).is_some() {
+    if Validity::from_first_certificate(data).is_some() {
         assert!(data.windows(11).any(|window| window == b"CERTIFICATE"));
     }
     let Ok(text) = std::str::from_utf8(data) else { return };
@@ -221,8 +222,12 @@ pub fn pem(data: &[u8]) {
 pub fn root(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let current_pem = include_str!("../../../pki/vectors/root-openssl-2.pem");
-    let request =
-        Import { certificate_pem: text, key_pem: None, current_pem, now_secs: 1_800_000_000 };
+    let request = ImportRequest {
+        certificate_pem: text,
+        key_pem: None,
+        current_pem,
+        now_secs: 1_800_000_000,
+    };
     if import(&request, &coffer_os::entropy::source()).is_ok() {
         assert_eq!(pem_to_der(text).map(|certificates| certificates.len()), Ok(1));
     }
@@ -257,8 +262,8 @@ pub fn workload(data: &[u8]) {
         common_name: None,
         usage: Usage::Server,
     };
-    if let Ok(leaf) = signer.leaf(&plan, &csr.key) {
-        assert_eq!(Summary::of_pem(&leaf.pem).map(|leaf| leaf.key), Some(csr.key.digest()));
+    if let Ok(leaf) = signer.issue_leaf(&plan, &csr.key) {
+        assert_eq!(Summary::from_pem(&leaf.pem).map(|leaf| leaf.key), Some(csr.key.digest()));
     }
 }
 
@@ -293,7 +298,7 @@ pub fn jwt(data: &[u8]) {
     if let Ok(keys) = KeySet::parse(data) {
         assert_eq!(KeySet::parse(keys.to_json().as_bytes()), Ok(keys));
     }
-    if let Err(error) = discovered_url(data, "https://ci", "jwks_uri") {
+    if let Err(error) = parse_discovery_url(data, "https://ci", "jwks_uri") {
         assert!(!error.to_string().contains(char::is_control));
     }
     if let Ok(login) = JwtLogin::parse(&text) {

@@ -49,7 +49,7 @@ pub fn credentials_as(node: &str, role: Role) -> Credentials {
     let roots = issue_root(&plan, &root_key).unwrap();
     let lifetime_secs = 7_200;
     let plan = LeafPlan { cluster: "c", node, role, now_secs, lifetime_secs, serial };
-    let public = SigningKey::parse(node_key.expose(), &random).unwrap().public_key();
-    let chain = issue_leaf(&plan, &public, &roots, &root_key).unwrap();
+    let public_key = SigningKey::parse(node_key.expose(), &random).unwrap().public_key();
+    let chain = issue_leaf(&plan, &public_key, &roots, &root_key).unwrap();
     Credentials { chain, key: node_key.expose().to_vec().into(), roots }
 }

@@ -47,11 +47,11 @@ impl Files {
             changes: BTreeMap::new(),
             pending_changes: Vec::new(),
         };
-        files.forget_numbers();
+        files.reset_inode_numbers();
         files
     }
 
-    fn forget_numbers(&mut self) {
+    fn reset_inode_numbers(&mut self) {
         self.by_number = BTreeMap::from([(ROOT, self.root.clone())]);
         self.by_path = BTreeMap::from([(self.root.clone(), ROOT)]);
     }
@@ -62,7 +62,7 @@ impl Files {
     }
 
     /// Returns the inode number for a path, assigning one if needed.
-    pub(super) fn number(&mut self, path: &Path) -> u64 {
+    pub(super) fn inode_number(&mut self, path: &Path) -> u64 {
         if let Some(number) = self.by_path.get(path) {
             return *number;
         }
@@ -113,7 +113,7 @@ impl Files {
     /// Records the creation of a file or directory.
     pub(super) fn record_creation(&mut self, path: &Path) -> u64 {
         self.record_change(path, DirectoryChange::Made(path.to_owned()));
-        self.number(path)
+        self.inode_number(path)
     }
 
     /// Removes a file or an empty directory.
@@ -127,7 +127,7 @@ impl Files {
     fn move_to_trash(&mut self, path: &Path) -> io::Result<PathBuf> {
         let trash_path = self.trash.join(crate::scratch::random_name());
         fs::rename(path, &trash_path)?;
-        self.moved(path, &trash_path);
+        self.update_moved_paths(path, &trash_path);
         Ok(trash_path)
     }
 
@@ -136,7 +136,7 @@ impl Files {
         fs::symlink_metadata(from)?;
         let replaced = if to.exists() { Some(self.move_to_trash(to)?) } else { None };
         fs::rename(from, to)?;
-        self.moved(from, to);
+        self.update_moved_paths(from, to);
         let from = from.to_owned();
         let destination = to.to_owned();
         self.record_change(to, DirectoryChange::Renamed { from, to: destination, replaced });
@@ -153,14 +153,14 @@ impl Files {
     fn swap(&mut self, first: &Path, second: &Path) -> io::Result<()> {
         let temp_path = self.move_to_trash(first)?;
         fs::rename(second, first)?;
-        self.moved(second, first);
+        self.update_moved_paths(second, first);
         fs::rename(&temp_path, second)?;
-        self.moved(&temp_path, second);
+        self.update_moved_paths(&temp_path, second);
         Ok(())
     }
 
     /// Updates the inode maps after everything under `from` has moved to `to`.
-    fn moved(&mut self, from: &Path, to: &Path) {
+    fn update_moved_paths(&mut self, from: &Path, to: &Path) {
         let descendants: Vec<(PathBuf, u64)> = self
             .by_path
             .range(from.to_owned()..)
@@ -178,10 +178,12 @@ impl Files {
 
     /// Simulates a power loss, in which unflushed data and directory changes survive at random.
     /// Within a directory, a change survives only if all earlier ones do.
-    pub(super) fn after_outage(&mut self, rng: &mut SeededRng) {
+    pub(super) fn simulate_power_loss(&mut self, rng: &mut SeededRng) {
         for (number, changes) in std::mem::take(&mut self.changes) {
             let Ok(file) = self.path(number).and_then(|path| open(&path)) else { continue };
-            changes.after_outage(&file, rng).expect("the backing directory should be usable");
+            changes
+                .simulate_power_loss(&file, rng)
+                .expect("the backing directory should be usable");
         }
         let mut surviving: BTreeMap<PathBuf, usize> = BTreeMap::new();
         for (dir, _) in &self.pending_changes {
@@ -198,7 +200,7 @@ impl Files {
         }
         fs::remove_dir_all(&self.trash).expect("the scratch directory should be writable");
         fs::create_dir(&self.trash).expect("the scratch directory should be writable");
-        self.forget_numbers();
+        self.reset_inode_numbers();
     }
 
     /// Undoes a directory change. Errors are ignored, because the directory itself may be gone.

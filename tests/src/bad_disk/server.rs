@@ -46,7 +46,7 @@ impl Server {
     }
 
     /// Checks whether the active faults allow a change.
-    fn may_change(&self, needs_space: bool) -> io::Result<()> {
+    fn check_writable(&self, needs_space: bool) -> io::Result<()> {
         let faults = self.shared.faults();
         if faults.is_off || faults.fails_writes {
             return Err(rustix::io::Errno::IO.into());
@@ -63,7 +63,7 @@ impl Server {
         FileHandle(handle)
     }
 
-    fn opened(&self, handle: FileHandle) -> io::Result<Arc<File>> {
+    fn file_for_handle(&self, handle: FileHandle) -> io::Result<Arc<File>> {
         let handles = lock(&self.open);
         handles.get(&handle.0).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
@@ -71,7 +71,7 @@ impl Server {
     fn lookup_attr(&self, parent: INodeNo, name: &OsStr) -> io::Result<FileAttr> {
         let path = self.child(parent, name)?;
         let metadata = fs::symlink_metadata(&path)?;
-        Ok(attr(lock(&self.shared.files).number(&path), &metadata))
+        Ok(attr(lock(&self.shared.files).inode_number(&path), &metadata))
     }
 
     fn create_file(
@@ -80,7 +80,7 @@ impl Server {
         name: &OsStr,
         mode: u32,
     ) -> io::Result<(FileAttr, File)> {
-        self.may_change(true)?;
+        self.check_writable(true)?;
         let path = self.child(parent, name)?;
         let mut options = File::options();
         let file = options.read(true).write(true).create_new(true).mode(mode).open(&path)?;
@@ -91,7 +91,7 @@ impl Server {
     }
 
     fn make_dir(&self, parent: INodeNo, name: &OsStr, mode: u32) -> io::Result<FileAttr> {
-        self.may_change(true)?;
+        self.check_writable(true)?;
         let path = self.child(parent, name)?;
         fs::create_dir(&path)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(mode & 0o7777))?;
@@ -100,22 +100,27 @@ impl Server {
     }
 
     fn store(&self, ino: INodeNo, handle: FileHandle, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let file = self.opened(handle)?;
+        let file = self.file_for_handle(handle)?;
         let end = offset + u64::try_from(bytes.len()).expect("sizes fit in 64 bits");
-        self.may_change(end > file.metadata()?.len())?;
+        self.check_writable(end > file.metadata()?.len())?;
         let mut files = lock(&self.shared.files);
         files.changes(ino.0).before_write(&file, offset, bytes.len())?;
         file.write_all_at(bytes, offset)
     }
 
-    fn change(&self, ino: INodeNo, mode: Option<u32>, size: Option<u64>) -> io::Result<FileAttr> {
+    fn set_attributes(
+        &self,
+        ino: INodeNo,
+        mode: Option<u32>,
+        size: Option<u64>,
+    ) -> io::Result<FileAttr> {
         let path = self.path(ino)?;
         if let Some(mode) = mode {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode & 0o7777))?;
         }
         if let Some(size) = size {
             let file = File::options().read(true).write(true).open(&path)?;
-            self.may_change(size > file.metadata()?.len())?;
+            self.check_writable(size > file.metadata()?.len())?;
             lock(&self.shared.files).changes(ino.0).before_resize(&file, size)?;
             file.set_len(size)?;
         }
@@ -123,7 +128,7 @@ impl Server {
     }
 
     fn remove_entry(&self, parent: INodeNo, name: &OsStr, is_dir: bool) -> io::Result<()> {
-        self.may_change(false)?;
+        self.check_writable(false)?;
         let path = self.child(parent, name)?;
         if is_dir && fs::read_dir(&path)?.next().is_some() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
@@ -224,7 +229,7 @@ impl Filesystem for Server {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        match self.change(ino, mode, size) {
+        match self.set_attributes(ino, mode, size) {
             Ok(attr) => reply.attr(&NO_CACHE, &attr),
             Err(error) => reply.error(errno(&error)),
         }
@@ -260,7 +265,7 @@ impl Filesystem for Server {
         flags: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        let renamed = self.may_change(false).and_then(|()| {
+        let renamed = self.check_writable(false).and_then(|()| {
             let from = self.child(parent, name)?;
             let to = self.child(new_parent, new_name)?;
             let mut files = lock(&self.shared.files);
@@ -310,7 +315,7 @@ impl Filesystem for Server {
         reply: ReplyData,
     ) {
         let mut bytes = vec![0; usize::try_from(size).expect("the size fits in usize")];
-        let result = self.opened(handle).and_then(|file| {
+        let result = self.file_for_handle(handle).and_then(|file| {
             let mut filled = 0;
             while filled < bytes.len() {
                 let position = offset + u64::try_from(filled).expect("the offset fits in u64");
@@ -390,7 +395,7 @@ impl Filesystem for Server {
         let skipped = usize::try_from(offset).expect("the offset fits in usize");
         for (next_offset, (name, path)) in (1..).zip(names).skip(skipped) {
             let kind = if path.is_dir() { FileType::Directory } else { FileType::RegularFile };
-            let number = lock(&self.shared.files).number(&path);
+            let number = lock(&self.shared.files).inode_number(&path);
             if reply.add(INodeNo(number), next_offset, kind, name) {
                 break;
             }

@@ -94,7 +94,7 @@ impl Changes {
 
     /// Simulates a power loss. Each sector, and the file's length, randomly ends up either new or
     /// old.
-    pub(super) fn after_outage(&self, file: &File, rng: &mut SeededRng) -> io::Result<()> {
+    pub(super) fn simulate_power_loss(&self, file: &File, rng: &mut SeededRng) -> io::Result<()> {
         let (live, stored) = self.images(file)?;
         let sectors = live.chunks(SECTOR).zip(stored.chunks(SECTOR));
         // In a third of the cases, keep either all sectors or none, as when a single write was in

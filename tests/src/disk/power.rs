@@ -28,7 +28,7 @@ pub enum CrashOutcome {
 }
 
 /// A replay of a recording, one operation at a time.
-pub struct Outage {
+pub struct CrashReplay {
     operations: Vec<Operation>,
     position: usize,
     /// The durable contents.
@@ -39,9 +39,9 @@ pub struct Outage {
     pending: Vec<usize>,
 }
 
-impl Outage {
+impl CrashReplay {
     /// Starts before the first operation of a disk's recording.
-    pub fn of(disk: &FaultyDisk) -> Self {
+    pub fn new(disk: &FaultyDisk) -> Self {
         let (durable, operations) = disk.recording();
         Self { operations, position: 0, live: durable.clone(), durable, pending: Vec::new() }
     }
@@ -92,9 +92,9 @@ impl Outage {
 
     /// Returns the disk after a process crash at this point. Pending operations are readable but
     /// still not durable.
-    pub fn killed(&self) -> FaultyDisk {
+    pub fn disk_after_kill(&self) -> FaultyDisk {
         let pending = self.pending().into_iter().cloned().collect();
-        FaultyDisk::resumed(self.durable.clone(), pending, self.live.clone())
+        FaultyDisk::with_pending(self.durable.clone(), pending, self.live.clone())
     }
 
     /// Returns the disk's contents after a power loss, given an outcome for each pending operation.
@@ -107,7 +107,7 @@ impl Outage {
     }
 
     /// Returns a random disk state that a power loss at this point could leave.
-    pub fn any_image(&self, rng: &mut SeededRng) -> Image {
+    pub fn random_image(&self, rng: &mut SeededRng) -> Image {
         let outcomes: Vec<_> = self.pending.iter().map(|_| random_outcome(rng)).collect();
         self.image(&outcomes)
     }
@@ -134,7 +134,7 @@ impl Outage {
         }
         let last = self.pending.iter().rposition(|index| is_write(&self.operations[*index], None));
         if let Some(last) = last {
-            for torn in self.tears(self.pending[last], rng) {
+            for torn in self.torn_outcomes(self.pending[last], rng) {
                 let mut outcomes: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
                 outcomes[last] = torn;
                 images.push(self.image(&outcomes));
@@ -143,7 +143,7 @@ impl Outage {
         images
     }
 
-    fn tears(&self, operation: usize, rng: &mut SeededRng) -> Vec<CrashOutcome> {
+    fn torn_outcomes(&self, operation: usize, rng: &mut SeededRng) -> Vec<CrashOutcome> {
         let Operation::Write { bytes, .. } = &self.operations[operation] else {
             return Vec::new();
         };
@@ -151,7 +151,7 @@ impl Outage {
         let mut outcomes: Vec<_> =
             (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
         for unit in [SECTOR, PAGE] {
-            outcomes.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
+            outcomes.push(CrashOutcome::Units { bytes: unit, bits: rng.next_u64() });
             // Also try losing only the first unit, and losing only the last one.
             outcomes.push(CrashOutcome::Units { bytes: unit, bits: !1 });
             let last = bytes.len().div_ceil(unit).saturating_sub(1);
@@ -186,7 +186,7 @@ fn random_outcome(rng: &mut SeededRng) -> CrashOutcome {
         0..3 => CrashOutcome::Kept,
         3..6 => CrashOutcome::Lost,
         6 => CrashOutcome::SizeOnly,
-        _ => CrashOutcome::Units { bytes: SECTOR, bits: rng.number() },
+        _ => CrashOutcome::Units { bytes: SECTOR, bits: rng.next_u64() },
     }
 }
 

@@ -20,7 +20,7 @@ impl SeededRng {
     }
 
     /// Returns the next random number.
-    pub fn number(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -30,16 +30,16 @@ impl SeededRng {
     /// Returns a number less than `bound`, which must not be zero.
     pub fn below(&mut self, bound: usize) -> usize {
         let bound = u64::try_from(bound).unwrap();
-        usize::try_from(self.number() % bound).unwrap()
+        usize::try_from(self.next_u64() % bound).unwrap()
     }
 
     /// Returns a random boolean.
     pub fn next_bool(&mut self) -> bool {
-        self.number() & 1 == 1
+        self.next_u64() & 1 == 1
     }
 
     /// Returns random bytes for a key, salt or nonce.
     pub fn bytes<const N: usize>(&mut self) -> [u8; N] {
-        std::array::from_fn(|_| self.number().to_le_bytes()[0])
+        std::array::from_fn(|_| self.next_u64().to_le_bytes()[0])
     }
 }

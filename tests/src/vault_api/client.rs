@@ -11,7 +11,7 @@ use coffer_pki::pem::pem_to_der;
 use serde_json::Value;
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::{api_addr, token};
+use super::{api_addr, create_token_with_role};
 use crate::node::clean_command;
 use crate::scratch::random_name;
 use crate::wait::WAIT_TIMEOUT;
@@ -57,7 +57,7 @@ pub struct Reply {
 impl Client {
     /// Waits for a manager's API port, and returns a client without a token.
     #[track_caller]
-    pub fn of(node: &Node) -> Self {
+    pub fn for_node(node: &Node) -> Self {
         Self::tls(node, api_addr(node))
     }
 
@@ -85,10 +85,15 @@ impl Client {
         client
     }
 
-    /// Like `of`, with a token for a new identity that is an admin over `*`.
+    /// Like `for_node`, with a token for a new identity that is an admin over `*`.
     #[track_caller]
     pub fn admin(node: &Node) -> Self {
-        Self::of(node).with_token(&token(node, &format!("admin-{}", random_name()), "admin", "*"))
+        Self::for_node(node).with_token(&create_token_with_role(
+            node,
+            &format!("admin-{}", random_name()),
+            "admin",
+            "*",
+        ))
     }
 
     /// Returns a client for a node's Unix socket, without a token.
@@ -203,9 +208,9 @@ impl Client {
             Transport::Tls { addr, config, .. } => {
                 let name = addr.split(':').next()?.to_owned().try_into().unwrap();
                 let tls = ClientConnection::new(Arc::clone(config), name).unwrap();
-                Box::new(StreamOwned::new(tls, tcp(addr)?))
+                Box::new(StreamOwned::new(tls, connect_tcp(addr)?))
             }
-            Transport::Plain(addr) => Box::new(tcp(addr)?),
+            Transport::Plain(addr) => Box::new(connect_tcp(addr)?),
             Transport::Socket(path) => {
                 let socket = UnixStream::connect(path).ok()?;
                 socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
@@ -246,38 +251,40 @@ impl Connection {
     fn receive(&mut self, has_body: bool) -> Option<Reply> {
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            head += &self.line()?;
+            head += &self.read_line()?;
         }
         let status = head.split(' ').nth(1)?.parse().ok()?;
         let mut reply = Reply { status, body: Vec::new(), json: Value::Null, head };
         if has_body {
             reply.body = match reply.header("transfer-encoding") {
-                Some(_) => self.chunks()?,
-                None => self.bytes(reply.header("content-length").unwrap_or("0").parse().ok()?)?,
+                Some(_) => self.read_chunked_body()?,
+                None => {
+                    self.read_bytes(reply.header("content-length").unwrap_or("0").parse().ok()?)?
+                }
             };
             reply.json = serde_json::from_slice(&reply.body).unwrap_or_default();
         }
         Some(reply)
     }
 
-    fn chunks(&mut self) -> Option<Vec<u8>> {
+    fn read_chunked_body(&mut self) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         loop {
-            let length = usize::from_str_radix(self.line()?.trim(), 16).ok()?;
-            body.extend(self.bytes(length)?);
-            self.line()?;
+            let length = usize::from_str_radix(self.read_line()?.trim(), 16).ok()?;
+            body.extend(self.read_bytes(length)?);
+            self.read_line()?;
             if length == 0 {
                 return Some(body);
             }
         }
     }
 
-    fn line(&mut self) -> Option<String> {
+    fn read_line(&mut self) -> Option<String> {
         let mut line = String::new();
         (self.stream.read_line(&mut line).ok()? > 0).then_some(line)
     }
 
-    fn bytes(&mut self, length: usize) -> Option<Vec<u8>> {
+    fn read_bytes(&mut self, length: usize) -> Option<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.stream.read_exact(&mut bytes).ok().map(|()| bytes)
     }
@@ -308,7 +315,7 @@ impl Reply {
 
     /// Asserts the status, and that the first error contains `text`.
     #[track_caller]
-    pub fn refused(&self, status: u16, text: &str) {
+    pub fn assert_refused(&self, status: u16, text: &str) {
         let body = self.expect(status);
         let error = body["errors"][0].as_str().unwrap_or_default();
         assert!(error.contains(text), "expected {text:?}: {self:?}");
@@ -321,7 +328,7 @@ impl std::fmt::Debug for Reply {
     }
 }
 
-fn tcp(addr: &str) -> Option<TcpStream> {
+fn connect_tcp(addr: &str) -> Option<TcpStream> {
     let socket = TcpStream::connect(addr).ok()?;
     socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).ok()?;
     Some(socket)

@@ -14,9 +14,9 @@ fn keys_are_locked_and_excluded_from_dumps() {
     let node = Node::for_test();
     let daemon = start_readable_daemon(&node);
     assert!(!daemon.log().contains("memory cannot be locked"), "raise the limit with ulimit -l");
-    let keys = KeyFiles::of(&node);
+    let keys = KeyFiles::read(&node);
     for (name, key) in [("disk", keys.disk_key.expose()), ("data", keys.keyring.newest().bytes)] {
-        let matches = Trace::of(key).matches_in(daemon.pid()).unwrap();
+        let matches = Trace::from_bytes(key).matches_in(daemon.pid()).unwrap();
         assert!(matches.iter().any(|hit| hit.is_guarded), "the {name} key: {matches:?}");
     }
     for region in regions(daemon.pid()).unwrap() {
@@ -46,15 +46,15 @@ fn keys_are_locked_and_excluded_from_dumps() {
 fn destroyed_data_key_is_erased_from_memory() {
     let node = Node::for_test();
     let daemon = start_readable_daemon(&node);
-    node.secret("db", b"value");
-    let old = Trace::of(KeyFiles::of(&node).keyring.newest().bytes);
+    node.create_secret("db", b"value");
+    let old = Trace::from_bytes(KeyFiles::read(&node).keyring.newest().bytes);
     assert!(
         !find_traces(&daemon, &old).is_empty(),
         "the scan should find the key while it is in use"
     );
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
-        let keyring = KeyFiles::of(&node).keyring;
+        let keyring = KeyFiles::read(&node).keyring;
         keyring.newest().epoch.0 == 2 && keyring.epochs().count() == 1
     });
     wait_until_none("traces of the old data key", || find_traces(&daemon, &old));

@@ -45,11 +45,11 @@ fn crashing_daemon_never_dumps_core() {
 }
 
 /// A rootless daemon. Only its non-dumpable flag protects it from other processes of the same user.
-struct Rootless {
+struct RootlessDaemon {
     child: Child,
 }
 
-impl Drop for Rootless {
+impl Drop for RootlessDaemon {
     fn drop(&mut self) {
         // Killing the daemon is enough, since it has no tasks or mounts.
         self.child.kill().ok();
@@ -61,8 +61,8 @@ fn as_user(command: &mut Command) -> &mut Command {
     if is_root() { command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID) } else { command }
 }
 
-fn rootless(node: &Node) -> Rootless {
-    let (_, cofferd) = binaries::installed(node.scratch());
+fn start_rootless_daemon(node: &Node) -> RootlessDaemon {
+    let (_, cofferd) = binaries::install_binaries(node.scratch());
     let mut command = node.cofferd_at(&cofferd);
     if is_root() {
         command.arg("--rootless");
@@ -72,7 +72,7 @@ fn rootless(node: &Node) -> Rootless {
     let log = fs::File::create(node.scratch().path("log")).unwrap();
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = as_user(&mut command).spawn().unwrap();
-    let daemon = Rootless { child };
+    let daemon = RootlessDaemon { child };
     wait_until("the daemon is ready", || {
         fs::read_to_string(node.scratch().path("log")).unwrap().contains("serving")
     });
@@ -83,7 +83,7 @@ fn rootless(node: &Node) -> Rootless {
 fn read_proc_file(pid: u32, file: &str) -> Run {
     let mut command = clean_command(Path::new("head"));
     command.args(["-c", "1", &format!("/proc/{pid}/{file}")]).env("LC_ALL", "C");
-    Run::of(as_user(&mut command), b"")
+    Run::execute(as_user(&mut command), b"")
 }
 
 // Covers case 37 in docs/attacks.md.
@@ -93,7 +93,7 @@ fn same_user_cannot_read_daemon_memory() {
     needs::user_namespaces(|command| {
         as_user(command);
     });
-    let daemon = rootless(&node);
+    let daemon = start_rootless_daemon(&node);
     for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
         let run = read_proc_file(daemon.child.id(), file);
         assert!(run.code == Some(1) && run.stdout.is_empty(), "{file}: {run:?}");

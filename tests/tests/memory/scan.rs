@@ -22,7 +22,7 @@ pub(crate) fn start_readable_daemon<'a>(node: &'a Node) -> Daemon<'a> {
 pub(crate) fn find_traces(daemon: &Daemon<'_>, trace: &Trace) -> Vec<MemoryMatch> {
     let exe_path = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
     let daemon_exe = exe_path(daemon.pid()).expect("the daemon should be running");
-    let helpers = daemon.family().into_iter().map(|process| process.pid);
+    let helpers = daemon.process_tree().into_iter().map(|process| process.pid);
     let helpers = helpers.filter(|pid| exe_path(*pid).as_ref() == Some(&daemon_exe));
     // Ignore helpers that have exited in the meantime.
     helpers.flat_map(|pid| trace.matches_in(pid).unwrap_or_default()).collect()
@@ -46,7 +46,7 @@ fn assert_only_in_guarded_pages(daemon: &Daemon<'_>, trace: &Trace, phase: &str)
     assert!(!matches.is_empty(), "{phase}: the scan should find the value");
 }
 
-fn refused(run: Run, text: &str) {
+fn assert_refused(run: Run, text: &str) {
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains(text), "{run:?}");
 }
@@ -62,7 +62,7 @@ fn api_calls_leave_no_value_in_memory() {
         let value = trace.value(size);
         let assert_erased =
             |phase: &str| assert_no_traces(&daemon, &trace, &format!("({size} bytes) {phase}"));
-        let run_with_value = |args: &[&str]| node.coffer_reading(args, &value);
+        let run_with_value = |args: &[&str]| node.coffer_with_input(args, &value);
         run_with_value(&["secret", "create", "db", "-"]).assert_ok();
         assert_erased("after creating");
         run_with_value(&["secret", "rotate", "db", "-"]).assert_ok();
@@ -71,9 +71,9 @@ fn api_calls_leave_no_value_in_memory() {
         run_with_value(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"])
             .assert_ok();
         assert_erased("after rotating");
-        refused(run_with_value(&["secret", "create", "db", "-"]), "already exists");
-        refused(run_with_value(&["secret", "create", "not*a*name", "-"]), "invalid name");
-        refused(run_with_value(&["secret", "rotate", "missing", "-"]), "not found");
+        assert_refused(run_with_value(&["secret", "create", "db", "-"]), "already exists");
+        assert_refused(run_with_value(&["secret", "create", "not*a*name", "-"]), "invalid name");
+        assert_refused(run_with_value(&["secret", "rotate", "missing", "-"]), "not found");
         assert_erased("after rejected requests");
         assert_eq!(
             node.coffer(&["secret", "read", "db"]).assert_ok(),
@@ -87,16 +87,16 @@ fn api_calls_leave_no_value_in_memory() {
         node.coffer(&["secret", "destroy", "-f", "--version", "3", "db"]).assert_ok();
         node.coffer(&["secret", "rm", "db"]).assert_ok();
         assert_erased("after removing");
-        configs(&node, &value);
+        exercise_configs(&node, &value);
         assert_erased("after a config was shown and removed");
     }
     daemon.stop();
 }
 
 /// Exercises configs, whose values also pass through memory in responses.
-fn configs(node: &Node, value: &[u8]) {
-    node.coffer_reading(&["config", "create", "c", "-"], value).assert_ok();
-    node.coffer_reading(&["config", "rotate", "--force", "c", "-"], value).assert_ok();
+fn exercise_configs(node: &Node, value: &[u8]) {
+    node.coffer_with_input(&["config", "create", "c", "-"], value).assert_ok();
+    node.coffer_with_input(&["config", "rotate", "--force", "c", "-"], value).assert_ok();
     assert!(node.coffer(&["config", "inspect", "c"]).assert_ok().len() > value.len());
     node.coffer(&["config", "ls"]).assert_ok();
     node.coffer(&["config", "rm", "c"]).assert_ok();
@@ -137,19 +137,19 @@ fn task_secrets_stay_only_in_guarded_pages() {
     let first = Trace::new();
     let second = Trace::new();
     let third = Trace::new();
-    node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
+    node.coffer_with_input(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
     // The task repeatedly prints the file's length, which identifies the version.
     let script = "while :; do wc -c < /run/secrets/db; sleep 0.1; done";
     let create_args = ["service", "create", "-q", "-d", "--name", "web", "--secret", "db", "--"];
     node.coffer(&[&create_args[..], &["sh", "-c", script]].concat()).assert_ok();
-    node.logs_with("web", "70000");
+    node.wait_for_logs("web", "70000");
     assert_only_in_guarded_pages(&daemon, &first, "while a task reads it");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).assert_ok();
-    node.logs_with("web", "80000");
+    node.coffer_with_input(&["secret", "rotate", "db", "-"], &second.value(80_000)).assert_ok();
+    node.wait_for_logs("web", "80000");
     assert_only_in_guarded_pages(&daemon, &second, "after a live rotation");
     // The daemon keeps the previous version for reads in progress, but must erase older ones.
-    node.coffer_reading(&["secret", "rotate", "db", "-"], &third.value(90_000)).assert_ok();
-    node.logs_with("web", "90000");
+    node.coffer_with_input(&["secret", "rotate", "db", "-"], &third.value(90_000)).assert_ok();
+    node.wait_for_logs("web", "90000");
     assert_only_in_guarded_pages(&daemon, &third, "after it was rotated again");
     assert_no_traces(&daemon, &first, "that the task no longer holds");
     node.coffer(&["service", "rm", "web"]).assert_ok();
@@ -168,13 +168,13 @@ fn env_secret_is_erased_from_helper_processes() {
     let node = Node::for_test();
     let daemon = start_readable_daemon(&node);
     // Use text, because an environment variable cannot hold arbitrary bytes.
-    let trace = Trace::of(random_text().repeat(9).as_bytes());
-    node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();
+    let trace = Trace::from_bytes(random_text().repeat(9).as_bytes());
+    node.coffer_with_input(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();
     let create_args =
         ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
     let command = ["--", "sh", "-c", "echo ${#DB}; exec sleep 1000"];
     node.coffer(&[&create_args[..], &command].concat()).assert_ok();
-    node.logs_with("web", "70000");
+    node.wait_for_logs("web", "70000");
     assert_only_in_guarded_pages(&daemon, &trace, "while a command has it in its environment");
     daemon.stop();
 }
@@ -192,11 +192,8 @@ fn scanner_finds_fragments_in_any_encoding() {
         for shift in 0..8 {
             let mut memory = vec![0_u8; 64];
             memory[shift..shift + piece.len()].copy_from_slice(piece);
-            assert!(trace.first_in(&memory).is_some(), "piece {index} at {shift}");
-            assert!(
-                Trace::new().first_in(&memory).is_none(),
-                "an unrelated trace should not match"
-            );
+            assert!(trace.find_in(&memory).is_some(), "piece {index} at {shift}");
+            assert!(Trace::new().find_in(&memory).is_none(), "an unrelated trace should not match");
         }
     }
     if may_read_memory_of(pid) {

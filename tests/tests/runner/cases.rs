@@ -5,7 +5,7 @@ use std::time::Duration;
 use coffer_runner::{LaunchError, LaunchSpec, SecretVariable, StopError, TaskExit, launch};
 
 use crate::fixture::{Case, DYNAMIC, ROOT, SECRET, run_task, shell, spec, start, task_stdout};
-use crate::inspect::{children, is_alive, until};
+use crate::inspect::{child_count, is_alive, poll_until};
 
 /// Builds a table of named test cases.
 macro_rules! cases {
@@ -145,7 +145,7 @@ async fn exec_failures_are_reported() {
     }
     let with_path = LaunchSpec { env: vec!["PATH=/nowhere".into()], ..spec(DYNAMIC, &["true"]) };
     assert!(matches!(start(&with_path).await, Err(LaunchError::CommandNotFound { .. })));
-    until("the helpers are reaped", || children() == 0).await;
+    poll_until("the helpers are reaped", || child_count() == 0).await;
 }
 
 async fn missing_directory_is_reported() {

@@ -37,23 +37,23 @@ pub(crate) fn program() -> &'static str {
 }
 
 /// A guard that removes the installed copy of the test program on drop.
-pub(crate) struct Installed;
+pub(crate) struct InstallGuard;
 
-impl Installed {
+impl InstallGuard {
     pub(crate) fn new() -> Self {
         fs::copy("/proc/self/exe", program()).unwrap();
         Self
     }
 }
 
-impl Drop for Installed {
+impl Drop for InstallGuard {
     fn drop(&mut self) {
         fs::remove_file(program()).ok();
     }
 }
 
 /// Returns a unique sleep duration, so that a test can find the sleeping process by its arguments.
-pub(crate) fn mark() -> String {
+pub(crate) fn unique_sleep_duration() -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     format!("1{:010}{count:03}", std::process::id())
@@ -125,7 +125,7 @@ pub(crate) fn secrets(user: TaskUser) -> OwnedFd {
 
 /// Returns a FUSE mount that never replies, so that any access blocks forever, and the device that
 /// keeps it alive. Returns `None` without FUSE.
-pub(crate) fn silent_mount() -> Option<(OwnedFd, fs::File)> {
+pub(crate) fn unresponsive_mount() -> Option<(OwnedFd, fs::File)> {
     let device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
     let fd = device.as_raw_fd().to_string();
@@ -170,7 +170,7 @@ pub(crate) async fn task_stdout(spec: LaunchSpec) -> String {
 }
 
 /// Acts as a daemon that starts a task, prints its init PID, and waits to be killed.
-pub(crate) fn daemon_to_kill(mark: &str) -> ExitCode {
+pub(crate) fn run_daemon_until_killed(mark: &str) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let task =

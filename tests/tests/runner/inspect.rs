@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use coffer_tests::wait::WAIT_TIMEOUT;
 
 /// Polls until a condition holds.
-pub(crate) async fn until(description: &str, condition: impl Fn() -> bool) {
+pub(crate) async fn poll_until(description: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < WAIT_TIMEOUT, "{description}");
@@ -27,7 +27,7 @@ pub(crate) fn processes_with(text: &str) -> Vec<u32> {
 }
 
 /// Counts this process's unreaped children.
-pub(crate) fn children() -> usize {
+pub(crate) fn child_count() -> usize {
     let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
     // A thread may exit while we read.
     let lists =
@@ -35,7 +35,7 @@ pub(crate) fn children() -> usize {
     lists.map(|list| list.split_whitespace().count()).sum()
 }
 
-pub(crate) fn descriptors() -> usize {
+pub(crate) fn descriptor_count() -> usize {
     fs::read_dir("/proc/self/fd").unwrap().count()
 }
 

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
     let first = arguments.first().map(String::as_str);
     match first {
         Some("launch") => coffer_runner::launch::main(),
-        Some("daemon-to-kill") => fixture::daemon_to_kill(&arguments[1]),
+        Some("daemon-to-kill") => fixture::run_daemon_until_killed(&arguments[1]),
         Some("inside-user-namespace") => run(rootless::CASES),
         Some("attack") => fixture::attack(&arguments[1..]),
         Some("resolver") => run(reach::RESOLVER),
@@ -71,7 +71,7 @@ fn run_selected(arguments: &[String]) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     needs::root();
-    let _program = fixture::Installed::new();
+    let _program = fixture::InstallGuard::new();
     run(&selected)
 }
 

@@ -8,8 +8,8 @@ use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
 use crate::fixture::{
-    BASE, Case, DYNAMIC, GID, REFUSED, ROOT, SECRET, UID, mark, program, run_task, secrets, shell,
-    silent_mount, spec, start, task_stdout,
+    BASE, Case, DYNAMIC, GID, REFUSED, ROOT, SECRET, UID, program, run_task, secrets, shell, spec,
+    start, task_stdout, unique_sleep_duration, unresponsive_mount,
 };
 use crate::inspect::field;
 
@@ -106,7 +106,7 @@ async fn secrets_cannot_be_unmounted_or_written() {
 }
 
 async fn setup_does_not_access_the_secrets_mount() {
-    let (mount, device) = silent_mount().expect("FUSE should be available");
+    let (mount, device) = unresponsive_mount().expect("FUSE should be available");
     let prepared = launch(&shell(DYNAMIC, "exit 9"), mount).await.unwrap();
     let mut task = prepared.start().await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(9));
@@ -173,7 +173,7 @@ async fn task_cannot_reach_its_init_process() {
 
 async fn temporary_directories_are_private() {
     for dir in ["/tmp", "/var/tmp", "/dev/shm"] {
-        let marker = format!("{dir}/coffer-runner-{}", mark());
+        let marker = format!("{dir}/coffer-runner-{}", unique_sleep_duration());
         std::fs::File::create(&marker).unwrap().write_all(b"host").unwrap();
         let script = format!("ls -A {dir}; echo x > {dir}/from-task; cat {dir}/from-task");
         assert_eq!(task_stdout(shell(DYNAMIC, &script)).await, "x\n", "{dir}");

@@ -7,10 +7,12 @@ use coffer_runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
 
 use crate::cases::cases;
 use crate::fixture::{
-    Case, DYNAMIC, REFUSED, ROOT, SECRET, mark, program, run_task, secrets, shell, spec, start,
-    task_stdout,
+    Case, DYNAMIC, REFUSED, ROOT, SECRET, program, run_task, secrets, shell, spec, start,
+    task_stdout, unique_sleep_duration,
 };
-use crate::inspect::{children, descriptors, field, kill, parent_of, processes_with, until};
+use crate::inspect::{
+    child_count, descriptor_count, field, kill, parent_of, poll_until, processes_with,
+};
 
 const USER: TaskUser = TaskUser::Rootless;
 
@@ -105,11 +107,11 @@ async fn stop_signal_reaches_the_task() {
 }
 
 async fn task_is_lost_when_its_helper_is_killed() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let mut task = start(&shell(USER, &format!("sleep {mark} & wait"))).await.unwrap();
     kill(parent_of(task.init_pid()));
     assert!(matches!(task.wait().await, TaskExit::Lost(_)));
-    until("all processes have exited", || processes_with(&mark).is_empty()).await;
+    poll_until("all processes have exited", || processes_with(&mark).is_empty()).await;
 }
 
 async fn rootless_daemon_cannot_run_tasks_as_other_users() {
@@ -123,12 +125,12 @@ async fn rootless_daemon_cannot_run_tasks_as_other_users() {
 // Covers case 68 in docs/attacks.md.
 async fn many_tasks_leave_nothing_behind() {
     drop(run_task(shell(USER, "true")).await);
-    let before = descriptors();
+    let before = descriptor_count();
     for _ in 0..20 {
         assert_eq!(task_stdout(shell(USER, "echo x")).await, "x\n");
     }
-    until("all children are reaped", || children() == 0).await;
-    until("all descriptors are closed", || descriptors() <= before).await;
+    poll_until("all children are reaped", || child_count() == 0).await;
+    poll_until("all descriptors are closed", || descriptor_count() <= before).await;
 }
 
 async fn unprivileged_daemon_gets_a_clear_error() {
@@ -140,5 +142,5 @@ async fn unprivileged_daemon_gets_a_clear_error() {
             "creating PID and IPC namespaces: unshare: Operation not permitted (os error 1)"
         );
     }
-    until("all children are reaped", || children() == 0).await;
+    poll_until("all children are reaped", || child_count() == 0).await;
 }

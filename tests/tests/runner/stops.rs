@@ -14,9 +14,12 @@ use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
 use crate::fixture::{
-    Case, DYNAMIC, ROOT, mark, program, run_task, secrets, shell, spec, start, task_stdout,
+    Case, DYNAMIC, ROOT, program, run_task, secrets, shell, spec, start, task_stdout,
+    unique_sleep_duration,
 };
-use crate::inspect::{children, descriptors, is_alive, kill, parent_of, processes_with, until};
+use crate::inspect::{
+    child_count, descriptor_count, is_alive, kill, parent_of, poll_until, processes_with,
+};
 
 /// The ID of an unprivileged user, which does not need an account.
 const UNPRIVILEGED_UID: u32 = 61_236;
@@ -47,20 +50,23 @@ async fn orphans_are_reaped() {
 }
 
 async fn grandchildren_exit_with_the_command() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let script = format!(
         "trap 'exit 0' USR1; sleep {mark} & \
          (setsid nohup sh -c 'trap \"\" TERM HUP; sleep {mark}; true' > /dev/null 2>&1 &); \
          while :; do sleep 0.01; done"
     );
     let mut task = start(&shell(DYNAMIC, &script)).await.unwrap();
-    until("the shells and their children are running", || processes_with(&mark).len() >= 4).await;
+    poll_until("the shells and their children are running", || processes_with(&mark).len() >= 4)
+        .await;
     task.stop_handle().signal(10).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(0));
     assert!(processes_with(&mark).is_empty());
 }
 
-async fn ready(script: &str) -> (coffer_runner::RunningTask, coffer_runner::TaskOutput) {
+async fn start_until_ready(
+    script: &str,
+) -> (coffer_runner::RunningTask, coffer_runner::TaskOutput) {
     let mut task = start(&shell(DYNAMIC, script)).await.unwrap();
     let mut output = task.take_output().unwrap();
     let mut line = [0; 6];
@@ -71,7 +77,7 @@ async fn ready(script: &str) -> (coffer_runner::RunningTask, coffer_runner::Task
 
 async fn stop_signals_the_task_before_killing_it() {
     let script = "trap 'exit 3' TERM; echo ready; while :; do sleep 0.01; done";
-    let (mut task, _output) = ready(script).await;
+    let (mut task, _output) = start_until_ready(script).await;
     let grace = Duration::from_secs(30);
     task.stop_handle().stop(15, grace).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(3));
@@ -79,7 +85,7 @@ async fn stop_signals_the_task_before_killing_it() {
 
 async fn stop_kills_after_the_grace_period() {
     let script = "trap '' TERM; echo ready; while :; do sleep 0.01; done";
-    let (mut task, _output) = ready(script).await;
+    let (mut task, _output) = start_until_ready(script).await;
     let start = Instant::now();
     task.stop_handle().stop(15, Duration::from_secs(30)).await.unwrap();
     task.stop_handle().stop(15, Duration::from_millis(200)).await.unwrap();
@@ -104,7 +110,7 @@ async fn stopping_a_task_as_it_exits_is_safe() {
 async fn handled_signal_does_not_stop_the_task() {
     let script = "trap 'echo hangup' HUP; trap 'exit 5' USR1; echo ready; \
                   while :; do sleep 0.01; done";
-    let (mut task, mut output) = ready(script).await;
+    let (mut task, mut output) = start_until_ready(script).await;
     let handle = task.stop_handle();
     assert_eq!(handle.signal(0).await, Err(StopError::NoSuchSignal(0)));
     assert_eq!(handle.signal(65).await, Err(StopError::NoSuchSignal(65)));
@@ -114,19 +120,21 @@ async fn handled_signal_does_not_stop_the_task() {
     assert_eq!(&line, b"hangup\n");
     handle.signal(10).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(5));
-    let (mut task, _output) = ready("echo ready; exec sleep 100").await;
+    let (mut task, _output) = start_until_ready("echo ready; exec sleep 100").await;
     task.stop_handle().signal(37).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(37), "a real-time signal");
 }
 
 async fn dropped_task_is_killed() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let task = start(&shell(DYNAMIC, &format!("sleep {mark} & wait"))).await.unwrap();
     let handle = task.stop_handle();
-    until("the command is running", || processes_with(&mark).len() >= 2).await;
+    poll_until("the command is running", || processes_with(&mark).len() >= 2).await;
     drop(task);
-    until("all processes have exited", || processes_with(&mark).is_empty() && children() == 0)
-        .await;
+    poll_until("all processes have exited", || {
+        processes_with(&mark).is_empty() && child_count() == 0
+    })
+    .await;
     assert_eq!(handle.signal(1).await, Err(StopError::Ended));
 }
 
@@ -136,39 +144,41 @@ async fn dropped_prepared_task_is_killed() {
     let init = prepared.init_pid();
     assert!(is_alive(init));
     drop(prepared);
-    until("all processes have exited", || !is_alive(init) && children() == 0).await;
+    poll_until("all processes have exited", || !is_alive(init) && child_count() == 0).await;
 }
 
 async fn canceled_launch_leaves_no_processes() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     for micros in [0, 200, 500, 1000, 1500, 2000, 3000] {
         let spec = shell(DYNAMIC, &format!("sleep {mark}"));
         let started = tokio::time::timeout(Duration::from_micros(micros), start(&spec)).await;
         drop(started);
     }
-    until("all processes have exited", || children() == 0 && processes_with(&mark).is_empty())
-        .await;
+    poll_until("all processes have exited", || {
+        child_count() == 0 && processes_with(&mark).is_empty()
+    })
+    .await;
 }
 
 async fn task_is_lost_when_its_helper_is_killed() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     for user in [DYNAMIC, ROOT] {
         let mut task = start(&shell(user, &format!("sleep {mark} & wait"))).await.unwrap();
-        until("the command is running", || processes_with(&mark).len() >= 2).await;
+        poll_until("the command is running", || processes_with(&mark).len() >= 2).await;
         kill(parent_of(task.init_pid()));
         assert!(matches!(task.wait().await, TaskExit::Lost(_)));
-        until("all processes have exited", || processes_with(&mark).is_empty()).await;
-        until("the helper is reaped", || children() == 0).await;
+        poll_until("all processes have exited", || processes_with(&mark).is_empty()).await;
+        poll_until("the helper is reaped", || child_count() == 0).await;
     }
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
     kill(parent_of(init));
     assert_eq!(prepared.start().await.err(), Some(LaunchError::HelperLost));
-    until("the init process has exited", || !is_alive(init)).await;
+    poll_until("the init process has exited", || !is_alive(init)).await;
 }
 
 async fn killed_init_process_is_reported() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let mut task = start(&shell(DYNAMIC, &format!("sleep {mark} & wait"))).await.unwrap();
     kill(task.init_pid());
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
@@ -180,7 +190,7 @@ async fn killed_init_process_is_reported() {
 }
 
 async fn killing_the_daemon_kills_its_tasks() {
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let mut daemon = Command::new("/proc/self/exe")
         .args(["daemon-to-kill", &mark])
         .stdout(Stdio::piped())
@@ -190,17 +200,17 @@ async fn killing_the_daemon_kills_its_tasks() {
     BufReader::new(daemon.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let init = line.trim().parse().unwrap();
     let helper = parent_of(init);
-    until("the command is running", || processes_with(&mark).len() >= 3).await;
+    poll_until("the command is running", || processes_with(&mark).len() >= 3).await;
     daemon.kill().unwrap();
     daemon.wait().unwrap();
-    until("all processes have exited", || processes_with(&mark).is_empty()).await;
-    until("the helpers are gone", || !is_alive(init) && !is_alive(helper)).await;
+    poll_until("all processes have exited", || processes_with(&mark).is_empty()).await;
+    poll_until("the helpers are gone", || !is_alive(init) && !is_alive(helper)).await;
 }
 
 // Covers case 68 in docs/attacks.md.
 async fn many_tasks_leave_nothing_behind() {
     drop(run_task(shell(DYNAMIC, "true")).await);
-    let before = descriptors();
+    let before = descriptor_count();
     for _ in 0..4 {
         let tasks =
             (0..10).map(|_| tokio::spawn(async { task_stdout(shell(DYNAMIC, "echo x")).await }));
@@ -209,8 +219,8 @@ async fn many_tasks_leave_nothing_behind() {
         }
     }
     assert!(start(&spec(DYNAMIC, &["no-such-thing"])).await.is_err());
-    until("all children are reaped", || children() == 0).await;
-    until("all descriptors are closed", || descriptors() <= before).await;
+    poll_until("all children are reaped", || child_count() == 0).await;
+    poll_until("all descriptors are closed", || descriptor_count() <= before).await;
 }
 
 async fn rootless_cases_pass() {
@@ -266,10 +276,10 @@ async fn health_check_stops_on_timeout_or_task_exit() {
 async fn reload_command_is_killed_on_timeout() {
     let mut task = start(&spec(DYNAMIC, &["sleep", "1000"])).await.unwrap();
     let mut prober = task.prober();
-    let mark = mark();
+    let mark = unique_sleep_duration();
     let command = Notification::Command(format!("sleep 1000; : {mark}"));
     assert_eq!(prober.notify(command, Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
-    until("the command has exited", || processes_with(&mark).is_empty()).await;
+    poll_until("the command has exited", || processes_with(&mark).is_empty()).await;
     task.stop_handle().signal(9).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
 }

@@ -15,7 +15,7 @@ use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, Reques
 use tokio::time::{sleep, timeout};
 
 use crate::history::{Call, CallKind, CallResult};
-use crate::stage::{below, lock, once_in, stage};
+use crate::stage::{lock, one_in, random_below, stage};
 
 /// The number of configs that clients read and write.
 pub const KEYS: usize = 3;
@@ -28,7 +28,7 @@ fn name(key: usize) -> String {
     format!("register-{key}")
 }
 
-pub fn draft(name: &str) -> NewSecret {
+pub fn new_secret(name: &str) -> NewSecret {
     NewSecret {
         name: SecretName::parse(name).expect("the name is valid"),
         labels: Labels::default(),
@@ -46,7 +46,8 @@ pub fn draft(name: &str) -> NewSecret {
 /// duplicates.
 pub async fn create_twice(manager: &Manager) {
     let context = RequestContext { request: Some(RequestId([1; 16])), ..RequestContext::default() };
-    let create = || manager.create_secrets(context.clone(), Class::Config, vec![draft("twice")]);
+    let create =
+        || manager.create_secrets(context.clone(), Class::Config, vec![new_secret("twice")]);
     if let (Ok(_), Err(CallError::Refused(refusal))) = (create().await, create().await) {
         stage().record_violation(format!("a repeated request was applied again: {refusal}"));
     }
@@ -56,7 +57,7 @@ pub async fn create_twice(manager: &Manager) {
 /// value zero, which no client writes.
 pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
-        let draft = draft(&name(key));
+        let draft = new_secret(&name(key));
         let start = stage().next_timestamp();
         let created =
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;
@@ -71,30 +72,30 @@ pub async fn create(manager: &Manager) -> Result<(), String> {
 
 /// Writes and reads random configs whenever this node is a manager. Runs until the node's process
 /// dies.
-pub async fn work(node: usize) {
+pub async fn run_client(node: usize) {
     loop {
-        sleep(Duration::from_millis(below(PAUSE_MS))).await;
+        sleep(Duration::from_millis(random_below(PAUSE_MS))).await;
         if !stage().has_clients.load(Ordering::Relaxed) {
             continue;
         }
-        let Some(client) = Client::of(node) else { continue };
-        if once_in(3) {
-            client.write(any_key()).await;
+        let Some(client) = Client::for_node(node) else { continue };
+        if one_in(3) {
+            client.write(random_key()).await;
         } else {
-            client.read(any_key()).await;
+            client.read(random_key()).await;
         }
     }
 }
 
 /// Performs one client write through this node, if it is a manager.
 pub async fn write_once(node: usize) {
-    if let Some(client) = Client::of(node) {
-        client.write(any_key()).await;
+    if let Some(client) = Client::for_node(node) {
+        client.write(random_key()).await;
     }
 }
 
-fn any_key() -> usize {
-    usize::try_from(below(KEYS as u64)).expect("the key fits in usize")
+fn random_key() -> usize {
+    usize::try_from(random_below(KEYS as u64)).expect("the key fits in usize")
 }
 
 struct Client {
@@ -103,7 +104,7 @@ struct Client {
 }
 
 impl Client {
-    fn of(node: usize) -> Option<Self> {
+    fn for_node(node: usize) -> Option<Self> {
         Some(Self { manager: stage().manager(node)?, node })
     }
 
@@ -123,18 +124,20 @@ impl Client {
             ));
             calls.len() - 1
         };
-        let random_id =
-            || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
-        let request = once_in(2)
+        let random_id = || {
+            [coffer_fate::next_random().to_le_bytes(), coffer_fate::next_random().to_le_bytes()]
+                .concat()
+        };
+        let request = one_in(2)
             .then(|| RequestId(random_id().try_into().expect("two u64 values are 16 bytes")));
-        let result = if request.is_some() && once_in(2) {
+        let result = if request.is_some() && one_in(2) {
             self.rotate_twice(key, value, request).await
         } else {
             self.rotate(key, value, request).await
         };
         let Some(result) = result else { return };
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
-        stage().note(|| format!("client {} wrote {value}: {result:?}", self.node));
+        stage().record_event(|| format!("client {} wrote {value}: {result:?}", self.node));
         let mut calls = lock(&stage().calls);
         calls[index].kind = CallKind::Write { value, result: Some(result) };
         calls[index].end = stage().next_timestamp();
@@ -189,13 +192,13 @@ impl Client {
             Ok(plaintext) => plaintext,
             // The data key for this version's epoch has not arrived yet.
             Err(error) => {
-                return stage().note(|| format!("client {}: {error}", self.node));
+                return stage().record_event(|| format!("client {}: {error}", self.node));
             }
         };
         let text = std::str::from_utf8(plaintext.expose()).expect("the value is UTF-8");
         let value = text.parse().expect("the value is a number");
         let result = CallResult { version: version.number, index: view.applied_index() };
-        stage().note(|| format!("client {} read {value}: {result:?}", self.node));
+        stage().record_event(|| format!("client {} read {value}: {result:?}", self.node));
         let kind = CallKind::Read { value, result };
         let call = Call { end: stage().next_timestamp(), ..self.call(key, start, kind) };
         lock(&stage().calls).push(call);

@@ -10,7 +10,7 @@ use coffer_manager::RequestContext;
 
 use crate::node::error_chain;
 use crate::run::{RECOVERED_WITHIN, World, check_recovery};
-use crate::stage::{below, once_in, pick, shuffled, stage};
+use crate::stage::{one_in, pick, random_below, shuffled, stage};
 use crate::task::{Outcome, call};
 use crate::{clients, faults};
 
@@ -21,19 +21,21 @@ const REMOVED: &str = "removed";
 /// Runs one jump in a stable cluster, corrects the clocks, and checks the result.
 pub fn check(world: &mut World<'_>) {
     let managers = shuffled(stage().managers());
-    let removal = world.finish(RECOVERED_WITHIN, fill_trash(managers[0]));
+    let removal = world.run_to_completion(RECOVERED_WITHIN, fill_trash(managers[0]));
     if removal != Some(Ok(())) {
         return stage().record_violation(format!("cannot remove a secret: {removal:?}"));
     }
-    let skewed_nodes = match below(3) {
+    let skewed_nodes = match random_below(3) {
         0 => Vec::from_iter(stage().leader()),
         1 => managers[..managers.len().div_ceil(2).saturating_sub(1).max(1)].to_vec(),
         _ => stage().nodes().collect(),
     };
     let is_majority = 2 * skewed_nodes.len() > managers.len();
-    let skew_ns = if once_in(3) { -JUMP_NS } else { JUMP_NS };
-    let is_at_boot = once_in(2);
-    stage().note(|| format!("clocks {skewed_nodes:?} jump by {skew_ns} ns, at boot: {is_at_boot}"));
+    let skew_ns = if one_in(3) { -JUMP_NS } else { JUMP_NS };
+    let is_at_boot = one_in(2);
+    stage().record_event(|| {
+        format!("clocks {skewed_nodes:?} jump by {skew_ns} ns, at boot: {is_at_boot}")
+    });
     for node in &skewed_nodes {
         stage().machines[*node].clock_skew.store(skew_ns, Ordering::Relaxed);
         if is_at_boot {
@@ -42,7 +44,7 @@ pub fn check(world: &mut World<'_>) {
         }
     }
     stage().has_clients.store(true, Ordering::Relaxed);
-    world.advance(Duration::from_millis(4_000 + below(10_000)));
+    world.advance(Duration::from_millis(4_000 + random_below(10_000)));
     stage().has_clients.store(false, Ordering::Relaxed);
     faults::heal(world);
 
@@ -54,7 +56,7 @@ pub fn check(world: &mut World<'_>) {
     // Earlier faults may also have left the time up to an hour ahead.
     let deadline = world.sim.elapsed() + RECOVERED_WITHIN;
     while is_ahead_by(2 * CLOCK_WRONG_NS) {
-        let outcome = world.finish(RECOVERED_WITHIN, set_time_back());
+        let outcome = world.run_to_completion(RECOVERED_WITHIN, set_time_back());
         world.advance(Duration::from_millis(500));
         if world.sim.elapsed() > deadline {
             return stage().record_violation(format!("cannot set the time back: {outcome:?}"));
@@ -82,7 +84,7 @@ async fn fill_trash(node: usize) -> Outcome {
     call(node, 30_000, async |daemon| {
         let manager = daemon.manager().map_err(error_chain)?;
         let context = RequestContext::default;
-        let drafts = vec![clients::draft(REMOVED)];
+        let drafts = vec![clients::new_secret(REMOVED)];
         manager.create_secrets(context(), Class::Secret, drafts).await.map_err(error_chain)?;
         manager
             .remove_secret(context(), Class::Secret, REMOVED)

@@ -7,11 +7,11 @@ use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
 use coffer_daemon::node::port::Addresses;
 use coffer_daemon::node::{Daemon, NodeChange};
-use coffer_manager::{Locked, RequestContext, RootRotationOptions};
+use coffer_manager::{OpenedUnlockKey, RequestContext, RootRotationOptions};
 
 use crate::clients;
 use crate::node::error_chain;
-use crate::stage::{below, lock, once_in, stage};
+use crate::stage::{lock, one_in, random_below, stage};
 use crate::task::{Outcome, call};
 
 /// The time limit for a command, in milliseconds. It is longer than any command's own timeout.
@@ -33,8 +33,12 @@ impl Shell {
 
     /// Returns a shell in which a command is sometimes interrupted.
     pub fn interruptible(node: usize) -> Self {
-        let max_ms = if once_in(2) { 60 } else { 1_000 };
-        if once_in(5) { Self { node, limit_ms: below(max_ms) } } else { Self::uninterrupted(node) }
+        let max_ms = if one_in(2) { 60 } else { 1_000 };
+        if one_in(5) {
+            Self { node, limit_ms: random_below(max_ms) }
+        } else {
+            Self::uninterrupted(node)
+        }
     }
 
     async fn run<T, F>(
@@ -47,10 +51,10 @@ impl Shell {
         T: Send + 'static,
         F: Future<Output = Outcome<T>> + Send + 'static,
     {
-        stage().note(|| format!("operator on {}: {name} {target}", self.node));
+        stage().record_event(|| format!("operator on {}: {name} {target}", self.node));
         let outcome = call(self.node, self.limit_ms, work).await;
         let summary = outcome.as_ref().map(|_| ());
-        stage().note(|| format!("operator on {}: {name} {target}: {summary:?}", self.node));
+        stage().record_event(|| format!("operator on {}: {name} {target}: {summary:?}", self.node));
         *lock(&stage().succeeded).entry(name).or_default() += u64::from(outcome.is_ok());
         outcome
     }
@@ -135,7 +139,7 @@ impl Shell {
     /// Runs `cluster ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
         let options =
-            RootRotationOptions { is_for_all: once_in(4), ..RootRotationOptions::default() };
+            RootRotationOptions { is_for_all: one_in(4), ..RootRotationOptions::default() };
         self.run("rotate-root", "", async move |daemon| {
             let manager = daemon.manager().map_err(error_chain)?;
             manager
@@ -180,7 +184,7 @@ impl Shell {
 
     /// Saves a pending unlock key for the operator and then activates it, in the same order as
     /// `coffer`.
-    async fn activate(self, pending_key: Locked) -> Outcome {
+    async fn activate(self, pending_key: OpenedUnlockKey) -> Outcome {
         save_unlock_key(&pending_key);
         let version = pending_key.version;
         self.run("activate-unlock-key", "", async move |daemon| {
@@ -195,7 +199,7 @@ impl Shell {
 }
 
 /// Saves an unlock key returned by a command, so that the operator can unlock managers with it.
-fn save_unlock_key(unlock_key: &Locked) {
+fn save_unlock_key(unlock_key: &OpenedUnlockKey) {
     lock(&stage().unlock_keys).push(unlock_key.key.to_text().to_string());
 }
 

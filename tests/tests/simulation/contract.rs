@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::faults::{self, is_up, start, stop};
 use crate::run::World;
-use crate::stage::{below, lock, now_ms, once_in, shuffled, stage};
+use crate::stage::{lock, now_ms, one_in, random_below, shuffled, stage};
 use crate::{clients, node, task};
 
 /// The time limit for a write: the guaranteed 10 s, plus 0.5 s to transfer a small log or snapshot.
@@ -24,8 +24,8 @@ pub fn check(world: &mut World<'_>) {
     faults::heal(world);
     // Stop any node that is in the middle of leaving. Otherwise it could erase its disk after the
     // majority has been chosen.
-    world.operator.leaver().into_iter().for_each(|node| stop(world, node));
-    if once_in(3) {
+    world.operator.leaving_manager().into_iter().for_each(|node| stop(world, node));
+    if one_in(3) {
         // Keep a majority running, so that those nodes retain their in-memory state.
         let survivors = majority(&[]).unwrap_or_default();
         stage().nodes().filter(|node| !survivors.contains(node)).for_each(|node| stop(world, node));
@@ -57,7 +57,7 @@ pub fn check(world: &mut World<'_>) {
 fn majority(required: &[usize]) -> Option<Vec<usize>> {
     let ledger = lock(&stage().ledger);
     let mut chosen = shuffled(stage().nodes());
-    if !once_in(4) {
+    if !one_in(4) {
         chosen.sort_by_key(|node| ledger.last_index(*node));
     }
     ledger.has_majority(&chosen).then_some(())?;
@@ -77,12 +77,14 @@ fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
         let ledger = lock(&stage().ledger);
         ledger.sets().into_iter().flatten().filter_map(|id| ledger.machine_of(id)).collect()
     };
-    let bystanders = stage().nodes().filter(|node| !voters.contains(node) && once_in(2));
+    let bystanders = stage().nodes().filter(|node| !voters.contains(node) && one_in(2));
     let order: Vec<usize> = bystanders.chain(majority.iter().copied()).collect();
-    stage().note(|| format!("contract: starting {order:?}, of which {majority:?} must suffice"));
+    stage().record_event(|| {
+        format!("contract: starting {order:?}, of which {majority:?} must suffice")
+    });
     for node in order {
-        let max_ms = if once_in(4) { START_PAUSE_MS } else { 100 };
-        world.advance(Duration::from_millis(below(max_ms)));
+        let max_ms = if one_in(4) { START_PAUSE_MS } else { 100 };
+        world.advance(Duration::from_millis(random_below(max_ms)));
         start(world, node);
     }
 }
@@ -106,7 +108,7 @@ fn accepts_write(world: &mut World<'_>) -> bool {
         if let Some(&node) = managers.get(turn % managers.len().max(1)) {
             task::spawn(node, |_| clients::write_once(node)).ok();
         }
-        if world.until(PROBE_EVERY, is_written) {
+        if world.run_until(PROBE_EVERY, is_written) {
             return true;
         }
     }

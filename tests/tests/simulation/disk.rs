@@ -10,7 +10,7 @@ use coffer_os::state_dir::StateDirError;
 use coffer_storage::dir::{Dir, StoredFile};
 use coffer_storage::home::Home;
 use coffer_tests::disk::FaultyDisk;
-use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::power::CrashReplay;
 use coffer_tests::disk::random::SeededRng;
 use zeroize::Zeroizing;
 
@@ -43,7 +43,7 @@ impl Disk {
     /// Returns the disk as it would be after the daemon is killed. Unflushed data is still
     /// readable, but a later power loss may discard it.
     pub fn after_kill(&self) -> Self {
-        Self::new(self.outage().killed(), lock(&self.dirs).clone())
+        Self::new(self.outage().disk_after_kill(), lock(&self.dirs).clone())
     }
 
     /// Returns the disk as it would be after a power loss. A random part of the unflushed data
@@ -52,7 +52,7 @@ impl Disk {
         let outage = self.outage();
         let dirs = lock(&self.dirs);
         let (image, surviving_dirs) = if keeps_any {
-            (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&dirs))
+            (outage.random_image(&mut SeededRng::new(coffer_fate::next_random() | 1)), pick(&dirs))
         } else {
             (outage.image(&[]), dirs.first().cloned())
         };
@@ -62,23 +62,23 @@ impl Disk {
     /// Returns the number that identifies the current cluster directory. A node creates a new
     /// cluster directory whenever it joins or changes role.
     pub fn cluster(&self) -> Option<u64> {
-        self.number(CLUSTER).ok()
+        self.dir_id(CLUSTER).ok()
     }
 
-    fn outage(&self) -> Outage {
-        let mut outage = Outage::of(&self.files);
+    fn outage(&self) -> CrashReplay {
+        let mut outage = CrashReplay::new(&self.files);
         while outage.step().is_some() {}
         outage
     }
 
-    fn number(&self, name: &str) -> io::Result<u64> {
+    fn dir_id(&self, name: &str) -> io::Result<u64> {
         let dirs = lock(&self.dirs);
         let number = dirs.last().and_then(|current| current.get(name).copied());
         number.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn change(&self, description: String, change: impl FnOnce(&mut Dirs)) {
-        stage().note(|| description);
+        stage().record_event(|| description);
         let mut dirs = lock(&self.dirs);
         let mut next = dirs.last().cloned().unwrap_or_default();
         change(&mut next);
@@ -86,14 +86,14 @@ impl Disk {
     }
 
     /// Returns the top-level files of the state directory.
-    fn top(&self) -> TracedDir {
+    fn top_level_dir(&self) -> TracedDir {
         TracedDir { name: String::new(), inner: Arc::new(self.files.clone()) }
     }
 
     fn locate(&self, path: &Path) -> io::Result<String> {
         let path = path.to_string_lossy();
         let Some((dir, file)) = path.split_once('/') else { return Ok(path.into_owned()) };
-        Ok(format!("{}/{file}", self.number(dir)?))
+        Ok(format!("{}/{file}", self.dir_id(dir)?))
     }
 }
 
@@ -109,11 +109,11 @@ impl Home for Disk {
     }
 
     fn existing(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
-        self.top().subdir(&self.number(name)?.to_string())
+        self.top_level_dir().subdir(&self.dir_id(name)?.to_string())
     }
 
     fn contains(&self, path: &Path) -> bool {
-        self.number(&path.to_string_lossy()).is_ok()
+        self.dir_id(&path.to_string_lossy()).is_ok()
             || self.locate(path).and_then(|file| self.files.length(&file)).is_ok()
     }
 
@@ -125,13 +125,13 @@ impl Home for Disk {
 
     fn exchange(&self, first: &str, second: &str) -> io::Result<()> {
         let swapped =
-            [(first.to_owned(), self.number(second)?), (second.to_owned(), self.number(first)?)];
+            [(first.to_owned(), self.dir_id(second)?), (second.to_owned(), self.dir_id(first)?)];
         self.change(format!("exchange {first} and {second}"), |dirs| dirs.extend(swapped));
         Ok(())
     }
 
     fn remove_all(&self, name: &str) -> io::Result<()> {
-        self.number(name)?;
+        self.dir_id(name)?;
         self.change(format!("remove {name}"), |dirs| dirs.retain(|dir_name, _| dir_name != name));
         Ok(())
     }
@@ -147,12 +147,12 @@ impl Dir for Disk {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
-        self.top().create(name)
+        self.top_level_dir().create(name)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let Ok(number) = self.number(from) else { return self.top().rename(from, to) };
-        if self.number(to).is_ok() {
+        let Ok(number) = self.dir_id(from) else { return self.top_level_dir().rename(from, to) };
+        if self.dir_id(to).is_ok() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         self.change(format!("rename {from} to {to}"), |dirs| {
@@ -163,11 +163,11 @@ impl Dir for Disk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.top().remove(name)
+        self.top_level_dir().remove(name)
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.top().flush()?;
+        self.top_level_dir().flush()?;
         let mut dirs = lock(&self.dirs);
         let stale_count = dirs.len() - 1;
         dirs.drain(..stale_count);
@@ -175,7 +175,7 @@ impl Dir for Disk {
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
-        if self.number(name).is_err() {
+        if self.dir_id(name).is_err() {
             let entry = [(name.to_owned(), stage().next_timestamp())];
             self.change(format!("create {name}"), |dirs| dirs.extend(entry));
         }
@@ -185,7 +185,7 @@ impl Dir for Disk {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
-        self.top().open(name)
+        self.top_level_dir().open(name)
     }
 }
 
@@ -200,8 +200,8 @@ struct TracedFile {
     inner: Arc<dyn StoredFile>,
 }
 
-fn traced<T>(operation: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
-    stage().note(|| {
+fn trace_operation<T>(operation: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
+    stage().record_event(|| {
         let suffix = if result.is_ok() { "" } else { ", failed" };
         format!("{operation} {name}{suffix}")
     });
@@ -236,20 +236,24 @@ impl Dir for TracedDir {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
-        let file = traced("create", &self.path(name), self.inner.create(name))?;
+        let file = trace_operation("create", &self.path(name), self.inner.create(name))?;
         Ok(self.file(name, file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        traced("rename", &self.path(&format!("{from} to {to}")), self.inner.rename(from, to))
+        trace_operation(
+            "rename",
+            &self.path(&format!("{from} to {to}")),
+            self.inner.rename(from, to),
+        )
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        traced("remove", &self.path(name), self.inner.remove(name))
+        trace_operation("remove", &self.path(name), self.inner.remove(name))
     }
 
     fn flush(&self) -> io::Result<()> {
-        traced("flush names", &self.name, self.inner.flush())
+        trace_operation("flush names", &self.name, self.inner.flush())
     }
 
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
@@ -267,10 +271,10 @@ impl Dir for TracedDir {
 impl StoredFile for TracedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let operation = format!("write {offset}+{} {:08x}", bytes.len(), digest_of(bytes));
-        traced(&operation, &self.name, self.inner.write_at(offset, bytes))
+        trace_operation(&operation, &self.name, self.inner.write_at(offset, bytes))
     }
 
     fn flush(&self) -> io::Result<()> {
-        traced("flush", &self.name, self.inner.flush())
+        trace_operation("flush", &self.name, self.inner.flush())
     }
 }

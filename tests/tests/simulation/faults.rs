@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use crate::disk::Disk;
 use crate::node::host;
 use crate::run::World;
-use crate::stage::{MachineRequest, below, lock, now_ms, once_in, stage};
+use crate::stage::{MachineRequest, lock, now_ms, one_in, random_below, stage};
 
 /// The maximum duration of a fault, in milliseconds. This is long enough for several elections.
 const FAULT_DURATION_MS: u64 = 2_000;
@@ -33,7 +33,7 @@ const KINDS: u64 = 21;
 pub fn inject_faults(world: &mut World<'_>, duration: Duration) {
     let end = world.sim.elapsed() + duration;
     loop {
-        if once_in(2) {
+        if one_in(2) {
             await_change(world);
         }
         wait_until_faults_resume(world);
@@ -41,14 +41,14 @@ pub fn inject_faults(world: &mut World<'_>, duration: Duration) {
         if world.sim.elapsed() >= end {
             return;
         }
-        inject_fault(world, below(KINDS), victim());
-        world.advance(Duration::from_millis(100 + below(FAULT_DURATION_MS)));
+        inject_fault(world, random_below(KINDS), pick_victim());
+        world.advance(Duration::from_millis(100 + random_below(FAULT_DURATION_MS)));
         // Sometimes skip healing, so that the next fault overlaps this one.
-        if !once_in(3) {
+        if !one_in(3) {
             heal(world);
             stage().nodes().filter(|node| !stays_down(*node)).for_each(|node| start(world, node));
             stage().has_active_fault.store(stage().nodes().any(stays_down), Ordering::Relaxed);
-            world.advance(Duration::from_millis(below(1_500)));
+            world.advance(Duration::from_millis(random_below(1_500)));
         }
     }
 }
@@ -60,9 +60,9 @@ fn stays_down(node: usize) -> bool {
 /// Waits until the Raft membership changes, and then long enough for a few more messages to arrive.
 fn await_change(world: &mut World<'_>) {
     let changes = || lock(&stage().ledger).changes();
-    let before = changes() + below(3);
-    world.until(CHANGE_WITHIN, || changes() > before);
-    world.advance(Duration::from_millis(below(16)));
+    let before = changes() + random_below(3);
+    world.run_until(CHANGE_WITHIN, || changes() > before);
+    world.advance(Duration::from_millis(random_below(16)));
 }
 
 fn wait_until_faults_resume(world: &mut World<'_>) {
@@ -71,13 +71,13 @@ fn wait_until_faults_resume(world: &mut World<'_>) {
 }
 
 /// Picks the leader half of the time, and a random machine otherwise.
-fn victim() -> usize {
+fn pick_victim() -> usize {
     let random_node = stage().random_node();
-    if once_in(2) { stage().leader().unwrap_or(random_node) } else { random_node }
+    if one_in(2) { stage().leader().unwrap_or(random_node) } else { random_node }
 }
 
 fn inject_fault(world: &mut World<'_>, kind: u64, victim: usize) {
-    stage().note(|| format!("fault {kind} on {victim}"));
+    stage().record_event(|| format!("fault {kind} on {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
     let machine = &stage().machines[victim];
     if matches!(kind, 6..=8 | 11) {
@@ -88,21 +88,21 @@ fn inject_fault(world: &mut World<'_>, kind: u64, victim: usize) {
             kill(world, victim);
             // Either restart the daemon immediately, or leave it down so that its machine refuses
             // connections.
-            machine.is_daemon_down.store(once_in(2), Ordering::Relaxed);
+            machine.is_daemon_down.store(one_in(2), Ordering::Relaxed);
             world.sim.bounce(host(victim));
         }
-        2 => cut_power(world, victim, once_in(2)),
+        2 => cut_power(world, victim, one_in(2)),
         3 => cut_all_power(world),
         5 => others().for_each(|other| world.sim.hold(host(victim), other)),
         6 => others().for_each(|other| world.sim.partition(host(victim), other)),
         7 => others().for_each(|other| world.sim.partition_oneway(host(victim), other)),
         8 => others().for_each(|other| world.sim.partition_oneway(other, host(victim))),
-        9 => world.sim.hold(host(victim), host(stage().after(victim))),
-        10 => world.sim.set_max_message_latency(Duration::from_millis(10 + below(300))),
+        9 => world.sim.hold(host(victim), host(stage().next_node(victim))),
+        10 => world.sim.set_max_message_latency(Duration::from_millis(10 + random_below(300))),
         11 => world.sim.set_fail_rate(0.01),
         12 | 13 => fail_disk(victim),
-        14 if once_in(2) => machine.flush_ms.store(HANGS_MS, Ordering::Relaxed),
-        14 => machine.flush_ms.store(10 + below(200), Ordering::Relaxed),
+        14 if one_in(2) => machine.flush_ms.store(HANGS_MS, Ordering::Relaxed),
+        14 => machine.flush_ms.store(10 + random_below(200), Ordering::Relaxed),
         15 | 16 => drop(machine.resets.fetch_add(1, Ordering::Relaxed)),
         18 | 19 if !stage().nodes().any(stays_down) && may_stay_down(victim) => {
             machine.stays_down.store(true, Ordering::Relaxed);
@@ -110,7 +110,7 @@ fn inject_fault(world: &mut World<'_>, kind: u64, victim: usize) {
         }
         4 | 17 => cut_power_of_slow_disks(world),
         _ => {
-            let secs = i64::try_from(below(7_200)).expect("the offset fits in i64") - 3_600;
+            let secs = i64::try_from(random_below(7_200)).expect("the offset fits in i64") - 3_600;
             machine.clock_skew.store(secs * 1_000_000_000, Ordering::Relaxed);
         }
     }
@@ -139,18 +139,18 @@ fn cut_power(world: &mut World<'_>, node: usize, keeps_any: bool) {
 fn cut_all_power(world: &mut World<'_>) {
     let acknowledged = || stage().acknowledged.load(Ordering::Relaxed);
     let before = acknowledged();
-    world.until(ACKNOWLEDGED_WITHIN, || acknowledged() > before);
-    let keeps_any = once_in(2);
+    world.run_until(ACKNOWLEDGED_WITHIN, || acknowledged() > before);
+    let keeps_any = one_in(2);
     stage().nodes().for_each(|node| cut_power(world, node, keeps_any));
 }
 
 /// Slows down every disk, and then cuts power to all machines at once.
 fn cut_power_of_slow_disks(world: &mut World<'_>) {
-    let flush_ms = 50 + below(300);
+    let flush_ms = 50 + random_below(300);
     stage()
         .nodes()
         .for_each(|node| stage().machines[node].flush_ms.store(flush_ms, Ordering::Relaxed));
-    world.advance(Duration::from_millis(100 + below(1_000)));
+    world.advance(Duration::from_millis(100 + random_below(1_000)));
     cut_all_power(world);
 }
 
@@ -164,23 +164,23 @@ fn crash_with_disk(world: &mut World<'_>, node: usize, disk: Disk) {
     machine.flushes_until_ms.store(0, Ordering::Relaxed);
     machine.is_disk_bad.store(false, Ordering::Relaxed);
     machine.has_ended.store(false, Ordering::Relaxed);
-    stage().note(|| format!("node {node} is down"));
+    stage().record_event(|| format!("node {node} is down"));
 }
 
 /// Makes writes or flushes fail permanently from a random point on. The process must then exit.
 fn fail_disk(node: usize) {
     let machine = &stage().machines[node];
     let disk = lock(&machine.disk);
-    let after = usize::try_from(below(12)).expect("the count fits in usize");
+    let after = usize::try_from(random_below(12)).expect("the count fits in usize");
     let call = [Call::Write, Call::Flush, Call::FlushNames]
-        [usize::try_from(below(3)).expect("the index fits in usize")];
+        [usize::try_from(random_below(3)).expect("the index fits in usize")];
     disk.files.fail(Failure { call, after, errno: Errno::IO, is_permanent: true });
     machine.is_disk_bad.store(true, Ordering::Relaxed);
 }
 
 /// Repairs the network, the disks and the clocks. Nodes that are down stay down.
 pub fn heal(world: &mut World<'_>) {
-    stage().note(|| "healed".to_owned());
+    stage().record_event(|| "healed".to_owned());
     world.sim.set_max_message_latency(LATENCY);
     world.sim.set_fail_rate(0.0);
     stage().lossy_until_ms.fetch_min(now_ms() + KEEP_ALIVE_MS, Ordering::Relaxed);
@@ -217,7 +217,7 @@ pub fn start(world: &mut World<'_>, node: usize) {
 
 /// Stops a node, either by killing its process or by cutting its power.
 pub fn stop(world: &mut World<'_>, node: usize) {
-    if once_in(2) { kill(world, node) } else { cut_power(world, node, once_in(2)) }
+    if one_in(2) { kill(world, node) } else { cut_power(world, node, one_in(2)) }
 }
 
 /// Cleans up after daemons that have exited, and carries out the operator's requests to wipe a
@@ -229,7 +229,7 @@ pub fn handle_exits_and_requests(world: &mut World<'_>) {
             stop(world, node);
         }
         let Some(request) = lock(&machine.request).take() else { continue };
-        stage().note(|| format!("operator: {request:?} {node}"));
+        stage().record_event(|| format!("operator: {request:?} {node}"));
         let was_up = is_up(world, node);
         match request {
             MachineRequest::Move => {

@@ -15,10 +15,10 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 use turmoil::net::{TcpListener, TcpStream};
 
-use crate::stage::{NODES_MAX, below, now_ms, once_in, stage};
+use crate::stage::{NODES_MAX, now_ms, one_in, random_below, stage};
 
 /// A simulated replacement for the operating system.
-pub struct Simulated;
+pub struct SimulatedOs;
 
 struct Port(Arc<TcpListener>);
 
@@ -27,8 +27,8 @@ impl Listener for Port {
         let listener = Arc::clone(&self.0);
         Box::pin(async move {
             let (stream, peer) = listener.accept().await?;
-            stage().note(|| format!("accept {peer}"));
-            Ok((Resettable::boxed(stream), peer))
+            stage().record_event(|| format!("accept {peer}"));
+            Ok((ResettableStream::boxed(stream), peer))
         })
     }
 
@@ -38,13 +38,13 @@ impl Listener for Port {
 }
 
 /// A connection that fails once its node's connections have been reset.
-struct Resettable {
+struct ResettableStream {
     inner: TcpStream,
     node: usize,
     resets: u64,
 }
 
-impl Resettable {
+impl ResettableStream {
     fn boxed(inner: TcpStream) -> Box<dyn Stream> {
         let node = stage().current().expect("only nodes have connections");
         Box::new(Self {
@@ -62,7 +62,7 @@ impl Resettable {
     }
 }
 
-impl AsyncRead for Resettable {
+impl AsyncRead for ResettableStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -72,7 +72,7 @@ impl AsyncRead for Resettable {
     }
 }
 
-impl AsyncWrite for Resettable {
+impl AsyncWrite for ResettableStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -90,7 +90,7 @@ impl AsyncWrite for Resettable {
     }
 }
 
-impl Simulation for Simulated {
+impl Simulation for SimulatedOs {
     fn connect(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             if !stage().may_dial(addr) {
@@ -99,8 +99,8 @@ impl Simulation for Simulated {
                 std::future::pending::<()>().await;
             }
             let stream = TcpStream::connect(addr).await;
-            stage().note(|| format!("dial {addr}: {}", stream.is_ok()));
-            Ok(Resettable::boxed(stream?))
+            stage().record_event(|| format!("dial {addr}: {}", stream.is_ok()));
+            Ok(ResettableStream::boxed(stream?))
         })
     }
 
@@ -120,7 +120,7 @@ impl Simulation for Simulated {
         let Some(node) = stage().current() else { return Duration::ZERO };
         let max_ms = stage().machines[node].flush_ms.load(Ordering::Relaxed);
         // Make one flush in fifty much slower, to simulate a busy disk.
-        let millis = if once_in(50) { 10 * max_ms } else { below(max_ms + 1) };
+        let millis = if one_in(50) { 10 * max_ms } else { random_below(max_ms + 1) };
         stage().machines[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
         Duration::from_millis(millis)
     }
@@ -130,7 +130,7 @@ impl Simulation for Simulated {
     }
 
     fn end(&self, code: i32) {
-        stage().note(|| format!("exits with {code}"));
+        stage().record_event(|| format!("exits with {code}"));
         if let Some(node) = stage().current() {
             let machine = &stage().machines[node];
             machine.has_ended.store(true, Ordering::Relaxed);
@@ -144,7 +144,7 @@ impl Simulation for Simulated {
 
 /// A subscriber that tracks the running node through turmoil's spans, and optionally prints the
 /// nodes' logs.
-pub struct Watcher {
+pub struct NodeSpanSubscriber {
     pub prints_logs: bool,
 }
 
@@ -171,7 +171,7 @@ impl Visit for EventText {
     }
 }
 
-impl Subscriber for Watcher {
+impl Subscriber for NodeSpanSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         if metadata.is_span() {
             return metadata.name() == "node" && metadata.target().starts_with("turmoil");

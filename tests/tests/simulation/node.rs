@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::clients;
-use crate::stage::{below, lock, stage};
+use crate::stage::{lock, random_below, stage};
 
 /// The maximum time that the operator takes to unlock a manager, in milliseconds.
 pub const UNLOCK_MS: u64 = 200;
@@ -32,9 +32,9 @@ pub async fn run_node(node: usize) -> turmoil::Result {
         return std::future::pending().await;
     }
     match start(node).await {
-        Ok(()) => clients::work(node).await,
+        Ok(()) => clients::run_client(node).await,
         Err(error) if machine.is_disk_bad.load(Ordering::Relaxed) => {
-            stage().note(|| format!("failed to start: {error}"));
+            stage().record_event(|| format!("failed to start: {error}"));
             machine.has_ended.store(true, Ordering::Relaxed);
         }
         Err(error) => stage().record_violation(format!("node {node} failed to start: {error}")),
@@ -58,9 +58,9 @@ async fn start(node: usize) -> Result<(), String> {
     remove_draft(&config.state_dir).map_err(error_chain)?;
     let daemon = Daemon::start(config, Delivery::in_memory()).await.map_err(error_chain)?;
     *lock(&stage().machines[node].process) = Some((Arc::clone(&daemon), Handle::current()));
-    stage().note(|| "started".to_owned());
+    stage().record_event(|| "started".to_owned());
     if daemon.is_locked() {
-        sleep(Duration::from_millis(below(UNLOCK_MS))).await;
+        sleep(Duration::from_millis(random_below(UNLOCK_MS))).await;
         unlock(&daemon).await?;
     }
     Ok(())
@@ -102,7 +102,7 @@ fn config(node: usize) -> Config {
         run_dir: PathBuf::from("/nowhere"),
         listen: ([0, 0, 0, 0], addr.port()).into(),
         advertise: Some(addr),
-        managers: hints(node),
+        managers: manager_addrs(node),
         limits,
         is_rootless: false,
         engine: None,
@@ -116,7 +116,7 @@ fn config(node: usize) -> Config {
 
 /// Returns a node's `--manager-addr` values. They are needed only between machines that have both
 /// changed their address, because only those can lose track of each other.
-fn hints(node: usize) -> Vec<std::net::SocketAddr> {
+fn manager_addrs(node: usize) -> Vec<std::net::SocketAddr> {
     let has_moved = |node: usize| stage().machines[node].moves.load(Ordering::Relaxed) > 0;
     let others = stage().nodes().filter(|other| *other != node && has_moved(*other));
     others.filter(|_| has_moved(node)).map(|other| stage().addr(other)).collect()

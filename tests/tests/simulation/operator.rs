@@ -13,8 +13,8 @@ use coffer_core::node::Role;
 use coffer_core::state::State;
 
 use crate::commands::Shell;
-use crate::stage::{MANAGERS_MAX, MachineRequest, below, lock, now_ms, once_in, pick, stage};
-use crate::task::{self, Outcome, pause, until};
+use crate::stage::{MANAGERS_MAX, MachineRequest, lock, now_ms, one_in, pick, random_below, stage};
+use crate::task::{self, Outcome, pause, wait_until};
 
 /// The maximum time that the operator waits for a command to finish before issuing the next one, in
 /// milliseconds.
@@ -29,15 +29,15 @@ pub struct Operator {
     pub is_active: bool,
     running: Vec<Procedure>,
     next_ms: u64,
-    notes: Notes,
+    notes: OperatorState,
 }
 
 /// The state that the operator shares between commands.
 #[derive(Clone, Default)]
-struct Notes(Rc<RefCell<NotesInner>>);
+struct OperatorState(Rc<RefCell<OperatorStateInner>>);
 
 #[derive(Default)]
-struct NotesInner {
+struct OperatorStateInner {
     /// For each node, how many promotions were requested, and how many of them succeeded.
     promotions: BTreeMap<NodeId, (u64, u64)>,
     /// The machine of a manager that is running `cluster leave --force`. It stays set until the
@@ -46,9 +46,9 @@ struct NotesInner {
 }
 
 /// Forms a cluster of managers and one worker.
-pub async fn form(managers: usize) -> Outcome {
-    until(|| stage().nodes().all(|node| stage().daemon(node).is_some())).await;
-    Shell::uninterrupted(0).init(once_in(4)).await?;
+pub async fn form_cluster(managers: usize) -> Outcome {
+    wait_until(|| stage().nodes().all(|node| stage().daemon(node).is_some())).await;
+    Shell::uninterrupted(0).init(one_in(4)).await?;
     for node in 1..=managers {
         let role = if node < managers { Role::Manager } else { Role::Worker };
         Shell::uninterrupted(node).join(0, role).await?;
@@ -63,12 +63,12 @@ impl Operator {
         if self.running.is_empty() {
             self.next_ms = self.next_ms.min(now_ms() + 100);
         }
-        if !self.is_active || now_ms() < self.next_ms || self.leaver().is_some() {
+        if !self.is_active || now_ms() < self.next_ms || self.leaving_manager().is_some() {
             return;
         }
         if let Some(procedure) = self.choose() {
             self.running.push(procedure);
-            self.next_ms = now_ms() + below(if once_in(3) { 50 } else { WAIT_MS });
+            self.next_ms = now_ms() + random_below(if one_in(3) { 50 } else { WAIT_MS });
         }
     }
 
@@ -78,7 +78,7 @@ impl Operator {
     }
 
     /// Returns the machine of a manager that may be in the middle of `cluster leave --force`.
-    pub fn leaver(&self) -> Option<usize> {
+    pub fn leaving_manager(&self) -> Option<usize> {
         self.notes.0.borrow().leaver
     }
 
@@ -96,20 +96,20 @@ impl Operator {
         let manager = pick(&managers)?;
         let worker = pick(&workers);
         // Occasionally pick a worker whose machine is gone.
-        let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
+        let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || one_in(4));
         let shell = Shell::interruptible(via_node);
         let notes = self.notes.clone();
         let is_off = |node: usize| stage().machines[node].stays_down.load(Ordering::Relaxed);
-        if stage().nodes().any(is_off) && once_in(3) {
+        if stage().nodes().any(is_off) && one_in(3) {
             // Renew keys while a manager is down, so that it misses the new ones.
             return Some(Box::pin(shell.renew(manager)));
         }
-        Some(match below(30) {
+        Some(match random_below(30) {
             0..5 => {
                 let is_empty =
                     |node: &usize| lock(&stage().machines[*node].disk).cluster().is_none();
                 let node = pick(&stage().nodes().filter(is_empty).collect::<Vec<_>>())?;
-                let role = if has_capacity && once_in(2) { Role::Manager } else { Role::Worker };
+                let role = if has_capacity && one_in(2) { Role::Manager } else { Role::Worker };
                 Box::pin(Shell::interruptible(node).join(via_node, role))
             }
             5..9 if has_capacity => Box::pin(notes.promote(shell, candidate?)),
@@ -118,11 +118,11 @@ impl Operator {
             15 => Box::pin(remove(shell, worker?)),
             16 => Box::pin(Shell::interruptible(stage().machine_of(worker?)?).leave(false)),
             17..20 => self.leave(via_node, &state)?,
-            20..23 => Box::pin(shell.renew(if once_in(4) { worker? } else { manager })),
+            20..23 => Box::pin(shell.renew(if one_in(4) { worker? } else { manager })),
             23 => Box::pin(shell.rotate_root()),
             24 | 25 => Box::pin(shell.rotate_data_key()),
             26 | 27 => match state.cluster()?.unlock_key {
-                Some(_) if once_in(2) => Box::pin(shell.rotate_unlock_key()),
+                Some(_) if one_in(2) => Box::pin(shell.rotate_unlock_key()),
                 Some(_) => Box::pin(shell.set_autolock(false)),
                 None => Box::pin(shell.set_autolock(true)),
             },
@@ -169,7 +169,7 @@ impl Operator {
     }
 }
 
-impl Notes {
+impl OperatorState {
     fn promotions(&self, id: NodeId) -> (u64, u64) {
         self.0.borrow().promotions.get(&id).copied().unwrap_or_default()
     }
@@ -185,7 +185,7 @@ impl Notes {
     async fn demote(self, shell: Shell, id: NodeId) -> Outcome {
         let (_, finished) = self.promotions(id);
         shell.set_role(id, Role::Worker).await?;
-        if once_in(2) {
+        if one_in(2) {
             return Ok(());
         }
         if self.promotions(id).0 > finished {
@@ -207,7 +207,7 @@ impl Notes {
 /// Removes a worker. Its machine is then wiped, told to leave, or left running.
 async fn remove(shell: Shell, id: NodeId) -> Outcome {
     shell.remove(id).await?;
-    match (below(3), stage().machine_of(id)) {
+    match (random_below(3), stage().machine_of(id)) {
         (0, _) => wipe(id),
         (1, Some(node)) => Shell::interruptible(node).leave(true).await?,
         _ => {}
@@ -229,6 +229,6 @@ async fn move_machine(node: usize) -> Outcome {
 
 /// Returns a shell on any manager, once one is running.
 async fn any_shell() -> Shell {
-    until(|| !stage().managers().is_empty()).await;
+    wait_until(|| !stage().managers().is_empty()).await;
     Shell::uninterrupted(pick(&stage().managers()).expect("a manager is running"))
 }

@@ -8,7 +8,7 @@ use coffer_manager::RequestContext;
 
 use crate::node::error_chain;
 use crate::run::{RECOVERED_WITHIN, World, all_applied_the_same, invariant_states_are_equal};
-use crate::stage::{below, lock, once_in, pick, shuffled, stage};
+use crate::stage::{lock, one_in, pick, random_below, shuffled, stage};
 use crate::task::call;
 use crate::{clients, faults};
 
@@ -18,7 +18,9 @@ pub fn check(world: &mut World<'_>) {
     // The absent and the restored managers together form a majority.
     let (absent, others) = managers.split_at((managers.len() - 1) / 2);
     let (witnesses, restored) = others.split_at(absent.len());
-    stage().note(|| format!("absent {absent:?}, restored {restored:?}, witnesses {witnesses:?}"));
+    stage().record_event(|| {
+        format!("absent {absent:?}, restored {restored:?}, witnesses {witnesses:?}")
+    });
     let copy_disk = |node: &usize| lock(&stage().machines[*node].disk).after_kill();
     let copies: Vec<_> = restored.iter().map(copy_disk).collect();
     absent.iter().for_each(|node| faults::stop(world, *node));
@@ -29,8 +31,8 @@ pub fn check(world: &mut World<'_>) {
         *lock(&stage().machines[*node].disk) = copy;
     }
     absent.iter().chain(restored).for_each(|node| faults::start(world, *node));
-    if !once_in(4) {
-        for round in 0..=below(3) {
+    if !one_in(4) {
+        for round in 0..=random_below(3) {
             write(world, &restored[..1], &format!("replacement-{round}"));
         }
     }
@@ -48,14 +50,14 @@ fn write(world: &mut World<'_>, managers: &[usize], name: &str) {
     let deadline = world.sim.elapsed() + RECOVERED_WITHIN;
     while world.sim.elapsed() < deadline {
         let node = pick(managers).expect("the scenario has managers");
-        let draft = clients::draft(&format!("{name}-{}", stage().next_timestamp()));
+        let draft = clients::new_secret(&format!("{name}-{}", stage().next_timestamp()));
         let creation = call(node, 5_000, async move |daemon| {
             let manager = daemon.manager().map_err(error_chain)?;
             let created =
                 manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]);
             created.await.map(drop).map_err(error_chain)
         });
-        if world.finish(RECOVERED_WITHIN, creation) == Some(Ok(())) {
+        if world.run_to_completion(RECOVERED_WITHIN, creation) == Some(Ok(())) {
             return;
         }
         world.advance(Duration::from_millis(100));

@@ -12,7 +12,7 @@ use turmoil::{Builder, Sim};
 
 use crate::clients::{self, KEYS};
 use crate::history::{self, Call};
-use crate::net::{Simulated, Watcher};
+use crate::net::{NodeSpanSubscriber, SimulatedOs};
 use crate::operator::{self, Operator};
 use crate::stage::{MANAGERS_MAX, NODES_MAX, lock, stage};
 use crate::wgl::{self, Verdict};
@@ -77,11 +77,11 @@ impl World<'_> {
 
     /// Advances simulated time by `duration`.
     pub fn advance(&mut self, duration: Duration) {
-        self.until(duration, || false);
+        self.run_until(duration, || false);
     }
 
     /// Runs until the condition holds. Returns `false` on timeout.
-    pub fn until(&mut self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    pub fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
         let end = self.sim.elapsed() + timeout;
         while self.sim.elapsed() < end {
             if condition() {
@@ -93,10 +93,14 @@ impl World<'_> {
     }
 
     /// Runs the simulation until an operator task finishes. Returns `None` on timeout.
-    pub fn finish<T>(&mut self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub fn run_to_completion<T>(
+        &mut self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         let mut work = std::pin::pin!(work);
         let mut output = None;
-        self.until(timeout, || {
+        self.run_until(timeout, || {
             output = task::poll(work.as_mut());
             output.is_some()
         });
@@ -111,7 +115,7 @@ impl World<'_> {
         timeout: Duration,
         condition: impl FnMut() -> bool,
     ) {
-        if !self.until(timeout, condition) {
+        if !self.run_until(timeout, condition) {
             stage().record_violation(format!(
                 "timed out after {timeout:?} waiting until {description}"
             ));
@@ -187,7 +191,7 @@ fn invariant_history_is_linearizable(calls: &[Call]) {
 
 /// Enables the planted bug named in the environment. Only debug builds have planted bugs.
 #[cfg(debug_assertions)]
-fn plant() {
+fn enable_planted_bug() {
     use coffer_core::planted::{Bug, plant};
     let Ok(name) = std::env::var("COFFER_PLANTED") else { return };
     plant(Bug::parse(&name).expect("COFFER_PLANTED names a bug"));
@@ -207,7 +211,7 @@ fn report_panics() {
 /// Runs the phases of the simulation in order, and stops at the first one that fails.
 fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     let ensure_sound = || lock(&stage().violations).is_empty().then_some(());
-    let formed = world.finish(FORMED_WITHIN, operator::form(managers));
+    let formed = world.run_to_completion(FORMED_WITHIN, operator::form_cluster(managers));
     if formed != Some(Ok(())) {
         stage().record_violation(format!("cannot form a cluster: {formed:?}"));
     }
@@ -273,7 +277,7 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
         let action = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
         manager.act(action).await.map(drop).map_err(node::error_chain)
     });
-    if world.finish(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
+    if world.run_to_completion(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
         stage()
             .record_violation(format!("follower {node} activated a data key that no manager has"));
     }
@@ -285,7 +289,7 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
         clients::create_twice(&*daemon.manager().map_err(node::error_chain)?).await;
         Ok(())
     });
-    world.finish(RECOVERED_WITHIN, creation);
+    world.run_to_completion(RECOVERED_WITHIN, creation);
 }
 
 /// Runs the simulation for one seed. Must be called on a new thread that has not drawn any random
@@ -293,15 +297,15 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
 pub fn run(seed: u64) -> RunResult {
     coffer_fate::make_deterministic(seed);
     #[cfg(debug_assertions)]
-    plant();
+    enable_planted_bug();
     let managers =
         usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;
     // Add one worker, and a spare machine if there is room.
     stage().set_count(NODES_MAX.min(managers + 2));
     let prints_logs = std::env::var_os("COFFER_SIM_TELL").is_some();
-    tracing::subscriber::set_global_default(Watcher { prints_logs })
+    tracing::subscriber::set_global_default(NodeSpanSubscriber { prints_logs })
         .expect("no other subscriber is set");
-    coffer_os::simulation::simulate(Box::new(Simulated));
+    coffer_os::simulation::simulate(Box::new(SimulatedOs));
     coffer_storage::home::simulate(disk::home);
     report_panics();
     let mut world = World::new(seed);
@@ -311,7 +315,8 @@ pub fn run(seed: u64) -> RunResult {
     if !lock(&stage().violations).is_empty() {
         let history_path =
             coffer_tests::scratch::failures_dir().join(format!("coffer-simulated-{seed}.txt"));
-        std::fs::write(&history_path, history::text(&calls)).expect("the history file is writable");
+        std::fs::write(&history_path, history::format_history(&calls))
+            .expect("the history file is writable");
         println!("seed {seed}: the history is in {}", history_path.display());
     }
     let (digest, lines) = stage().digest();

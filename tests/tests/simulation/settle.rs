@@ -29,7 +29,7 @@ const REPAIR_WITHIN: Duration = Duration::from_secs(10);
 
 /// Starts every machine, and checks that the cluster stabilizes.
 pub fn check(world: &mut World<'_>) {
-    stage().note(|| "settling".to_owned());
+    stage().record_event(|| "settling".to_owned());
     for node in stage().nodes() {
         stage().machines[node].stays_down.store(false, Ordering::Relaxed);
         faults::start(world, node);
@@ -37,7 +37,7 @@ pub fn check(world: &mut World<'_>) {
     let start_ms = now_ms();
     loop {
         world.advance(POLL_INTERVAL);
-        let mut pending = unsettled();
+        let mut pending = pending_changes();
         pending.extend((!world.operator.is_idle()).then(|| "a command is running".to_owned()));
         if pending.is_empty() {
             return;
@@ -45,8 +45,8 @@ pub fn check(world: &mut World<'_>) {
         if now_ms() > start_ms + SETTLED_WITHIN_MS {
             return stage().record_violation(format!("unsettled: {}", pending.join("; ")));
         }
-        if world.operator.leaver().is_none() {
-            world.finish(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
+        if world.operator.leaving_manager().is_none() {
+            world.run_to_completion(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
         }
     }
 }
@@ -57,14 +57,14 @@ fn leader() -> Option<(usize, State, RaftStatus)> {
         let manager = stage().manager(node)?;
         let view = manager.consensus().view();
         let raft = manager.consensus().raft_status();
-        let is_current = raft.leader.is_some() && *manager.consensus().leads().borrow();
+        let is_current = raft.leader.is_some() && *manager.consensus().watch_is_leader().borrow();
         is_current.then(|| (node, State::clone(&view.state), raft))
     });
     leaders.max_by_key(|(_, _, raft)| raft.term)
 }
 
 /// Returns a description of each change that has not finished yet.
-fn unsettled() -> Vec<String> {
+fn pending_changes() -> Vec<String> {
     let Some((_, state, raft)) = leader() else { return vec!["no leader".to_owned()] };
     let mut pending = Vec::new();
     for record in state.nodes() {
@@ -99,7 +99,7 @@ fn unsettled() -> Vec<String> {
 }
 
 fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
-    let member = leader.of_node(record.id.as_str());
+    let member = leader.member_by_node_id(record.id.as_str());
     let is_working = match record.role {
         Role::Manager => daemon.manager().is_ok_and(|manager| {
             let raft_id = manager.membership().raft_id;
@@ -123,7 +123,7 @@ async fn repair(is_late: bool) -> Outcome {
         let Some((id, daemon)) = lock(&stage().machines[node].id).zip(stage().daemon(node)) else {
             continue;
         };
-        let is_voter = raft.of_node(id.as_str()).is_some_and(|member| member.is_voter);
+        let is_voter = raft.member_by_node_id(id.as_str()).is_some_and(|member| member.is_voter);
         let must_leave = match state.node(id) {
             None => raft.applied_index == raft.last_index,
             Some(_) => is_late && !is_voter && is_stranded(&daemon, &state, &raft),
@@ -165,7 +165,7 @@ fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
 /// Returns whether a non-voter has no way, by design, to discover the current managers.
 fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     let find_voter = |id: &str, addr: &str| {
-        leader.of_node(id).filter(|member| member.is_voter && member.addr == addr)
+        leader.member_by_node_id(id).filter(|member| member.is_voter && member.addr == addr)
     };
     if let Some(worker) = daemon.worker() {
         // Every manager that the worker knew has moved or was replaced.

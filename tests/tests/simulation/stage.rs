@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 
 use crate::disk::Disk;
 use crate::history::Call;
-use crate::voters::Ledger;
+use crate::voters::MembershipHistory;
 
 /// The maximum number of managers that the simulated operator tries to create.
 pub const MANAGERS_MAX: usize = 5;
@@ -72,7 +72,7 @@ pub enum MachineRequest {
 }
 
 /// The number of connection attempts, keyed by source node and destination address.
-type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
+type DialCounts = BTreeMap<(Option<usize>, SocketAddr), u64>;
 
 /// The shared state of one run.
 #[derive(Default)]
@@ -84,7 +84,7 @@ pub struct Stage {
     pub calls: Mutex<Vec<Call>>,
     /// The invariant violations found so far.
     pub violations: Mutex<Vec<String>>,
-    pub ledger: Mutex<Ledger>,
+    pub ledger: Mutex<MembershipHistory>,
     /// Every unlock key that the operator was shown, oldest first.
     pub unlock_keys: Mutex<Vec<String>>,
     /// Handles to the tasks that run the operator's calls to the daemons.
@@ -106,7 +106,7 @@ pub struct Stage {
     /// milliseconds.
     pub lossy_until_ms: AtomicU64,
     /// The current simulated second, and the connection attempts made during that second.
-    dials: Mutex<(u64, Dials)>,
+    dials: Mutex<(u64, DialCounts)>,
     trace: Mutex<Trace>,
     prints_logs: bool,
 }
@@ -160,13 +160,13 @@ impl Stage {
     }
 
     /// Returns the index of the machine after `node`, wrapping around to the first machine.
-    pub fn after(&self, node: usize) -> usize {
+    pub fn next_node(&self, node: usize) -> usize {
         (node + 1) % self.count()
     }
 
     /// Returns the index of a random machine.
     pub fn random_node(&self) -> usize {
-        usize::try_from(below(self.count() as u64)).expect("the index fits in usize")
+        usize::try_from(random_below(self.count() as u64)).expect("the index fits in usize")
     }
 
     /// Returns the node that the simulator is currently executing.
@@ -175,7 +175,7 @@ impl Stage {
     }
 
     /// Adds an event to the trace. Two runs with the same seed must produce identical traces.
-    pub fn note(&self, describe: impl FnOnce() -> String) {
+    pub fn record_event(&self, describe: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
             coffer_fate::now() / 1_000,
@@ -203,7 +203,7 @@ impl Stage {
 
     /// Records an invariant violation.
     pub fn record_violation(&self, message: String) {
-        self.note(|| format!("WRONG: {message}"));
+        self.record_event(|| format!("WRONG: {message}"));
         lock(&self.violations).push(message);
     }
 
@@ -260,26 +260,27 @@ impl Stage {
     /// Returns a machine whose manager believes that it is the leader.
     pub fn leader(&self) -> Option<usize> {
         self.nodes().find(|node| {
-            self.manager(*node).is_some_and(|manager| *manager.consensus().leads().borrow())
+            self.manager(*node)
+                .is_some_and(|manager| *manager.consensus().watch_is_leader().borrow())
         })
     }
 }
 
 /// Returns a random number less than `bound`.
-pub fn below(bound: u64) -> u64 {
-    coffer_fate::number() % bound
+pub fn random_below(bound: u64) -> u64 {
+    coffer_fate::next_random() % bound
 }
 
 /// Returns a random item.
 pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
-    let index = coffer_fate::number().checked_rem(items.len() as u64)?;
+    let index = coffer_fate::next_random().checked_rem(items.len() as u64)?;
     Some(items[usize::try_from(index).expect("the index fits in usize")].clone())
 }
 
 /// Returns the items in a random order.
 pub fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
-    items.sort_by_cached_key(|_| coffer_fate::number());
+    items.sort_by_cached_key(|_| coffer_fate::next_random());
     items
 }
 
@@ -289,8 +290,8 @@ pub fn now_ms() -> u64 {
 }
 
 /// Returns `true` with a probability of `1 / times`.
-pub fn once_in(times: u64) -> bool {
-    below(times) == 0
+pub fn one_in(times: u64) -> bool {
+    random_below(times) == 0
 }
 
 /// Returns a hash of the bytes, for the trace.

@@ -23,14 +23,14 @@ pub fn poll<T>(task: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Option<T> 
 }
 
 /// Waits for a condition.
-pub async fn until(mut condition: impl FnMut() -> bool) {
+pub async fn wait_until(mut condition: impl FnMut() -> bool) {
     poll_fn(|_| if condition() { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
 /// Waits for simulated time to pass.
 pub async fn pause(millis: u64) {
     let end = now_ms() + millis;
-    until(|| now_ms() >= end).await;
+    wait_until(|| now_ms() >= end).await;
 }
 
 /// Spawns `work` as a task on the runtime of a node's daemon.
@@ -57,7 +57,7 @@ where
     let call = spawn(node, work)?;
     let end = now_ms() + limit_ms;
     lock(&stage().commands).push(call.abort_handle());
-    until(|| call.is_finished() || now_ms() >= end).await;
+    wait_until(|| call.is_finished() || now_ms() >= end).await;
     if !call.is_finished() {
         return Err("abandoned".to_owned());
     }

@@ -11,7 +11,7 @@ type VoterSet = BTreeSet<u64>;
 
 /// A record of the Raft memberships seen in any manager's log.
 #[derive(Default)]
-pub struct Ledger {
+pub struct MembershipHistory {
     /// The highest index that any manager has applied.
     applied: u64,
     /// The newest membership known to be committed, and every later one, each with its log index.
@@ -24,7 +24,7 @@ pub struct Ledger {
     changes: u64,
 }
 
-impl Ledger {
+impl MembershipHistory {
     fn record(&mut self, node: usize, raft: &RaftStatus) {
         self.last_indexes[node] = raft.last_index;
         let index = raft.membership_index;
@@ -41,7 +41,7 @@ impl Ledger {
             self.memberships.retain(|other| other.0 > self.applied || *other == membership);
         }
         if !self.memberships.contains(&membership) {
-            stage().note(|| format!("membership {membership:?} of {:?}", self.locations));
+            stage().record_event(|| format!("membership {membership:?} of {:?}", self.locations));
             self.memberships.insert(membership);
             self.changes += 1;
         }

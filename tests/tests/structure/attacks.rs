@@ -8,12 +8,12 @@ use crate::tree::{assert_none, read, rust_files};
 fn tests_named_in_the_attack_list_exist() {
     let text = read("docs/attacks.md");
     let rows = text.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
-    assert_exist("docs/attacks.md", rows.flat_map(|(_, cells)| quoted(cells)).collect());
+    assert_exist("docs/attacks.md", rows.flat_map(|(_, cells)| quoted_test_names(cells)).collect());
 }
 
 #[test]
 fn tests_named_in_security_md_exist() {
-    assert_exist("SECURITY.md", read("SECURITY.md").lines().flat_map(quoted).collect());
+    assert_exist("SECURITY.md", read("SECURITY.md").lines().flat_map(quoted_test_names).collect());
 }
 
 #[track_caller]
@@ -25,7 +25,7 @@ fn assert_exist(document: &str, mut names: Vec<String>) {
 }
 
 /// Returns the backticked words that look like test names.
-fn quoted(text: &str) -> Vec<String> {
+fn quoted_test_names(text: &str) -> Vec<String> {
     let quoted = text.split('`').skip(1).step_by(2);
     let names = quoted.filter(|name| {
         let is_name =

@@ -10,7 +10,7 @@ use std::process::Command;
 use coffer_tests::binaries::source_tree;
 use coffer_tests::packages;
 
-use crate::manifests::{BUILT_WITH, dependencies, product};
+use crate::manifests::{BUILT_WITH, dependencies, product_packages};
 use crate::tree::{assert_none, read};
 
 /// Crates that would add a second TLS or crypto library.
@@ -53,13 +53,17 @@ const ALLOWED_DUPLICATES: &[(&str, &str)] = &[
 type Id = (String, String);
 
 /// Every package in the lock file, with its dependencies.
-struct Lock(BTreeMap<Id, Vec<String>>);
+struct Lockfile(BTreeMap<Id, Vec<String>>);
 
-impl Lock {
+impl Lockfile {
     fn read() -> Self {
         let text = read("Cargo.lock");
         let packages = text.split("[[package]]").skip(1);
-        Self(packages.map(|package| (id_of(package), dependency_entries(package))).collect())
+        Self(
+            packages
+                .map(|package| (parse_package_id(package), dependency_entries(package)))
+                .collect(),
+        )
     }
 
     /// Resolves a dependency entry, which is a name followed by a version if the name is ambiguous.
@@ -76,9 +80,10 @@ impl Lock {
     }
 
     /// Returns every package that the product is built from.
-    fn built(&self) -> BTreeSet<Id> {
+    fn built_packages(&self) -> BTreeSet<Id> {
         let mut built = BTreeSet::new();
-        let mut pending: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
+        let mut pending: Vec<Id> =
+            product_packages().iter().map(|(name, _)| self.resolve(name)).collect();
         while let Some(id) = pending.pop() {
             let entries = self.0[&id].iter().filter(|entry| is_built_with(&id.0, entry));
             let next: Vec<Id> = entries.map(|entry| self.resolve(entry)).collect();
@@ -96,7 +101,7 @@ fn field<'a>(package: &'a str, name: &str) -> &'a str {
     line.and_then(|rest| rest.strip_suffix('"')).expect("every package has this field")
 }
 
-fn id_of(package: &str) -> Id {
+fn parse_package_id(package: &str) -> Id {
     (field(package, "name").to_owned(), field(package, "version").to_owned())
 }
 
@@ -110,7 +115,7 @@ fn dependency_entries(package: &str) -> Vec<String> {
 /// Returns whether `entry` is a normal or build dependency of `package`. This is always true for
 /// third-party crates.
 fn is_built_with(package: &str, entry: &str) -> bool {
-    let Some((_, dir)) = product().into_iter().find(|(name, _)| name == package) else {
+    let Some((_, dir)) = product_packages().into_iter().find(|(name, _)| name == package) else {
         return true;
     };
     let manifest = read(&format!("{dir}/Cargo.toml"));
@@ -121,7 +126,7 @@ fn is_built_with(package: &str, entry: &str) -> bool {
 
 #[test]
 fn no_banned_crate_is_built() {
-    let built = Lock::read().built();
+    let built = Lockfile::read().built_packages();
     assert!(built.len() > 50, "only {} packages were found", built.len());
     let banned = built.iter().filter(|(name, _)| BANNED_CRATES.contains(&name.as_str()));
     assert_none(
@@ -132,7 +137,7 @@ fn no_banned_crate_is_built() {
 
 #[test]
 fn duplicate_crate_versions_have_a_reason() {
-    let built = Lock::read().built();
+    let built = Lockfile::read().built_packages();
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, version) in &built {
         versions.entry(name).or_default().push(version);

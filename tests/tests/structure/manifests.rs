@@ -93,7 +93,7 @@ fn members() -> Vec<String> {
 }
 
 /// Returns the name and directory of each product package.
-pub(crate) fn product() -> Vec<(String, String)> {
+pub(crate) fn product_packages() -> Vec<(String, String)> {
     let with_name = |dir: String| {
         let manifest = read(&format!("{dir}/Cargo.toml"));
         let (_, name) = manifest.split_once("\nname = \"").unwrap();
@@ -109,7 +109,7 @@ fn packages_import_only_from_lower_layers() {
         let index = LAYERS.iter().position(|layer| layer.contains(&dir));
         index.unwrap_or_else(|| panic!("{dir} is not assigned to a layer"))
     };
-    let product = product();
+    let product = product_packages();
     let mut findings = Vec::new();
     for (package, dir) in &product {
         for name in dependencies(&read(&format!("{dir}/Cargo.toml")), BUILT_WITH) {

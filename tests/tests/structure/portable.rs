@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::manifests::{BUILT_WITH, dependencies, product};
+use crate::manifests::{BUILT_WITH, dependencies, product_packages};
 use crate::tree::{assert_none, read};
 
 /// Crates that Coffer uses only on Linux.
@@ -21,7 +21,7 @@ const GLIBC_SECTION: &str = r#"[target.'cfg(target_env = "gnu")'.dependencies]"#
 
 #[test]
 fn portable_client_needs_no_linux_only_crates() {
-    let product = product();
+    let product = product_packages();
     let mut required = BTreeSet::new();
     let mut pending = vec!["coffer-ctl".to_owned()];
     while let Some(name) = pending.pop() {

@@ -21,7 +21,7 @@ mod snapshots;
 pub mod tls_tools;
 mod tokens;
 
-use coffer_tests::cluster::{id, listed, voters};
+use coffer_tests::cluster::{id, listed_status, voters};
 use coffer_tests::{Daemon, Node, wait_until};
 use prost::Message;
 
@@ -37,7 +37,9 @@ fn wait_settled(nodes: &[Node]) {
     for node in nodes {
         let node_id = id(node);
         wait_until("all managers are voters", || voters(node) == nodes.len());
-        wait_until("all nodes are ready", || listed(&nodes[0], &node_id).starts_with("Ready"));
+        wait_until("all nodes are ready", || {
+            listed_status(&nodes[0], &node_id).starts_with("Ready")
+        });
     }
 }
 
@@ -47,7 +49,7 @@ fn assert_serving(nodes: &[&Node], daemons: &mut [&mut Daemon], name: &str) {
         assert!(!daemon.has_exited(), "a manager exited:\n{}", daemon.log());
     }
     wait_until("a write succeeds", || {
-        let run = nodes[0].coffer_reading(&["config", "create", name, "-"], b"value");
+        let run = nodes[0].coffer_with_input(&["config", "create", name, "-"], b"value");
         run.code == Some(0) || run.stderr.contains("already exists")
     });
     for node in nodes {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use coffer_tests::{Node, Run, binaries, wait_until};
 use rustix::process::Signal;
 
-use crate::hostile::kib;
+use crate::hostile::proc_status_kib;
 
 /// Throwaway age keys, used only by tests.
 pub(crate) const IDENTITY: &str =
@@ -20,7 +20,7 @@ const OTHER_IDENTITY: &str =
     "AGE-SECRET-KEY-1PYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSTFVYXW";
 const REFUSED: &str = "cannot open the backup: ";
 
-fn file(node: &Node, name: &str, bytes: &[u8]) -> String {
+fn write_file(node: &Node, name: &str, bytes: &[u8]) -> String {
     let path = node.scratch().path(name);
     fs::write(&path, bytes).unwrap();
     text(&path)
@@ -38,7 +38,7 @@ pub(crate) fn save(node: &Node, name: &str) -> PathBuf {
 
 /// Runs a backup command that must fail without output, and returns its error.
 #[track_caller]
-fn refusal(node: &Node, verb: &str, key: &str, file: &str) -> String {
+fn run_expecting_error(node: &Node, verb: &str, key: &str, file: &str) -> String {
     let run = node.coffer(&["backup", verb, "-i", key, file]);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");
     run.stderr
@@ -67,9 +67,10 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let old = Node::for_test();
     let new = Node::for_test();
     let daemon = old.start_cluster();
-    old.secret("pw", b"first");
-    old.coffer_reading(&["secret", "rotate", "pw", "-"], b"a secret that comes back").assert_ok();
-    old.coffer_reading(&["config", "create", "motd", "-"], b"a config").assert_ok();
+    old.create_secret("pw", b"first");
+    old.coffer_with_input(&["secret", "rotate", "pw", "-"], b"a secret that comes back")
+        .assert_ok();
+    old.coffer_with_input(&["config", "create", "motd", "-"], b"a config").assert_ok();
     let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--secret"];
     let script = format!(
         "cat /run/secrets/pw /run/secrets/old; echo; exec sleep 1000; : {}",
@@ -91,7 +92,7 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
         !contains(b"a secret that comes back") && !contains(b"motd"),
         "the backup should be encrypted"
     );
-    let key = file(&new, "key.txt", IDENTITY.as_bytes());
+    let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
     let backup = text(&backup);
 
     let new_daemon = new.start();
@@ -106,13 +107,13 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
 
     assert_eq!(output_of(&new, &["config", "inspect", "motd"]), config);
     assert_eq!(output_of(&new, &versions_args), secret);
-    new.logs_with("web", "a secret that comes backfirst");
+    new.wait_for_logs("web", "a secret that comes backfirst");
     assert_eq!(output_of(&new, &["node", "ls", "-q"]).lines().count(), 1);
     let new_token = output_of(&new, &["cluster", "join-token", "-q", "manager"]);
     assert_ne!(new_token, token, "tokens are new");
     assert_eq!(new_token.split('-').nth(2), token.split('-').nth(2), "the root is the same");
     new.coffer(&["backup", "restore", "-i", &key, &backup])
-        .refused_by_daemon("This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.");
+        .assert_refused_by_daemon("This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.");
 
     let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).assert_ok();
     wait_until("the audit log records the save", || calls(&old).contains("Backup/Save"));
@@ -120,11 +121,11 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
 
     // The restored cluster behaves like any other. It accepts writes, survives a restart and can be
     // backed up.
-    new.secret("more", b"more");
+    new.create_secret("more", b"more");
     new_daemon.stop();
     let new_daemon = new.start();
     assert_eq!(output_of(&new, &["config", "inspect", "motd"]), config);
-    new.logs_with("web", "a secret that comes backfirst");
+    new.wait_for_logs("web", "a secret that comes backfirst");
     save(&new, "again.age");
     new_daemon.stop();
     daemon.stop();
@@ -137,12 +138,13 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let new = Node::for_test();
     let daemon = old.start_cluster();
     for n in 0..3 {
-        old.coffer_reading(&["config", "create", &format!("c{n}"), "-"], &[n; 100_000]).assert_ok();
+        old.coffer_with_input(&["config", "create", &format!("c{n}"), "-"], &[n; 100_000])
+            .assert_ok();
     }
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
-    let key = file(&new, "key.txt", IDENTITY.as_bytes());
-    let other_key = file(&new, "other.txt", OTHER_IDENTITY.as_bytes());
+    let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
+    let other_key = write_file(&new, "other.txt", OTHER_IDENTITY.as_bytes());
     let new_daemon = new.start();
     let before = dir_contents(&new.state_dir());
 
@@ -169,20 +171,20 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     cases.extend((1..=bytes.len() >> 16).map(|n| ("cut", bytes[..n << 16].to_vec())));
     assert!(cases.len() > 10, "the backup should span several chunks");
     for (case, bytes) in cases {
-        let path = file(&new, "damaged.age", &bytes);
+        let path = write_file(&new, "damaged.age", &bytes);
         for verb in ["verify", "restore"] {
-            let output = refusal(&new, verb, &key, &path);
+            let output = run_expecting_error(&new, verb, &key, &path);
             assert!(output.contains(REFUSED), "{case}: {verb}: {output}");
         }
     }
-    let output = refusal(&new, "restore", &other_key, &text(&backup));
+    let output = run_expecting_error(&new, "restore", &other_key, &text(&backup));
     assert!(output.contains("wrong identity or passphrase"), "{output}");
     assert_eq!(dir_contents(&new.state_dir()), before, "nothing was touched");
     let info = new.coffer(&["node", "ls"]);
     assert!(info.stderr.contains("not a swarm manager"), "{info:?}");
 
     // Restoring into an existing cluster also fails. The empty node still accepts a valid backup.
-    let output = refusal(&old, "restore", &key, &text(&backup));
+    let output = run_expecting_error(&old, "restore", &key, &text(&backup));
     assert!(output.contains("already part of a swarm"), "{output}");
     assert_eq!(old.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
     new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).assert_ok();
@@ -207,25 +209,25 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     };
     let (old_token, addr) = join_args(&first);
     second.coffer(&["cluster", "join", "--token", &old_token, &addr]).assert_ok();
-    first.secret("pw", b"value");
+    first.create_secret("pw", b"value");
     // A follower's backup includes every write that any manager has acknowledged.
-    let pass_file = file(&new, "pass.txt", b"a passphrase of some length\n");
+    let pass_file = write_file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
     let output =
         second.coffer(&["backup", "save", "--passphrase-file", &pass_file, &path]).assert_ok();
     assert!(output.contains("1 secret,") && output.contains("2 nodes"), "{output}");
     let new_daemon = new.start();
-    let wrong_file = file(&new, "wrong.txt", b"another passphrase\n");
+    let wrong_file = write_file(&new, "wrong.txt", b"another passphrase\n");
     let run = new.coffer(&["backup", "verify", "--passphrase-file", &wrong_file, &path]);
     assert!(run.stderr.contains("wrong identity or passphrase"), "{run:?}");
-    let key = file(&new, "key.txt", IDENTITY.as_bytes());
-    let output = refusal(&new, "verify", &key, &path);
+    let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
+    let output = run_expecting_error(&new, "verify", &key, &path);
     assert!(output.contains("encrypted with a passphrase"), "{output}");
     new.coffer(&["backup", "restore", "--passphrase-file", &pass_file, &path]).assert_ok();
 
     // The old cluster keeps running. Neither cluster knows about the other.
     assert_eq!(new.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1);
-    first.secret("later", b"value");
+    first.create_secret("later", b"value");
     assert_eq!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
     let (token, addr) = join_args(&new);
     second.coffer(&["cluster", "leave", "--force"]).assert_ok();
@@ -247,12 +249,12 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
 fn save_waits_for_a_slow_key_derivation() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let pass_file = file(&node, "pass.txt", b"a passphrase of some length\n");
+    let pass_file = write_file(&node, "pass.txt", b"a passphrase of some length\n");
     let path = text(&node.scratch().path("cluster.age"));
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     let mut save = node.coffer_command(&["backup", "save", "--passphrase-file", &pass_file, &path]);
     let save = save.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    wait_until("scrypt is running", || kib(&daemon, "VmHWM") > before + (64 << 10));
+    wait_until("scrypt is running", || proc_status_kib(&daemon, "VmHWM") > before + (64 << 10));
     // Pause the daemon for longer than the client's default timeout.
     daemon.signal(Signal::STOP);
     std::thread::sleep(Duration::from_secs(32));
@@ -269,7 +271,7 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     let [key, backup] = ["key.txt", "cluster.age"].map(|name| text(&node.scratch().path(name)));
     let client = binaries::install(&binaries::coffer(), node.scratch());
     let mut without_daemon = node.coffer_at(&client, &["backup", "keygen", &key]);
-    let keygen = Run::of(without_daemon.env("PATH", ""), b"");
+    let keygen = Run::execute(without_daemon.env("PATH", ""), b"");
     assert_eq!(keygen.code, Some(0), "{keygen:?}");
     assert!(keygen.stderr.contains(&key), "{keygen:?}");
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
@@ -277,7 +279,7 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     let output = node.coffer(&["backup", "verify", "-i", &key, &backup]).assert_ok();
     assert!(output.contains("Verified    intact"), "{output}");
     node.coffer(&["backup", "keygen", &key])
-        .refused(&format!("{key} already exists; nothing was saved"));
+        .assert_refused(&format!("{key} already exists; nothing was saved"));
     // When the private key goes to stdout, the public key goes to stderr.
     let piped = node.coffer(&["backup", "keygen", "-"]);
     assert!(piped.stdout.contains("\nAGE-SECRET-KEY-1"), "stdout should contain the private key");
@@ -291,7 +293,7 @@ fn invalid_save_request_writes_no_file() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let path = text(&node.scratch().path("cluster.age"));
-    let short_file = file(&node, "short.txt", b"short\n");
+    let short_file = write_file(&node, "short.txt", b"short\n");
     for (args, expected) in [
         (vec!["-r", "age1nonsense"], "recipient 1 is not an age public key"),
         (vec!["--passphrase-file", &short_file], "at least 12 bytes"),
@@ -304,7 +306,7 @@ fn invalid_save_request_writes_no_file() {
     }
     save(&node, "cluster.age");
     let run = node.coffer(&["backup", "save", "-r", RECIPIENT, &path]);
-    run.refused(&format!("{path} already exists; nothing was saved"));
+    run.assert_refused(&format!("{path} already exists; nothing was saved"));
     daemon.stop();
     // A node that is not in a cluster has nothing to save.
     let empty = Node::for_test();

@@ -34,14 +34,14 @@ fn secret_names_follow_swarm_rules() {
     let before = contents(&node);
     let too_long = "n".repeat(65);
     for name in ["a\\b", "a b", "-a", "a-", ".a", "_", "a\n", "\u{e9}", "a:b", too_long.as_str()] {
-        let run = node.coffer_reading(&["secret", "create", "--", name, "-"], b"value");
-        run.refused_by_daemon(BAD_NAME);
+        let run = node.coffer_with_input(&["secret", "create", "--", name, "-"], b"value");
+        run.assert_refused_by_daemon(BAD_NAME);
     }
-    let run = node.coffer_reading(&["secret", "create", "", "-"], b"value");
-    run.refused_by_daemon("name must be provided");
+    let run = node.coffer_with_input(&["secret", "create", "", "-"], b"value");
+    run.assert_refused_by_daemon("name must be provided");
     assert_eq!(contents(&node), before);
     for name in ["a", "A.b_c-D9", &"n".repeat(64)] {
-        node.secret(name, b"value");
+        node.create_secret(name, b"value");
     }
     daemon.stop();
 }
@@ -51,11 +51,11 @@ fn secret_names_follow_swarm_rules() {
 fn name_conflicts_are_case_insensitive() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"value");
+    node.create_secret("db", b"value");
     let before = contents(&node);
     for name in ["db", "DB", "Db"] {
-        let run = node.coffer_reading(&["secret", "create", name, "-"], b"other");
-        run.refused_by_daemon(&format!("secret {name} already exists"));
+        let run = node.coffer_with_input(&["secret", "create", name, "-"], b"other");
+        run.assert_refused_by_daemon(&format!("secret {name} already exists"));
     }
     assert_eq!(contents(&node), before);
     daemon.stop();
@@ -67,20 +67,20 @@ fn value_sizes_follow_swarm_limits() {
     let daemon = node.start_cluster();
     let before = contents(&node);
     let create = |source: &str, value: &[u8]| {
-        node.coffer_reading(&["secret", "create", "value", source], value)
+        node.coffer_with_input(&["secret", "create", "value", source], value)
     };
-    create("-", b"").refused("error reading from STDIN: data is empty");
+    create("-", b"").assert_refused("error reading from STDIN: data is empty");
     let empty = node.scratch().file("empty", b"").display().to_string();
-    create(&empty, b"").refused(&format!("error reading from {empty}: data is empty"));
+    create(&empty, b"").assert_refused(&format!("error reading from {empty}: data is empty"));
     for size in [512_000, 600_000, 3_000_000] {
         let value = vec![b'x'; size];
-        create("-", &value).refused(BAD_SIZE);
+        create("-", &value).assert_refused(BAD_SIZE);
         let file = node.scratch().file("large", &value).display().to_string();
-        create(&file, b"").refused(BAD_SIZE);
+        create(&file, b"").assert_refused(BAD_SIZE);
     }
     assert_eq!(contents(&node), before);
     for (name, size) in [("least", 1), ("most", 511_999)] {
-        node.secret(name, &vec![b'x'; size]);
+        node.create_secret(name, &vec![b'x'; size]);
     }
     assert_eq!(sizes_in_a_task(&node), "1\n511999\n");
     daemon.stop();
@@ -89,8 +89,8 @@ fn value_sizes_follow_swarm_limits() {
 /// Returns the sizes of the two secrets as a task sees them.
 fn sizes_in_a_task(node: &Node) -> String {
     let script = "for f in least most; do cat /run/secrets/$f | wc -c; done; echo done";
-    node.service("sizes", &["least", "most"], script);
-    let (out, _) = node.logs_with("sizes", "done");
+    node.create_service("sizes", &["least", "most"], script);
+    let (out, _) = node.wait_for_logs("sizes", "done");
     let numbers = out.lines().filter_map(|line| line.split_once("    | ").map(|(_, text)| text));
     numbers.filter(|text| *text != "done").map(|text| format!("{text}\n")).collect()
 }
@@ -101,14 +101,15 @@ fn unreadable_file_errors_name_the_file() {
     let daemon = node.start_cluster();
     let before = contents(&node);
     let create = |file: &str| node.coffer(&["secret", "create", "value", file]);
-    create("no-such-file")
-        .refused("error reading from no-such-file: open no-such-file: no such file or directory");
+    create("no-such-file").assert_refused(
+        "error reading from no-such-file: open no-such-file: no such file or directory",
+    );
     let dir = node.scratch().dir().display().to_string();
-    create(&dir).refused(&format!("error reading from {dir}: read {dir}: is a directory"));
+    create(&dir).assert_refused(&format!("error reading from {dir}: read {dir}: is a directory"));
     let message = "secret file is required: pass a file name, or '-' for standard input";
-    node.coffer(&["secret", "create", "value"]).refused(message);
+    node.coffer(&["secret", "create", "value"]).assert_refused(message);
     // The argument after the name is always a file, never the value.
-    create("the value itself").refused(
+    create("the value itself").assert_refused(
         "error reading from the value itself: open the value itself: no such file or directory",
     );
     assert_eq!(contents(&node), before);
@@ -119,13 +120,13 @@ fn unreadable_file_errors_name_the_file() {
 fn not_found_errors_match_swarm() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("there", b"value");
+    node.create_secret("there", b"value");
     let before = contents(&node);
     for verb in
         [&["secret", "rm"][..], &["service", "rm"], &["service", "ps"], &["service", "logs"]]
     {
         let run = node.coffer(&[verb, &["missing"]].concat());
-        run.refused_by_daemon(&format!("{} missing not found", verb[0]));
+        run.assert_refused_by_daemon(&format!("{} missing not found", verb[0]));
     }
     for kind in ["secret", "service"] {
         let run = node.coffer(&[kind, "inspect", "missing"]);
@@ -135,7 +136,7 @@ fn not_found_errors_match_swarm() {
     }
     let create_args =
         ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
-    node.coffer(&create_args).refused("secret not found: missing");
+    node.coffer(&create_args).assert_refused("secret not found: missing");
     assert_eq!(contents(&node), before);
     // The existing secret is removed even though the other one is missing.
     let run = node.coffer(&["secret", "rm", "missing", "there"]);
@@ -148,7 +149,7 @@ fn not_found_errors_match_swarm() {
 fn service_validation_follows_swarm_rules() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let before = contents(&node);
     let long_name = "n".repeat(64);
     for (args, text) in [
@@ -171,7 +172,7 @@ fn service_validation_follows_swarm_rules() {
         &[&["service", "create", "-d", "--name", "web"], &duplicate_args[..], &["--", "true"]]
             .concat(),
     );
-    run.refused("duplicate secret target for pw not allowed");
+    run.assert_refused("duplicate secret target for pw not allowed");
     assert_eq!(contents(&node), before);
     daemon.stop();
 }
@@ -215,10 +216,10 @@ fn commands_before_init_explain_what_to_do() {
 fn second_init_is_rejected_with_swarms_error() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let before = contents(&node);
     for args in [&["cluster", "init"][..], &["cluster", "init", "--advertise-addr", "192.0.2.1"]] {
-        node.coffer(args).refused_by_daemon(
+        node.coffer(args).assert_refused_by_daemon(
             "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and \
              join another one.",
         );
@@ -238,7 +239,8 @@ fn init_with_invalid_address_creates_no_cluster() {
         ),
         ("0.0.0.0", "advertise address must be reachable by other nodes, not \"0.0.0.0\""),
     ] {
-        node.coffer(&["cluster", "init", "--advertise-addr", address]).refused_by_daemon(text);
+        node.coffer(&["cluster", "init", "--advertise-addr", address])
+            .assert_refused_by_daemon(text);
     }
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["cluster", "init"]).assert_ok();
@@ -252,12 +254,14 @@ fn unprivileged_user_is_denied_with_a_hint() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
-    let (coffer, _) = binaries::installed(node.scratch());
+    node.create_secret("pw", b"value");
+    let (coffer, _) = binaries::install_binaries(node.scratch());
     for args in [&["secret", "ls"][..], &["secret", "rm", "pw"], &["cluster", "init"]] {
-        let run =
-            Run::of(node.coffer_at(&coffer, args).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"");
-        run.refused(&format!(
+        let run = Run::execute(
+            node.coffer_at(&coffer, args).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID),
+            b"",
+        );
+        run.assert_refused(&format!(
             "cannot reach cofferd at unix://{}: permission denied; run this as root, or join the \
              'coffer' group and log in again",
             node.socket().display()

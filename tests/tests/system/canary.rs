@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use coffer_tests::processes::with_argument;
+use coffer_tests::processes::find_by_argument;
 use coffer_tests::{Daemon, Node, Scratch, wait_until};
 
 use search::Marker;
@@ -59,11 +59,11 @@ impl Drop for StopWatcher<'_> {
 fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
     let daemon = start_with_trace_logs(node, format);
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("by-stdin", markers[0].text().as_bytes());
+    node.create_secret("by-stdin", markers[0].text().as_bytes());
     // Put the input file in a separate directory, which is not searched for leaks.
     let input_dir = Scratch::new();
     let file = input_dir.file("value", markers[1].text().as_bytes()).display().to_string();
-    node.coffer(&["secret", "create", "by-file", &file]).word();
+    node.coffer(&["secret", "create", "by-file", &file]).assert_ok_trimmed();
     assert_no_leaks(node, markers, "after creating");
     read_in_task(node, markers);
     assert_no_leaks(node, markers, "while a task has it");
@@ -78,7 +78,9 @@ fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
     node.coffer(&["service", "rm", "reader"]).assert_ok();
     node.coffer(&["secret", "rm", "by-stdin", "by-file"]).assert_ok();
     let name = node.scratch().name();
-    wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
+    wait_until("the task is gone", || {
+        find_by_argument(name).iter().all(|pid| *pid == daemon.pid())
+    });
     assert_no_leaks(node, markers, "after removing");
     assert!(daemon.log().contains("cluster created"), "there is a log to search");
     daemon.stop();
@@ -91,9 +93,9 @@ fn read_in_task(node: &Node, markers: &[Marker; 2]) {
         "cat /run/secrets/by-stdin; echo; cat /run/secrets/by-file; echo; exec sleep 1000; : {}",
         node.scratch().name()
     );
-    node.service("reader", &["by-stdin", "by-file"], &script);
+    node.create_service("reader", &["by-stdin", "by-file"], &script);
     for marker in markers {
-        let (out, _) = node.logs_with("reader", marker.text());
+        let (out, _) = node.wait_for_logs("reader", marker.text());
         assert!(marker.is_in(out.as_bytes()));
     }
 }
@@ -111,7 +113,7 @@ fn assert_no_leaks(node: &Node, markers: &[Marker], when: &str) {
 fn leak_search_finds_every_encoding() {
     let scratch = Scratch::new();
     let marker = Marker::new();
-    for (index, form) in marker.forms().iter().enumerate() {
+    for (index, form) in marker.encodings().iter().enumerate() {
         // Place the marker after a run of zeros and across a block boundary, as it might be in a
         // log file.
         let mut content = vec![0; 3 * 4096 - 7 + index];
@@ -124,11 +126,11 @@ fn leak_search_finds_every_encoding() {
         assert_eq!(matches.len(), 0, "a different marker should not match");
     }
     let (matches, searched) = search::files_with(std::slice::from_ref(&marker), scratch.dir());
-    assert_eq!((matches.len(), searched), (marker.forms().len(), marker.forms().len()));
-    processes_are_searched(&marker);
+    assert_eq!((matches.len(), searched), (marker.encodings().len(), marker.encodings().len()));
+    assert_processes_are_searched(&marker);
 }
 
-fn processes_are_searched(marker: &Marker) {
+fn assert_processes_are_searched(marker: &Marker) {
     let find = || search::processes_with(std::slice::from_ref(marker));
     let mut by_argument = Command::new("sh");
     by_argument.args(["-c", &format!("read line; : {}", marker.text())]);

@@ -12,25 +12,25 @@ use coffer_tests::Node;
 
 /// Asserts that an error names the file and an offset.
 #[track_caller]
-fn assert_names(refusal: &str, file: &str, case: &str) {
+fn assert_names_file_and_offset(refusal: &str, file: &str, case: &str) {
     assert!(refusal.contains(file), "{case}: the file is not named: {refusal}");
     assert!(refusal.contains("offset "), "{case}: no offset is named: {refusal}");
 }
 
 /// Returns the cluster directory.
-fn cluster(node: &Node) -> PathBuf {
+fn cluster_dir(node: &Node) -> PathBuf {
     node.state_dir().join("cluster")
 }
 
 /// Returns a stopped node that has run three times, so that its log has three segments.
 fn stopped_cluster() -> Node {
     // Keep segments small, because each start reads them in full.
-    let node = Node::for_test().with_log_segments_of(64 << 10);
+    let node = Node::for_test().with_log_segment_size(64 << 10);
     node.start_cluster().stop();
     for run in 0..2 {
         let daemon = node.start();
         for count in 0..4 {
-            node.secret(&format!("s-{run}-{count}"), &vec![b'v'; 1 + 900 * count]);
+            node.create_secret(&format!("s-{run}-{count}"), &vec![b'v'; 1 + 900 * count]);
         }
         daemon.stop();
     }
@@ -38,5 +38,5 @@ fn stopped_cluster() -> Node {
 }
 
 fn read(node: &Node, name: &str) -> Vec<u8> {
-    fs::read(cluster(node).join(name)).unwrap()
+    fs::read(cluster_dir(node).join(name)).unwrap()
 }

@@ -59,8 +59,9 @@ fn secret_lifecycle_survives_a_daemon_kill() {
 
 fn create_two_secrets(node: &Node) -> [String; 2] {
     let file = node.scratch().file("value", b"from a file").display().to_string();
-    let file_id = node.coffer(&["secret", "create", "-l", "env=prod", "by-file", &file]).word();
-    let stdin_id = node.secret("by-stdin", b"from standard input");
+    let file_id =
+        node.coffer(&["secret", "create", "-l", "env=prod", "by-file", &file]).assert_ok_trimmed();
+    let stdin_id = node.create_secret("by-stdin", b"from standard input");
     let ids = [file_id, stdin_id];
     for id in &ids {
         let is_id = id.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase());
@@ -96,7 +97,7 @@ fn read_secrets_in_task(node: &Node) {
         node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     assert!(output.contains("overall progress: 1 out of 1 tasks"), "{output}");
     assert!(output.trim_end().ends_with("converged"), "{output}");
-    let (out, err) = node.logs_with("web", "done");
+    let (out, err) = node.wait_for_logs("web", "done");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
     let expected = ["by-file", "pw", "from a file", "from standard input", "404", "done"];
@@ -111,17 +112,17 @@ fn read_secrets_in_task(node: &Node) {
 fn assert_used_secrets_cannot_be_removed(node: &Node) {
     for name in ["by-file", "by-stdin"] {
         let text = format!("secret '{name}' is in use by the following service: web");
-        node.coffer(&["secret", "rm", name]).refused_by_daemon(&text);
+        node.coffer(&["secret", "rm", name]).assert_refused_by_daemon(&text);
     }
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 2);
 }
 
 fn remove_service_and_secrets(node: &Node) {
-    assert_eq!(node.coffer(&["service", "rm", "web"]).word(), "web");
-    node.coffer(&["service", "ps", "web"]).refused_by_daemon("service web not found");
+    assert_eq!(node.coffer(&["service", "rm", "web"]).assert_ok_trimmed(), "web");
+    node.coffer(&["service", "ps", "web"]).assert_refused_by_daemon("service web not found");
     let name = node.scratch().name();
     let task_pids =
-        || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
+        || coffer_tests::processes::find_by_argument(&format!("exec sleep 1000; : {name}"));
     wait_until("the task is gone", || task_pids().is_empty());
     assert_eq!(
         node.coffer(&["secret", "rm", "by-file", "by-stdin"]).assert_ok(),
@@ -176,7 +177,7 @@ fn failure_to_lock_memory_is_logged() {
     let daemon = Daemon::start(&node, shell);
     assert!(daemon.log().contains("memory cannot be locked"), "{}", daemon.log());
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     assert_eq!(daemon.log().matches("the memlock limit is used up").count(), 1);
     daemon.stop();
 }
@@ -194,10 +195,10 @@ fn group_created_after_startup_gets_socket_access() {
     shell.args(["--mount", "sh", "-c", script]).arg(&groups);
     shell.arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
-    let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
+    let (coffer, _) = coffer_tests::binaries::install_binaries(node.scratch());
     let status_error = || {
         let mut command = node.coffer_at(&coffer, &["status"]);
-        Run::of(command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"").stderr
+        Run::execute(command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"").stderr
     };
     assert!(status_error().contains("permission denied"), "{}", status_error());
     std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{UNPRIVILEGED_UID}:\n")).unwrap();
@@ -211,7 +212,7 @@ fn group_created_after_startup_gets_socket_access() {
 fn leave_keeps_only_the_files_listed_in_help() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     node.coffer(&["cluster", "leave", "--force"]).assert_ok();
     let entries = std::fs::read_dir(node.state_dir()).unwrap().flatten();
     let remaining = entries.map(|entry| entry.file_name().into_string().unwrap());

@@ -57,7 +57,7 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     let joined = engine.join(&engine.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
     let id = wait_for("the engine is listed", || worker(&node));
-    cluster::wait_listed(&node, &id, "Ready");
+    cluster::wait_for_listed_status(&node, &id, "Ready");
     assert_eq!(engine.swarm()["NodeID"], id.as_str());
     let record = inspect(&node, &id);
     let description = &record["Description"];
@@ -69,7 +69,7 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     // The engine follows a root CA rotation like any other node.
     let rotation = node.coffer(&["cluster", "ca", "--rotate"]);
     assert!(rotation.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotation:?}");
-    cluster::wait_listed(&node, &id, "Ready");
+    cluster::wait_for_listed_status(&node, &id, "Ready");
     let kinds = node.coffer(&["cluster", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
     let output = node.coffer(&["node", "renew", &id]).assert_ok();
@@ -110,14 +110,14 @@ fn an_engine_renews_its_certificate() {
     let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
     let id = wait_for("the engine is listed", || worker(&node));
-    cluster::wait_listed(&node, &id, "Ready");
+    cluster::wait_for_listed_status(&node, &id, "Ready");
     let expiry = || inspect(&node, &id)["CertificateExpiry"].as_u64().unwrap_or_default();
     let first_expiry = expiry();
     faketime::step(&node, 0);
     wait_until("the engine has a newer certificate", || {
         expiry() > first_expiry + 70 * DAY.unsigned_abs()
     });
-    cluster::wait_listed(&node, &id, "Ready");
+    cluster::wait_for_listed_status(&node, &id, "Ready");
 }
 
 /// A script that prints its secret and configs, and exits on SIGTERM.
@@ -134,20 +134,20 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
     let id = wait_for("the engine is listed", || worker(&node));
-    cluster::wait_listed(&node, &id, "Ready");
-    node.secret("pw", b"one");
-    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").assert_ok();
+    cluster::wait_for_listed_status(&node, &id, "Ready");
+    node.create_secret("pw", b"one");
+    node.coffer_with_input(&["config", "create", "conf", "-"], b"port=1").assert_ok();
     let template = ["config", "create", "--template-driver", "golang", "plain", "-"];
-    node.coffer_reading(&template, b"{{if secret `pw`}}plain{{end}}").assert_ok();
+    node.coffer_with_input(&template, b"{{if secret `pw`}}plain{{end}}").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
     let create_args = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
     let args = [&create_args[..], &grants, &[image, "sh", "-c", READER]].concat();
     wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
-    node.logs_with("web", "reads one port=1 plain web");
+    node.wait_for_logs("web", "reads one port=1 plain web");
     wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    node.logs_with("web", "reads two port=1 plain web");
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.wait_for_logs("web", "reads two port=1 plain web");
     let running_count = || {
         let is_running = |container: &Value| container["State"] == "running";
         containers(&engine).into_iter().filter(is_running).count()
@@ -162,12 +162,12 @@ fn engine_runs_services_and_replaces_tasks_on_secret_rotation() {
     )
     .assert_ok();
     wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
-    node.logs_with("code", "last words");
+    node.wait_for_logs("code", "last words");
     // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
     // produced it.
     let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
     node.coffer(&[&create_once[..], &quoted].concat()).assert_ok();
-    node.logs_with("quoted", "{{.Task.ID}}");
+    node.wait_for_logs("quoted", "{{.Task.ID}}");
     let bomb = "A={{$a := `0123456789`}}{{range 30}}{{$a = print $a $a}}{{end}}";
     node.coffer(&[&create_once[..], &["bomb", "-e", bomb, image, "true"]].concat()).assert_ok();
     wait_until("the manager rejects the template", || {

@@ -57,7 +57,7 @@ fn faketime_shifts_a_single_process_clock() {
 }
 
 /// Returns how long to inject faults: `COFFER_FAULTS_MINUTES` if it is set, or else `default`.
-fn length(default: Duration) -> Duration {
+fn fault_duration(default: Duration) -> Duration {
     let minutes = std::env::var("COFFER_FAULTS_MINUTES").ok();
     let minutes =
         minutes.map(|text| text.parse::<u64>().expect("COFFER_FAULTS_MINUTES is a number"));
@@ -66,7 +66,7 @@ fn length(default: Duration) -> Duration {
 
 fn run<const COUNT: usize>(test: &str, default: Duration) {
     needs::root();
-    let length = length(default);
+    let length = fault_duration(default);
     let seed = SeededRng::seed();
     println!(
         "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --ignored --nocapture",
@@ -104,7 +104,8 @@ fn check_history(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u6
     if !problems.is_empty() {
         let history_path: PathBuf =
             coffer_tests::scratch::failures_dir().join(format!("coffer-{test}-{seed}.txt"));
-        std::fs::write(&history_path, history::text(calls)).expect("the history file is writable");
+        std::fs::write(&history_path, history::format_history(calls))
+            .expect("the history file is writable");
         problems.truncate(20);
         panic!("seed {seed}, history in {}:\n{}", history_path.display(), problems.join("\n"));
     }

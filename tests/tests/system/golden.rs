@@ -79,7 +79,7 @@ fn format_1_state_directory_is_fully_readable() {
             audit: coffer_audit::Settings::default(),
         };
         let manager = Manager::open(state_dir.dir(), limits).await.unwrap().unwrap();
-        manager.consensus().lead().await.unwrap();
+        manager.consensus().wait_until_leader().await.unwrap();
         assert_eq!(
             objects(&manager, Class::Secret),
             [
@@ -118,12 +118,12 @@ fn the_newest_format_has_a_golden_directory() {
     }
     assert!(!dir.exists(), "{NEWEST} already exists; a new format needs a new directory");
     let node = Node::for_test();
-    fill(&node.with_log_segments_of(64 << 10), &dir);
+    fill(&node.with_log_segment_size(64 << 10), &dir);
 }
 
 fn fill(node: &Node, dir: &Path) {
     let daemon = node.start_cluster();
-    let run = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).assert_ok();
+    let run = |args: &[&str], input: &[u8]| node.coffer_with_input(args, input).assert_ok();
     let create_args =
         ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
     run(&create_args, b"one");

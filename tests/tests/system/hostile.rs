@@ -13,7 +13,7 @@ use std::fs;
 use coffer_tests::{Daemon, Node};
 
 /// Returns a field of `/proc/PID/status`, in KiB.
-pub(crate) fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
+pub(crate) fn proc_status_kib(daemon: &Daemon<'_>, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
     let line =
         status.lines().find_map(|line| line.strip_prefix(field)).expect("the field is present");
@@ -23,6 +23,6 @@ pub(crate) fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
 /// Asserts that the daemon still accepts writes and has not panicked.
 #[track_caller]
 fn assert_still_serving(node: &Node, daemon: &Daemon<'_>, name: &str) {
-    node.secret(name, b"value");
+    node.create_secret(name, b"value");
     assert!(!daemon.log().contains("panicked"), "{}", daemon.log());
 }

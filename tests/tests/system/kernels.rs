@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use coffer_tests::processes::first_with_argument;
+use coffer_tests::processes::find_oldest_by_argument;
 use coffer_tests::supervisor::kill_daemon;
 use coffer_tests::{Daemon, Node, binaries, needs, packages, wait_for, wait_until};
 
@@ -22,7 +22,7 @@ pub(crate) fn run_in_guest(test: &str) {
     needs::ignored_by_default("QEMU");
     // The guest's root must be able to read this host's files.
     needs::root();
-    let mut guest = packages::online(&binaries::source_tree().join("tests/vm/run"));
+    let mut guest = packages::command_with_network(&binaries::source_tree().join("tests/vm/run"));
     guest.env("COFFER_VM_CACHE", packages::downloads()).env("COFFER_VM_CLOCK", "instructions");
     guest.arg("6.1").arg(std::env::current_exe().unwrap());
     let output = guest.args(["--include-ignored", "--exact", test]).output().unwrap();
@@ -38,7 +38,7 @@ fn opens_are_authorized_across_rotation_and_daemon_restart() {
     let node = Node::for_test();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let tasks = ISOLATIONS.map(|isolation| start_reader(&node, isolation, isolation, "one"));
     let readable = tasks.map(|pid| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_ok());
     assert_eq!(readable, [false, false, true], "the host's root, in {ISOLATIONS:?}");
@@ -51,9 +51,9 @@ fn opens_are_authorized_across_rotation_and_daemon_restart() {
     }
 
     kill_daemon(&node);
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for (service, pid) in ISOLATIONS.into_iter().zip(tasks) {
-        node.logs_with(service, "reads two");
+        node.wait_for_logs(service, "reads two");
         assert_eq!(reader(&node, service), pid, "{service} was restarted:\n{}", supervisor.log());
     }
     wait_until("the audit says that the crash may have lost records", || {
@@ -70,12 +70,12 @@ fn start_reader(node: &Node, name: &str, isolation: &str, value: &str) -> u32 {
     let script = format!("{READER} # {}", marker(node, name));
     let create_args = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
     node.coffer(&[&create_args[..], &[isolation, "--", "sh", "-c", &script]].concat()).assert_ok();
-    node.logs_with(name, &format!("reads {value}"));
+    node.wait_for_logs(name, &format!("reads {value}"));
     reader(node, name)
 }
 
 fn reader(node: &Node, service: &str) -> u32 {
-    wait_for("the task", || first_with_argument(&marker(node, service))).pid
+    wait_for("the task", || find_oldest_by_argument(&marker(node, service))).pid
 }
 
 fn marker(node: &Node, service: &str) -> String {

@@ -20,18 +20,18 @@ const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can 
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
-fn key_in(output: &str) -> String {
+fn extract_unlock_key(output: &str) -> String {
     let line = output.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
     format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {output:?}")))
 }
 
 /// Enables autolock and returns the key. Any notes from the daemon go to stderr.
 #[track_caller]
-fn lock(node: &Node) -> String {
+fn enable_autolock(node: &Node) -> String {
     let run = node.coffer(&["cluster", "update", "--autolock=true"]);
     assert_eq!(run.code, Some(0), "{run:?}");
     assert!(run.stdout.starts_with("Cluster updated.\nTo unlock a cluster manager"), "{run:?}");
-    key_in(&run.stdout)
+    extract_unlock_key(&run.stdout)
 }
 
 /// Submits an unlock key, after waiting for the delay that the daemon imposes following a wrong
@@ -39,7 +39,7 @@ fn lock(node: &Node) -> String {
 fn try_unlock(node: &Node, key: &str) -> Run {
     let mut last_run = None;
     wait_until("another key may be tried", || {
-        let run = node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes());
+        let run = node.coffer_with_input(&["cluster", "unlock"], format!("{key}\n").as_bytes());
         let is_early = run.stderr.contains("was tried a moment ago");
         last_run = Some(run);
         !is_early
@@ -61,7 +61,7 @@ fn lock_version(node: &Node) -> Option<u32> {
     DiskKey::lock_version(&disk_key_file(node)).expect("the file is intact")
 }
 
-fn parsed(key: &str) -> UnlockKey {
+fn parse_unlock_key(key: &str) -> UnlockKey {
     UnlockKey::parse(key).unwrap_or_else(|_| panic!("not an unlock key"))
 }
 

@@ -27,7 +27,7 @@ use coffer_tests::{Node, needs};
 
 use journal::Journal;
 use machine::{Machine, Vote};
-use writers::Writes;
+use writers::WriteTracker;
 
 const NODES: usize = 5;
 /// The number of commands to run in CI. The same number of faults is injected.
@@ -47,7 +47,7 @@ fn majority_accepts_writes_during_random_commands_and_faults() {
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
     let seed = SeededRng::seed();
     println!("repeat with: COFFER_SEED={seed} COFFER_OPERATIONS={size} .ci/long operations");
-    let writes = Writes::default();
+    let writes = WriteTracker::default();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop_guard = StopOnDrop(&is_over);
@@ -64,7 +64,7 @@ fn majority_accepts_writes_during_random_commands_and_faults() {
 /// The nodes under test, and what their operator knows about them.
 struct Cluster<'a> {
     machines: Vec<Machine<'a>>,
-    writes: &'a Writes,
+    writes: &'a WriteTracker,
     random: SeededRng,
     journal: Journal,
     /// A file that collects the output of autolock commands. A restart may need an unlock key
@@ -90,7 +90,7 @@ struct Episode {
 
 impl<'a> Cluster<'a> {
     /// Forms a cluster of three managers and a worker. The last node does not join.
-    fn form(nodes: &'a [Node], writes: &'a Writes, seed: u64) -> Self {
+    fn form(nodes: &'a [Node], writes: &'a WriteTracker, seed: u64) -> Self {
         let mut cluster = Self {
             machines: nodes.iter().map(Machine::new).collect(),
             writes,
@@ -101,10 +101,10 @@ impl<'a> Cluster<'a> {
         };
         cluster.start_all();
         let first = &nodes[0];
-        first.coffer(&["cluster", "init"]).succeeded();
+        first.coffer(&["cluster", "init"]).assert_success();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
             coffer_tests::cluster::join(node, first, &coffer_tests::cluster::token(first, role))
-                .succeeded();
+                .assert_success();
         }
         cluster
     }
@@ -218,7 +218,7 @@ impl<'a> Cluster<'a> {
     /// Starts or resumes a machine, and unlocks it.
     fn start(&mut self, index: usize) {
         if !self.machines[index].is_running() {
-            self.journal.note(&format!("start {index}"));
+            self.journal.log(&format!("start {index}"));
             self.machines[index].start(&self.printed_keys);
         }
     }

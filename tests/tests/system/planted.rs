@@ -20,11 +20,11 @@ const FOUND_WITHIN: Duration = Duration::from_secs(60);
 type Verdict = Result<(), String>;
 
 /// A factory for nodes that run with one planted bug, or none.
-struct Planted {
+struct NodeFactory {
     bug: Option<&'static str>,
 }
 
-impl Planted {
+impl NodeFactory {
     /// Returns how long to watch for a violation. If no bug is enabled, returns the shorter
     /// duration `baseline`, because there is nothing to find.
     fn watch_duration(&self, baseline: Duration) -> Duration {
@@ -35,7 +35,7 @@ impl Planted {
         let node = Node::for_test();
         let environment: Vec<(&str, &str)> =
             self.bug.iter().map(|bug| ("COFFER_PLANTED", *bug)).collect();
-        node.running(binaries::cofferd(), &environment).accepting_panics(self.bug.is_some())
+        node.with_program(binaries::cofferd(), &environment).accepting_panics(self.bug.is_some())
     }
 
     fn nodes<const COUNT: usize>(&self) -> [Node; COUNT] {
@@ -43,18 +43,18 @@ impl Planted {
     }
 
     fn disk(&self, node: &Node) -> BadDisk {
-        BadDisk::under(node)
+        BadDisk::mount_for(node)
     }
 }
 
 /// Runs a check once without a bug, and once with each of `bugs`.
-fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
+fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&NodeFactory) -> Verdict) {
     needs::planted_bugs();
     needs::root();
     needs::fuse();
     for bug in std::iter::once(None).chain(bugs.iter().copied().map(Some)) {
         let start = Instant::now();
-        let verdict = run(&Planted { bug });
+        let verdict = run(&NodeFactory { bug });
         let elapsed = start.elapsed();
         match (bug, verdict) {
             (None, verdict) => {

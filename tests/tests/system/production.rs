@@ -22,7 +22,7 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, programs};
 
-use crate::engine::volumes::node_beside;
+use crate::engine::volumes::node_for_engine;
 use clients::Clients;
 use cluster::Cluster;
 use commands::Operation;
@@ -47,8 +47,8 @@ fn mixed_workloads_survive_faults_and_a_restore() {
     let hosts = Hosts::for_test(NODES);
     let engines = Engine::start_many(if minutes == 0 { 1 } else { 2 });
     let node = |index: usize| {
-        let node = engines.get(index).map_or_else(Node::for_test, node_beside);
-        node.on_host(&hosts, index).with_log_segments_of(SEGMENT_BYTES)
+        let node = engines.get(index).map_or_else(Node::for_test, node_for_engine);
+        node.on_host(&hosts, index).with_log_segment_size(SEGMENT_BYTES)
     };
     let nodes: Vec<Node> = (0..NODES).map(node).collect();
     let path = programs::install(nodes[0].scratch(), &["bao", "consul"]);
@@ -105,8 +105,8 @@ fn run_phases(cluster: &mut Cluster, samples: &mut Samples, length: Duration) {
             thread::sleep(CALM);
         }
         let minute = start.elapsed().as_secs() / 60;
-        let usage = samples.take(cluster);
-        cluster.journal.note(&format!("minute {minute}: {}; {usage}", cluster.clients.summary()));
+        let usage = samples.sample_processes(cluster);
+        cluster.journal.log(&format!("minute {minute}: {}; {usage}", cluster.clients.summary()));
     }
     cluster.is_steady = false;
 }

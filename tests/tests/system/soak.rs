@@ -28,7 +28,7 @@ const WRITERS: usize = 16;
 const SEGMENT_BYTES: u32 = 64 << 10;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn length() -> Duration {
+fn soak_duration() -> Duration {
     let minutes = std::env::var("COFFER_SOAK_MINUTES").ok();
     let minutes = minutes.map(|text| text.parse::<u64>().expect("COFFER_SOAK_MINUTES is a number"));
     minutes.map_or(SHORT, |minutes| Duration::from_secs(60 * minutes).max(SHORT))
@@ -68,9 +68,9 @@ fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, write_co
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
-    let length = length();
+    let length = soak_duration();
     let nodes = nodes::<3>();
-    let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT_BYTES));
+    let nodes = nodes.map(|node| node.with_log_segment_size(SEGMENT_BYTES));
     let mut daemons = form(&nodes);
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);

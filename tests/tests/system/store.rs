@@ -15,7 +15,7 @@ fn lines(node: &Node, args: &[&str]) -> Vec<String> {
 }
 
 /// Returns each version's number, the services that hold it and their task count, newest first.
-fn holders_of(node: &Node, secret: &str) -> Vec<String> {
+fn version_holders(node: &Node, secret: &str) -> Vec<String> {
     lines(node, &["secret", "versions", "--format", "{{.Version}} {{.HeldBy}} {{.Tasks}}", secret])
 }
 

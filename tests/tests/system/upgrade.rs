@@ -17,7 +17,7 @@ use coffer_tests::{Daemon, Node, binaries, cluster, needs, wait_for, wait_until}
 
 use crate::access::people::words;
 use crate::backup::{IDENTITY, RECIPIENT};
-use fleet::{Build, Fleet, MANAGERS, Orphans, WORKER};
+use fleet::{Build, Fleet, KillDaemonsOnDrop, MANAGERS, WORKER};
 use load::Load;
 
 #[test]
@@ -37,7 +37,7 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
         assert!(!comparison.unwrap().success(), "COFFER_UPGRADE_FROM contains this build");
     }
     let nodes = nodes.map(|node| old.provision(node));
-    let _orphans = Orphans(&nodes);
+    let _orphans = KillDaemonsOnDrop(&nodes);
     let mut fleet = Fleet::form(&nodes, &old);
     let load = Load::prepare(&fleet, &reader, is_long);
 
@@ -47,7 +47,7 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
         load.start(scope, [&old, &new], &is_over);
         load.wait_for_progress();
         let backup = Backup::save(&nodes[0], &old);
-        roll(&mut fleet, &load, [&old, &new]);
+        run_rolling_upgrade(&mut fleet, &load, [&old, &new]);
         backup
     });
     load.check(&fleet);
@@ -65,7 +65,7 @@ fn rolling_upgrade_loses_no_read_task_or_write() {
 }
 
 /// Upgrades every node. One manager and the worker are also downgraded along the way.
-fn roll<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
+fn run_rolling_upgrade<'a>(fleet: &mut Fleet<'a>, load: &Load<'_>, builds: [&'a Build; 2]) {
     let [old, new] = builds;
     let follower = (fleet.elect(old) + 1) % MANAGERS;
     fleet.reload(follower, new);
@@ -110,7 +110,10 @@ fn assert_serves(
         for (writer, reader) in [(old, new), (new, old)] {
             let name = random_name();
             writer.coffer(manager, &format!("secret create {name} -"), &name).assert_ok();
-            assert_eq!(reader.coffer(manager, &format!("secret read {name}"), "").word(), name);
+            assert_eq!(
+                reader.coffer(manager, &format!("secret read {name}"), "").assert_ok_trimmed(),
+                name
+            );
         }
     }
     fleet.rotate_data_key();
@@ -137,7 +140,7 @@ impl Backup {
 
     fn assert_restores(&self, build: &Build) {
         let node = build.provision(Node::for_test());
-        let _orphans = Orphans(std::slice::from_ref(&node));
+        let _orphans = KillDaemonsOnDrop(std::slice::from_ref(&node));
         let supervisor = Daemon::start(&node, node.supervisor());
         let key = node.scratch().file("key.txt", IDENTITY.as_bytes());
         let run = |line: &str| build.coffer(&node, line, "").assert_ok();
@@ -145,7 +148,7 @@ impl Backup {
         assert_eq!(run("secret read kept"), "from before");
         let configs = run(Self::LIST);
         assert_eq!(self.configs.lines().find(|name| !configs.contains(name)), None);
-        let task = load::Task::under(&supervisor);
+        let task = load::Task::wait_for_reader(&supervisor);
         let value = run("secret read a");
         wait_until("the restored service reads its secret", || task.round() == value.parse().ok());
         supervisor.stop();

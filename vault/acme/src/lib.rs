@@ -25,11 +25,11 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const REPLAY_NONCE: HeaderName = HeaderName::from_static("replay-nonce");
 
 /// A gRPC service that makes calls on behalf of one client.
-pub type Calls = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+pub type GrpcService = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 /// Serves a request for a path below `/acme/`. `origin` is the `https://HOST` that the client used,
 /// or `None` if that is not one of this server's names.
-pub async fn serve(calls: Calls, origin: Option<String>, request: Request) -> Response {
+pub async fn serve(calls: GrpcService, origin: Option<String>, request: Request) -> Response {
     let Some(base) = origin.map(|origin| origin + "/acme") else {
         let detail = "this server is not known by that name. An admin can add it: coffer cluster update --api-name NAME";
         return Problem::new("unauthorized", 403, detail).response("");
@@ -50,7 +50,7 @@ pub async fn serve(calls: Calls, origin: Option<String>, request: Request) -> Re
 }
 
 async fn route(
-    client: &mut AcmeClient<Calls>,
+    client: &mut AcmeClient<GrpcService>,
     base: &str,
     request: Request,
 ) -> Result<Response, Problem> {

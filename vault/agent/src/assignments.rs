@@ -11,14 +11,14 @@ use coffer_core::service::task::TaskState;
 use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::TaskReport;
 use coffer_core::time::Timestamp;
-use coffer_manager::client::wire::{nanos_of, port_to};
+use coffer_manager::client::wire::{encode_port, period_to_nanos};
 use coffer_memory::Guarded;
 use coffer_proto::swarmkit::assignment::Item;
 use coffer_proto::swarmkit::assignment_change::AssignmentAction;
 use coffer_proto::swarmkit::assignments_message::Type;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use coffer_proto::swarmkit::{self, AssignedValue};
-use coffer_service_spec::message::task_of_bytes;
+use coffer_service_spec::message::decode_task_bytes;
 use coffer_service_spec::volume_report::encode_volume_report;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -36,14 +36,14 @@ pub struct AssignmentUpdate {
 }
 
 /// The stream of this node's assignments from a manager.
-pub struct Assignments {
+pub struct AssignmentStream {
     stream: Streaming<swarmkit::AssignmentsMessage>,
     /// The sequence marker of the last message received. The next incremental message must refer to
     /// it.
     reached: String,
 }
 
-impl Assignments {
+impl AssignmentStream {
     pub fn new(stream: Streaming<swarmkit::AssignmentsMessage>) -> Self {
         Self { stream, reached: String::new() }
     }
@@ -67,14 +67,14 @@ impl Assignments {
                 None => return Err(parse_error()),
                 Some(Item::Task(task)) => {
                     let id = TaskId::parse(&task.id).map_err(|_| parse_error())?;
-                    let task = is_present.then(|| assignment_from(&task)).transpose()?;
+                    let task = is_present.then(|| decode_assignment(&task)).transpose()?;
                     update.tasks.push((id, task));
                     continue;
                 }
                 Some(Item::Secret(value)) => (Class::Secret, value),
                 Some(Item::Config(value)) => (Class::Config, value),
             };
-            update.values.push(value_from(class, value, is_present)?);
+            update.values.push(decode_assigned_value(class, value, is_present)?);
         }
         Ok(update)
     }
@@ -84,12 +84,12 @@ fn parse_error() -> Status {
     Status::internal("cannot parse the task assignments from the manager")
 }
 
-fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
+fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let parse_state = |number| TaskState::from_number(number).ok_or_else(parse_error);
     let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
-    let spec = spec.and_then(|bytes| task_of_bytes(bytes).ok()).map(Arc::new);
+    let spec = spec.and_then(|bytes| decode_task_bytes(bytes).ok()).map(Arc::new);
     let annotations = task.service_annotations.clone().unwrap_or_default();
     let service_name = annotations.name;
     let slot = task.slot;
@@ -115,7 +115,7 @@ fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
     })
 }
 
-fn value_from(
+fn decode_assigned_value(
     class: Class,
     value: AssignedValue,
     is_present: bool,
@@ -136,7 +136,7 @@ fn value_from(
     let content = Guarded::filled(data.len(), |bytes| bytes.copy_from_slice(&data));
     let content = content.map_err(|error| Status::resource_exhausted(error.to_string()))?;
     let timestamp = value.meta.unwrap_or_default().created_at;
-    let created_at = Timestamp::from_nanos(nanos_of(timestamp));
+    let created_at = Timestamp::from_nanos(period_to_nanos(timestamp));
     Ok((key, Some(Value { created_at, is_template, content: Arc::new(content) })))
 }
 
@@ -149,7 +149,7 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub(crate) async fn report(&mut self, reports: &[TaskReport]) -> Result<(), Status> {
-        let updates = reports.iter().map(update_to).collect();
+        let updates = reports.iter().map(encode_update).collect();
         let session_id = self.session_id.clone();
         let request =
             swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None };
@@ -171,7 +171,7 @@ impl Reporter {
     }
 }
 
-fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
+fn encode_update(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
     let held_versions = report.held.iter().flatten();
     let container = status.container.as_ref();
@@ -189,7 +189,7 @@ fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
                 exit_code: status.exit_code.unwrap_or(0),
             }),
             port_status: container.map(|container| swarmkit::PortStatus {
-                ports: container.ports.iter().copied().map(port_to).collect(),
+                ports: container.ports.iter().copied().map(encode_port).collect(),
             }),
         }),
         coffer_held: held_versions

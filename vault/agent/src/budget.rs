@@ -79,16 +79,16 @@ impl Budget {
     }
 
     /// Returns the bytes reserved for the output of finished tasks.
-    pub(super) fn for_ended(&self) -> usize {
+    pub(super) fn finished_task_reserve(&self) -> usize {
         self.bytes / ENDED_SHARE
     }
 
     /// Creates an empty charge for a task. The charge counts against the service's team or, if it
     /// has no team, against the first word of the service's name.
-    pub(super) fn open(&self, team: &str, service: &str) -> Charge {
+    pub(super) fn new_charge(&self, team: &str, service: &str) -> Charge {
         let first_word = || service.split(['-', '_', '.']).next().unwrap_or_default();
         let prefix = if team.is_empty() { first_word() } else { team }.to_ascii_lowercase();
-        let queues = self.queues.of(prefix.clone(), || {
+        let queues = self.queues.get_or_create(prefix.clone(), || {
             let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
             Queues {
                 turn: Semaphore::new(1),
@@ -106,16 +106,16 @@ impl Charge {
 
     /// Waits behind the team's other tasks, and yields to other teams. This way, a team with
     /// thousands of tasks delays another team's rotation by one step instead of thousands.
-    pub(super) async fn take_turn(&self) {
+    pub(super) async fn wait_for_turn(&self) {
         let _turn = self.queues.turn.acquire().await;
         tokio::task::yield_now().await;
     }
 
     /// Waits until the team may start another task. The task counts as starting until the permit is
     /// dropped.
-    pub(super) async fn begin_start(&self) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn acquire_start_permit(&self) -> Option<SemaphorePermit<'_>> {
         let permit = self.queues.starts.acquire().await.ok();
-        self.take_turn().await;
+        self.wait_for_turn().await;
         permit
     }
 
@@ -124,7 +124,8 @@ impl Charge {
         let used = &mut *self.budget.used.lock();
         let total = self.budget.bytes;
         let prefix_used = used.get(&self.prefix).copied().unwrap_or(0);
-        let free = (total - self.budget.for_ended()).saturating_sub(used.values().sum());
+        let free =
+            (total - self.budget.finished_task_reserve()).saturating_sub(used.values().sum());
         let free = free.min((total / PREFIX_SHARE).saturating_sub(prefix_used));
         let extra = bytes.saturating_sub(self.bytes.load(Ordering::Relaxed));
         if extra > free {
@@ -136,7 +137,7 @@ impl Charge {
     }
 
     /// Charges for a task that is already running, even if that exceeds the budget.
-    pub(super) fn force(&self, bytes: usize) {
+    pub(super) fn force_charge(&self, bytes: usize) {
         self.add(&mut self.budget.used.lock(), bytes);
     }
 
@@ -185,10 +186,11 @@ mod tests {
         let budget = Budget::new(0);
         let finished = Arc::new(AtomicUsize::new(0));
         let run = async |charge: Charge, finished: Arc<AtomicUsize>| {
-            charge.take_turn().await;
+            charge.wait_for_turn().await;
             finished.fetch_add(1, Ordering::Relaxed)
         };
-        let step = |service| tokio::spawn(run(budget.open("", service), Arc::clone(&finished)));
+        let step =
+            |service| tokio::spawn(run(budget.new_charge("", service), Arc::clone(&finished)));
         (0..1_000).for_each(|_| drop(step("shop-web")));
         let steps_before = step("bank-web").await.unwrap();
         assert!(steps_before < 100, "the other team waited for {steps_before} steps");
@@ -197,7 +199,8 @@ mod tests {
     #[test]
     fn prefix_and_total_limits_are_enforced() {
         let budget = Budget::new(800);
-        let [web, api, bank] = ["shop-web", "Shop_api", "bank"].map(|name| budget.open("", name));
+        let [web, api, bank] =
+            ["shop-web", "Shop_api", "bank"].map(|name| budget.new_charge("", name));
         assert_eq!((web.raise(300), web.raise(200), api.raise(100)), (Ok(()), Ok(()), Ok(())));
         assert!(api.raise(101).is_err() && bank.raise(301).is_err());
         assert_eq!(bank.raise(300), Ok(()));

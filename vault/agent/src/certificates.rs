@@ -19,8 +19,8 @@ use ring::digest::{SHA256, digest};
 
 use crate::task_start::RunError;
 pub(crate) use client::CertificateClient;
-use client::Fetched;
-pub(crate) use renewer::{Renewals, Renewer, Update};
+use client::FetchedCertificate;
+pub(crate) use renewer::{Renewer, RenewerHandle, Update};
 
 /// The mode of `cert.pem` and `ca.pem`.
 const PUBLIC_MODE: u32 = 0o444;
@@ -72,7 +72,7 @@ impl CertificateSet {
     ) -> Result<Self, SetError> {
         let is_pair =
             str::from_utf8(key).is_ok_and(|key| key_matches(key, chain, &entropy::source()));
-        let leaf = Summary::of_pem(chain).filter(|_| is_pair && !roots.is_empty());
+        let leaf = Summary::from_pem(chain).filter(|_| is_pair && !roots.is_empty());
         let leaf = leaf.ok_or(SetError::Invalid)?;
         let hash = digest(&SHA256, [chain, roots].concat().as_bytes());
         Ok(Self {
@@ -80,10 +80,10 @@ impl CertificateSet {
             expires_at_secs: leaf.not_after_secs,
             version: hash.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes),
             created_at,
-            key: guarded(key, "")?,
-            chain: guarded(&[], chain)?,
-            roots: guarded(&[], roots)?,
-            both: guarded(key, chain)?,
+            key: concat_guarded(key, "")?,
+            chain: concat_guarded(&[], chain)?,
+            roots: concat_guarded(&[], roots)?,
+            both: concat_guarded(key, chain)?,
         })
     }
 
@@ -127,7 +127,10 @@ impl CertificateSet {
 }
 
 impl HeldCertificate {
-    fn first(Fetched { set, revision, .. }: Fetched, is_loaded: bool) -> Self {
+    fn first(
+        FetchedCertificate { set, revision, .. }: FetchedCertificate,
+        is_loaded: bool,
+    ) -> Self {
         let loaded_revision = if is_loaded { revision } else { 0 };
         Self { current: set, previous: None, revision, loaded_revision, is_loaded }
     }
@@ -138,7 +141,7 @@ impl HeldCertificate {
     }
 
     /// Applies a response from the managers. Returns whether the files change.
-    fn update(&mut self, fetched: &Fetched, assigned_revision: Option<u64>) -> bool {
+    fn update(&mut self, fetched: &FetchedCertificate, assigned_revision: Option<u64>) -> bool {
         let is_new = !Arc::ptr_eq(&fetched.set, &self.current);
         // A routine check keeps the revision, because reporting a new one costs a log entry.
         if is_new || assigned_revision > Some(self.revision) {
@@ -159,7 +162,7 @@ impl HeldCertificate {
 }
 
 /// Concatenates a key and certificates in guarded memory.
-fn guarded(key: &[u8], certificates: &str) -> Result<Arc<Guarded>, GuardError> {
+fn concat_guarded(key: &[u8], certificates: &str) -> Result<Arc<Guarded>, GuardError> {
     let fill = |buffer: &mut [u8]| {
         let (first, second) = buffer.split_at_mut(key.len());
         first.copy_from_slice(key);

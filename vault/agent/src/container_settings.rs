@@ -16,10 +16,10 @@ pub(super) fn render_options(
 ) -> Result<ContainerOptions, RunError> {
     let mut options = options.clone();
     for mount in &mut options.mounts {
-        mount.target = renderer.text(&mount.target)?;
+        mount.target = renderer.render_text(&mount.target)?;
         match &mut mount.source {
-            Source::Bind { path, .. } => *path = renderer.text(path)?,
-            Source::Volume(volume) => volume.name = renderer.text(&volume.name)?,
+            Source::Bind { path, .. } => *path = renderer.render_text(path)?,
+            Source::Volume(volume) => volume.name = renderer.render_text(&volume.name)?,
             Source::Tmpfs { .. } => {}
         }
     }

@@ -68,7 +68,7 @@ impl Containers {
     }
 
     /// Creates any missing bridge networks for a task that was registered with `claim`.
-    pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
+    pub(super) async fn create_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
         for Attachment { network, .. } in networks {
             let _guard = self.bridges.lock().await;
             self.engine.create_bridge(network, &self.node_id, self.pool).await?;

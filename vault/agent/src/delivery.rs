@@ -137,7 +137,7 @@ impl Delivery {
             let key = entropy::random();
             let system = FileSystem::start(options(key, None, &context))?;
             save_to_supervisor(&context.supervisor, &system, &key).map_err(StartError::Device)?;
-            if !system.resends() {
+            if !system.supports_resend() {
                 tracing::info!(
                     "this kernel cannot resend FUSE requests: a call that a task has in progress when cofferd restarts fails once, with ECONNABORTED"
                 );
@@ -148,7 +148,7 @@ impl Delivery {
     }
 
     /// Creates a `Delivery` from an inherited file system that tasks already have mounted.
-    pub fn of(shared: Arc<FileSystem>, context: DeliveryContext) -> Self {
+    pub fn from_inherited(shared: Arc<FileSystem>, context: DeliveryContext) -> Self {
         Self { shared: Some(shared), has_fuse: true, context }
     }
 
@@ -193,7 +193,9 @@ impl Delivery {
     ) -> Result<(DeliveredDirectory, OwnedFd), DeliveryError> {
         let id = SubtreeId::from_random(entropy::random());
         let backend = match (method, &self.shared) {
-            (Wanted::Strict, _) => FileBackend::Dedicated(self.dedicated(id, files, identity)?),
+            (Wanted::Strict, _) => {
+                FileBackend::Dedicated(self.start_dedicated(id, files, identity)?)
+            }
             (Wanted::Shared, Some(shared)) => {
                 shared.publish(id, files)?;
                 FileBackend::Shared(Arc::clone(shared), id)
@@ -204,12 +206,12 @@ impl Delivery {
         };
         let directory =
             DeliveredDirectory { backend, context: self.context.clone(), is_ours: true };
-        directory.read_by(identity);
+        directory.register_reader(identity);
         let mount = directory.tree().map_err(DeliveryError::Mount)?;
         Ok((directory, mount))
     }
 
-    fn dedicated(
+    fn start_dedicated(
         &self,
         id: SubtreeId,
         files: Vec<File>,
@@ -232,7 +234,7 @@ impl Delivery {
 }
 
 /// Returns the name under which the supervisor stores a file system's poll waiters.
-pub(super) fn waiters(owner: Option<ExclusiveOwner>) -> String {
+pub(super) fn waiters_key(owner: Option<ExclusiveOwner>) -> String {
     owner.map_or_else(|| WAITERS.to_owned(), |owner| format!("{WAITERS}-{}", owner.id.number()))
 }
 
@@ -246,10 +248,10 @@ pub(super) fn options(
     let threads = if owner.is_some() { 1 } else { cpus.min(4) };
     let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
     let supervisor = context.supervisor.clone();
-    let name = waiters(owner);
+    let name = waiters_key(owner);
     let save_waiters = move |waiters: &[u64]| {
         let payload: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
-        let result = supervisor.keep(&name, &payload, &[]);
+        let result = supervisor.save_descriptors(&name, &payload, &[]);
         result
             .inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding"))
             .is_ok()
@@ -268,7 +270,7 @@ fn save_to_supervisor(
     let fds =
         [Some(system.device()), Some(system.root()), system.namespace(), system.abort_handle()];
     let fds: Vec<_> = fds.into_iter().flatten().collect();
-    supervisor.keep(FILES, &payload, &fds)
+    supervisor.save_descriptors(FILES, &payload, &fds)
 }
 
 impl DedicatedFileSystem {
@@ -298,18 +300,18 @@ impl DeliveredDirectory {
     }
 
     /// Takes ownership of the files, so that dropping this removes them.
-    pub(super) fn take(&mut self) {
+    pub(super) fn take_ownership(&mut self) {
         self.is_ours = true;
     }
 
-    fn read_by(&self, identity: TaskIdentity) {
+    fn register_reader(&self, identity: TaskIdentity) {
         if let Some((_, id)) = self.system() {
             self.context.opens.register(id, identity.task, identity.service);
         }
     }
 
     /// Waits until the task's dedicated file system is aborted. Never completes for other backends.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn wait_for_abort(&self) {
         let FileBackend::Dedicated(dedicated) = &self.backend else {
             return std::future::pending().await;
         };
@@ -332,7 +334,7 @@ impl DeliveredDirectory {
             FileBackend::Memory(files) => files.tree(),
             FileBackend::Shared(..) | FileBackend::Dedicated(_) => {
                 let (system, id) = self.system().ok_or(io::ErrorKind::NotFound)?;
-                system.tree_of(id)
+                system.mount_subtree(id)
             }
         }
     }
@@ -366,7 +368,7 @@ impl DeliveredDirectory {
     /// Makes the files unreadable, even through open descriptors.
     pub(super) fn revoke(&self) {
         match &self.backend {
-            FileBackend::Memory(files) => files.empty(),
+            FileBackend::Memory(files) => files.truncate_all(),
             FileBackend::Shared(system, id) => system.withdraw(*id),
             FileBackend::Dedicated(dedicated) => dedicated.system().withdraw(dedicated.owner.id),
         }
@@ -391,14 +393,14 @@ impl Drop for DeliveredDirectory {
             return;
         }
         match &mut self.backend {
-            FileBackend::Memory(files) => files.empty(),
+            FileBackend::Memory(files) => files.truncate_all(),
             FileBackend::Shared(system, id) => {
                 system.withdraw(*id);
                 self.context.opens.forget(*id);
             }
             FileBackend::Dedicated(dedicated) => {
                 self.context.opens.forget(dedicated.owner.id);
-                self.context.supervisor.forget(&waiters(Some(dedicated.owner)));
+                self.context.supervisor.remove_descriptors(&waiters_key(Some(dedicated.owner)));
                 if let Some(Err(error)) = dedicated.system.take().map(FileSystem::stop) {
                     tracing::warn!(%error, "a task's dedicated file system did not stop cleanly");
                 }

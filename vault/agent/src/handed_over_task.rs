@@ -21,7 +21,7 @@ use coffer_proto::processes as wire;
 use coffer_proto::processes::task_files::Kind as FilesKind;
 use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
 use coffer_runner::{DecodeError, TaskDescriptors, message};
-use coffer_service_spec::message::{task_from, task_to};
+use coffer_service_spec::message::{decode_task, encode_task};
 
 use super::certificates::{CertificateSet, HeldCertificate};
 use super::delivery::{DeliveredDirectory, FileBackend};
@@ -159,13 +159,13 @@ impl SavedTaskRecord {
             bytes: u64::try_from(encode_value.content.expose().len()).unwrap_or(u64::MAX),
         };
         let message = message::encode(&wire::TaskRecord {
-            spec: Some(task_to(&self.spec)),
+            spec: Some(encode_task(&self.spec)),
             init_pid: self.init_pid,
             uid: self.uid,
             seen: *seen,
             is_healthy: *is_healthy,
             unhealthy: unhealthy.clone(),
-            facts: self.facts.as_deref().map(facts_to),
+            facts: self.facts.as_deref().map(encode_facts),
             node_id: self.node.node_id.clone(),
             hostname: self.node.hostname.clone(),
             secrets: Some(self.secrets.to_message()),
@@ -174,7 +174,7 @@ impl SavedTaskRecord {
             // Either every file has a previous version or none does.
             previous: files.iter().map_while(|file| file.previous).collect(),
             values: values.iter().map(encode_value).collect(),
-            certificates: certificates.iter().map(certificate_to).collect(),
+            certificates: certificates.iter().map(encode_certificate).collect(),
         });
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
         let values = values.values().map(|value| value.content.expose());
@@ -194,11 +194,11 @@ impl SavedTaskRecord {
         for value in message.values {
             let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
             let (bytes, tail) = rest.split_at_checked(length).ok_or(DecodeError)?;
-            let (key, value) = value_of(&value, bytes)?;
+            let (key, value) = decode_value(&value, bytes)?;
             values.insert(key, value);
             rest = tail;
         }
-        let spec = task_from(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
+        let spec = decode_task(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
         let version_at = |numbers: &[u32], index: usize| {
             numbers.get(index).copied().filter(|number| *number > 0)
         };
@@ -210,7 +210,7 @@ impl SavedTaskRecord {
         let certificates = message
             .certificates
             .into_iter()
-            .map(|certificate| certificate_from(certificate, &mut rest));
+            .map(|certificate| decode_certificate(certificate, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
             certificates: certificates.collect::<io::Result<_>>()?,
@@ -221,7 +221,7 @@ impl SavedTaskRecord {
         };
         Ok(Self {
             spec: Arc::new(spec),
-            facts: message.facts.map(facts_from).transpose()?.map(Arc::new),
+            facts: message.facts.map(decode_facts).transpose()?.map(Arc::new),
             node: TemplateNode { node_id: message.node_id, hostname: message.hostname },
             init_pid: message.init_pid,
             uid: message.uid,
@@ -232,7 +232,7 @@ impl SavedTaskRecord {
     }
 
     /// Saves this record and the task's descriptors with the supervisor.
-    pub(super) fn keep(
+    pub(super) fn save(
         &self,
         supervisor: &SupervisorClient,
         id: TaskId,
@@ -252,11 +252,11 @@ impl SavedTaskRecord {
         let mut fds = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
         fds.extend(files.secrets.descriptors());
         fds.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
-        supervisor.keep(&key(id), &[], &fds)
+        supervisor.save_descriptors(&key(id), &[], &fds)
     }
 }
 
-fn certificate_to(certificate: &HeldCertificate) -> wire::HeldCertificate {
+fn encode_certificate(certificate: &HeldCertificate) -> wire::HeldCertificate {
     let set = |set: &CertificateSet| wire::CertificateSet {
         chain: set.chain().to_owned(),
         roots: set.roots().to_owned(),
@@ -273,7 +273,7 @@ fn certificate_to(certificate: &HeldCertificate) -> wire::HeldCertificate {
 }
 
 /// Decodes a certificate, taking its keys from the front of `keys`.
-fn certificate_from(
+fn decode_certificate(
     certificate: wire::HeldCertificate,
     keys: &mut &[u8],
 ) -> io::Result<HeldCertificate> {
@@ -293,7 +293,7 @@ fn certificate_from(
     })
 }
 
-fn facts_to(facts: &TaskMetadata) -> wire::TaskFacts {
+fn encode_facts(facts: &TaskMetadata) -> wire::TaskFacts {
     let TaskMetadata { service, service_name, labels, slot, team } = facts;
     wire::TaskFacts {
         team: team.clone(),
@@ -304,14 +304,14 @@ fn facts_to(facts: &TaskMetadata) -> wire::TaskFacts {
     }
 }
 
-fn facts_from(facts: wire::TaskFacts) -> io::Result<TaskMetadata> {
+fn decode_facts(facts: wire::TaskFacts) -> io::Result<TaskMetadata> {
     let wire::TaskFacts { service, service_name, labels, slot, team } = facts;
     let service = ServiceId::parse(&service).map_err(io::Error::other)?;
     let labels = Labels::parse(labels).map_err(io::Error::other)?;
     Ok(TaskMetadata { service, service_name, labels, slot, team })
 }
 
-fn value_of(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
+fn decode_value(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
     let class = if value.class == 0 { Class::Secret } else { Class::Config };
     let object = ObjectId::parse(&value.object).map_err(io::Error::other)?;
     let version = value.version;
@@ -329,7 +329,7 @@ fn key(id: TaskId) -> String {
 
 /// Removes a finished task's saved state from the supervisor.
 pub(super) fn forget(supervisor: &SupervisorClient, id: TaskId) {
-    supervisor.forget(&key(id));
+    supervisor.remove_descriptors(&key(id));
 }
 
 impl SavedTask {
@@ -369,7 +369,7 @@ impl SavedTask {
             let renderer = recipient.renderer(WorkBudget::default());
             let owner = task_files::owner(spec, *uid);
             let facts = recipient.facts.as_deref();
-            let mut files = task_files::files(&renderer, owner, versions, select_version)?;
+            let mut files = task_files::build_files(&renderer, owner, versions, select_version)?;
             let sets = versions.certificates.iter().map(select_set);
             files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
             Ok::<_, RunError>(files)
@@ -391,7 +391,7 @@ impl SavedTask {
 impl HandedOverTask {
     /// Stops the task and removes its files.
     pub fn end(mut self, supervisor: &SupervisorClient) {
-        self.files.take();
+        self.files.take_ownership();
         tracing::warn!(task = %self.id, "stopping an orphaned task");
         forget(supervisor, self.id);
     }

@@ -93,7 +93,7 @@ async fn run_checks(
             Verdict::Unhealthy => {
                 let reason = format!(
                     "task: unhealthy: {} {}",
-                    failures(health.retries),
+                    describe_failures(health.retries),
                     describe_outcome(outcome)
                 );
                 sender.send_replace(HealthState::Unhealthy(reason));
@@ -103,7 +103,7 @@ async fn run_checks(
     }
 }
 
-fn failures(retries: u32) -> String {
+fn describe_failures(retries: u32) -> String {
     if retries == 1 {
         "its health check".to_owned()
     } else {

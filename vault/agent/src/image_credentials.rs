@@ -26,13 +26,13 @@ pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> 
             None if is_for(image, fields.get("serveraddress")) => Value::Object(fields),
             None => return Ok(String::new()),
         },
-        _ => pair(text)?,
+        _ => parse_user_password(text)?,
     };
     Ok(URL_SAFE.encode(credentials.to_string()))
 }
 
 /// Returns the names under which a `docker login` file may list the image's registry.
-fn names(image: &ImageRef) -> Vec<&str> {
+fn registry_aliases(image: &ImageRef) -> Vec<&str> {
     match image.host() {
         Some(host) if !DOCKER_HUB.contains(&host) => vec![host],
         Some(_) | None => DOCKER_HUB.to_vec(),
@@ -47,19 +47,23 @@ fn is_for(image: &ImageRef, address: Option<&Value>) -> bool {
         rest.split('/').next().unwrap_or_default().to_lowercase()
     };
     let address = host_of(address.and_then(Value::as_str).unwrap_or_default());
-    address.is_empty() || names(image).into_iter().any(|name| host_of(name) == address)
+    address.is_empty() || registry_aliases(image).into_iter().any(|name| host_of(name) == address)
 }
 
-fn pair(text: &str) -> Result<Value, NoCredentials> {
+fn parse_user_password(text: &str) -> Result<Value, NoCredentials> {
     let (user, password) = text.split_once(':').ok_or(NoCredentials)?;
     Ok(json!({"username": user, "password": password}))
 }
 
 fn from_login_file(image: &ImageRef, auths: &Value) -> Result<Value, NoCredentials> {
-    let login = names(image).into_iter().find_map(|name| auths.get(name)).ok_or(NoCredentials)?;
+    let login = registry_aliases(image)
+        .into_iter()
+        .find_map(|name| auths.get(name))
+        .ok_or(NoCredentials)?;
     let encoded = login["auth"].as_str().ok_or(NoCredentials)?;
     let decoded = STANDARD.decode(encoded).map_err(|_| NoCredentials)?;
-    let mut credentials = pair(std::str::from_utf8(&decoded).map_err(|_| NoCredentials)?)?;
+    let mut credentials =
+        parse_user_password(std::str::from_utf8(&decoded).map_err(|_| NoCredentials)?)?;
     // Some registries use a token instead of a password.
     if let Some(token) = login.get("identitytoken") {
         credentials["identitytoken"] = token.clone();

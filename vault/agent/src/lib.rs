@@ -167,7 +167,7 @@ async fn serve(
         is_first = false;
     }
     drop(certificate_reports);
-    agent.end().await;
+    agent.stop_all().await;
 }
 
 impl Agent {
@@ -186,8 +186,8 @@ impl Agent {
         loop {
             let work = Arc::clone(&works.borrow_and_update());
             self.works.send_replace(Arc::clone(&work));
-            self.follow(&role, &work);
-            let volumes_due = self.keep_volumes(&work);
+            self.reconcile(&role, &work);
+            let volumes_due = self.reconcile_volumes(&work);
             drop(work);
             let deadline = volumes_due.unwrap_or_else(Instant::now);
             tokio::select! {
@@ -201,12 +201,12 @@ impl Agent {
     }
 
     /// Reconciles the running tasks with the node's assignments.
-    fn follow(&mut self, role: &RoleHandle, work: &Arc<Work>) {
+    fn reconcile(&mut self, role: &RoleHandle, work: &Arc<Work>) {
         self.running.retain(|_, order| !order.is_closed());
         let tasks = &work.assignments;
         self.started.retain(|id| tasks.contains_key(id));
         for (id, task) in tasks {
-            self.task(role, work, *id, task);
+            self.reconcile_task(role, work, *id, task);
         }
         if self.is_confirmed {
             // Stop inherited tasks that the cluster no longer knows.
@@ -220,11 +220,11 @@ impl Agent {
                 order.send_replace(TaskCommand::Revoke);
             }
         }
-        self.setup.logs.keep(|id| tasks.contains_key(&id));
+        self.setup.logs.retain(|id| tasks.contains_key(&id));
     }
 
     /// Updates the volumes to match the assignments. Returns when to check them again.
-    fn keep_volumes(&self, work: &Work) -> Option<Instant> {
+    fn reconcile_volumes(&self, work: &Work) -> Option<Instant> {
         // Do not remove anything until the cluster has confirmed the assignments.
         let volumes = self.setup.volumes.as_ref().filter(|_| self.is_confirmed)?;
         let task_facts = work.assignments.values().filter_map(|task| task.facts.as_ref());
@@ -236,7 +236,13 @@ impl Agent {
         volumes.expire_orphans(&services.map(|facts| facts.service_name.as_str()).collect())
     }
 
-    fn task(&mut self, role: &RoleHandle, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+    fn reconcile_task(
+        &mut self,
+        role: &RoleHandle,
+        work: &Arc<Work>,
+        id: TaskId,
+        task: &Assignment,
+    ) {
         if self.started.contains(&id) && !self.running.contains_key(&id) {
             return;
         }
@@ -247,7 +253,7 @@ impl Agent {
         } else if let Some(inherited) = self.inherited.remove(&id) {
             self.adopt(inherited, TaskCommand::of(task));
         } else if let Some((state, error)) = final_state_of_lost_task(task.reached, task.desired) {
-            self.reports.ended(id, state, error, None);
+            self.reports.report_ended(id, state, error, None);
         } else if !task.reached.has_ended() {
             self.start(role, work, id, task);
         }
@@ -257,18 +263,18 @@ impl Agent {
         let Some(spec) = &task.spec else {
             let reason =
                 "the service was changed, and this task's specification is no longer available";
-            return self.reports.ended(id, TaskState::Rejected, reason, None);
+            return self.reports.report_ended(id, TaskState::Rejected, reason, None);
         };
         if !self.setup.starts_tasks {
             let reason = "this node's cofferd was started with --no-tasks";
-            return self.reports.ended(id, TaskState::Rejected, reason, None);
+            return self.reports.report_ended(id, TaskState::Rejected, reason, None);
         }
         if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(task.facts.as_ref()) {
-            volumes.expect(&facts.service_name, id);
+            volumes.task_starting(&facts.service_name, id);
         }
-        let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
+        let job = self.new_job(id, Arc::clone(spec), task.facts.clone(), self.users.allocate());
         let job = run::Job { node_ports: role.node_ports(), api_ports: role.api_ports(), ..job };
-        self.begin(job, TaskOrigin::New(Arc::clone(work)), TaskCommand::Run);
+        self.spawn_job(job, TaskOrigin::New(Arc::clone(work)), TaskCommand::Run);
     }
 
     /// Adopts a running task from a previous daemon.
@@ -281,11 +287,11 @@ impl Agent {
         let facts = inherited.record.facts.clone();
         // Keep the node details that the task's templates were rendered with.
         let node = inherited.record.node.clone();
-        let job = run::Job { node, ..self.job(inherited.id, spec, facts, user_lease) };
-        self.begin(job, TaskOrigin::Held(Box::new(inherited)), order);
+        let job = run::Job { node, ..self.new_job(inherited.id, spec, facts, user_lease) };
+        self.spawn_job(job, TaskOrigin::Held(Box::new(inherited)), order);
     }
 
-    fn job(
+    fn new_job(
         &self,
         task: TaskId,
         spec: Arc<TaskSpec>,
@@ -301,7 +307,7 @@ impl Agent {
         let node_ports = Vec::new();
         let (team, service) =
             facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
-        let charge = setup.budget.open(team, service);
+        let charge = setup.budget.new_charge(team, service);
         run::Job {
             task,
             spec,
@@ -318,7 +324,7 @@ impl Agent {
         }
     }
 
-    fn begin(&mut self, job: run::Job, origin: TaskOrigin, initial_order: TaskCommand) {
+    fn spawn_job(&mut self, job: run::Job, origin: TaskOrigin, initial_order: TaskCommand) {
         let (order, orders) = watch::channel(initial_order);
         self.running.insert(job.task, order);
         self.started.insert(job.task);
@@ -327,7 +333,7 @@ impl Agent {
 
     /// Stops all tasks and waits for them to exit. The wait is bounded regardless of their grace
     /// periods.
-    async fn end(mut self) {
+    async fn stop_all(mut self) {
         // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
         for (_, inherited) in std::mem::take(&mut self.inherited) {
             self.adopt(inherited, TaskCommand::Stop);

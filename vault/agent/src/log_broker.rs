@@ -55,7 +55,7 @@ enum LogItem {
 }
 
 impl Inner {
-    fn number(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         self.last = self.last.wrapping_add(1);
         self.last
     }
@@ -67,7 +67,7 @@ impl Broker {
         // The channel is bounded in practice, because each query comes from a person at a terminal.
         let (sender, events) = mpsc::unbounded_channel();
         let mut inner = self.0.lock();
-        let number = inner.number();
+        let number = inner.next_number();
         inner.nodes.insert(node, (number, sender));
         LogListener { broker: Arc::clone(self), node, number, events }
     }
@@ -76,7 +76,7 @@ impl Broker {
     pub fn subscribe(self: &Arc<Self>, node: NodeId, query: LogQuery) -> Option<LogReceiver> {
         let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
         let mut inner = self.0.lock();
-        let number = inner.number();
+        let number = inner.next_number();
         let tasks = query.tasks.clone();
         let (listener, sender) = inner.nodes.get(&node)?;
         let listener = *listener;
@@ -173,7 +173,7 @@ pub struct LogPublisher {
 impl LogPublisher {
     /// Forwards a line if its task is part of the query. Returns `false` if the reader has gone
     /// away.
-    pub async fn line(&self, line: LogLine) -> bool {
+    pub async fn send_line(&self, line: LogLine) -> bool {
         !self.tasks.contains(&line.task) || self.lines.send(LogItem::Line(line)).await.is_ok()
     }
 
@@ -217,7 +217,7 @@ mod tests {
         assert!(broker.publisher(node(2), number).is_none());
         let publisher = broker.publisher(node(1), number).unwrap();
         assert!(broker.publisher(node(1), number).is_none(), "a query can be answered only once");
-        assert!(publisher.line(line(2)).await && publisher.line(line(1)).await);
+        assert!(publisher.send_line(line(2)).await && publisher.send_line(line(1)).await);
         publisher.end().await;
         assert_eq!(receiver.next().await.unwrap().task, line(1).task);
         assert!(receiver.next().await.is_none() && receiver.is_complete());

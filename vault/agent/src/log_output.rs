@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::id::TaskId;
-use coffer_manager::client::wire::{nanos_of, tail_from, time_of};
+use coffer_manager::client::wire::{decode_tail, nanos_to_period, period_to_nanos};
 use coffer_proto::swarmkit::log_broker_client::LogBrokerClient;
 use coffer_proto::swarmkit::{self, LogStream};
 use coffer_runner::output::Stream as TaskStream;
@@ -58,12 +58,12 @@ async fn publish(
     let ids = selector.unwrap_or_default().task_ids;
     let tasks: Vec<TaskId> = ids.iter().filter_map(|id| TaskId::parse(id).ok()).collect();
     let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
-    let since = nanos_of(since);
-    let range = Range { tail: tail_from(tail), since, follow };
+    let since = period_to_nanos(since);
+    let range = Range { tail: decode_tail(tail), since, follow };
     let (sender, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let to_message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
         subscription_id: id.clone(),
-        messages: lines.into_iter().map(line_to).collect(),
+        messages: lines.into_iter().map(encode_line).collect(),
     };
     // The first message identifies the subscription, even if there are no lines.
     let first = stream::iter([to_message(Vec::new())]);
@@ -83,14 +83,14 @@ async fn publish(
     }
 }
 
-fn line_to(line: LogLine) -> swarmkit::LogMessage {
+fn encode_line(line: LogLine) -> swarmkit::LogMessage {
     let stream = match line.stream {
         TaskStream::Stdout => LogStream::Stdout,
         TaskStream::Stderr => LogStream::Stderr,
     };
     swarmkit::LogMessage {
         context: Some(swarmkit::LogContext { task_id: line.task.to_string() }),
-        timestamp: Some(time_of(line.at_nanos)),
+        timestamp: Some(nanos_to_period(line.at_nanos)),
         stream: stream.into(),
         data: line.bytes.into_vec(),
     }

@@ -103,7 +103,7 @@ impl Logs {
     }
 
     /// Drops the output of every task for which `is_kept` returns `false`.
-    pub(super) fn keep(&self, is_kept: impl Fn(TaskId) -> bool) {
+    pub(super) fn retain(&self, is_kept: impl Fn(TaskId) -> bool) {
         self.rings.lock().retain(|task, _| is_kept(*task));
         self.ended.lock().retain(|(_, task)| is_kept(*task));
     }
@@ -134,7 +134,7 @@ impl Logs {
     fn line(&self, task: TaskId, position: u64) -> Option<(LogLine, u64)> {
         let rings = self.rings.lock();
         let line = rings.get(&task)?.since(position).next()?;
-        Some((line_of(task, line), line.position))
+        Some((to_log_line(task, line), line.position))
     }
 }
 
@@ -196,7 +196,7 @@ async fn send_lines(
     Some(())
 }
 
-fn line_of(task: TaskId, line: &Line) -> LogLine {
+fn to_log_line(task: TaskId, line: &Line) -> LogLine {
     LogLine { task, stream: line.stream, at_nanos: line.at_nanos, bytes: line.bytes.clone() }
 }
 
@@ -272,7 +272,7 @@ mod tests {
         let reading = async {
             tokio::task::yield_now().await;
             // Clearing the ring drops the lines that the reader has not received.
-            logs.keep(|_| false);
+            logs.retain(|_| false);
             all(receiver).await
         };
         let ((), lines) = tokio::join!(streaming, reading);

@@ -23,8 +23,8 @@ pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Resu
                 return;
             };
             if has_ended {
-                supervisor.forget(FILES);
-                return coffer_os::fail_stop::after_files_ended();
+                supervisor.remove_descriptors(FILES);
+                return coffer_os::fail_stop::after_secrets_unmounted();
             }
         }
     };

@@ -109,7 +109,7 @@ impl RoleHandle {
                 let to_message = |error: CallError| error.to_string();
                 let changes =
                     manager.volume_report_action(node, report.clone()).await.map_err(to_message)?;
-                manager.restart_turns(node, changes).await.map_err(to_message)
+                manager.claim_volume_restarts(node, changes).await.map_err(to_message)
             }
             Self::Worker(worker) => {
                 let mut reporter = worker
@@ -164,19 +164,31 @@ impl Reports {
 
     /// Reports that a task is running or starting. `held` lists all the versions in its files, and
     /// `seen` is the index of the latest secret or config change that they reflect.
-    pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<HeldVersion>, seen: u64) {
+    pub(super) fn report_running(
+        &self,
+        task: TaskId,
+        state: TaskState,
+        held: Vec<HeldVersion>,
+        seen: u64,
+    ) {
         let status = status(state, "", None);
         self.send(TaskReport { task, status, held: Some(held), seen });
     }
 
     /// Reports that a task is being prepared. The task has no files yet, so the managers keep the
     /// versions that they recorded when they created it.
-    pub(super) fn prepares(&self, task: TaskId) {
+    pub(super) fn report_preparing(&self, task: TaskId) {
         let status = status(TaskState::Preparing, "", None);
         self.send(TaskReport { task, status, held: None, seen: 0 });
     }
 
-    pub(super) fn ended(&self, task: TaskId, state: TaskState, error: &str, code: Option<i32>) {
+    pub(super) fn report_ended(
+        &self,
+        task: TaskId,
+        state: TaskState,
+        error: &str,
+        code: Option<i32>,
+    ) {
         self.send(TaskReport { task, status: status(state, error, code), held: None, seen: 0 });
     }
 

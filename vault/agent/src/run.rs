@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::AgentSetup;
 use super::budget::Charge;
-use super::certificates::{CertificateClient, Renewals, Renewer};
+use super::certificates::{CertificateClient, Renewer, RenewerHandle};
 use super::containers::Containers;
 use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
 use super::health::{self, HealthState};
@@ -89,7 +89,7 @@ pub(super) struct UserLease {
 }
 
 impl Users {
-    pub(super) fn lend(&self) -> UserLease {
+    pub(super) fn allocate(&self) -> UserLease {
         let mut in_use = self.0.lock();
         let free = (USERS_FIRST..u32::MAX).find(|uid| !in_use.contains(uid));
         let uid = free.expect("a node runs far fewer tasks than there are user IDs");
@@ -165,31 +165,32 @@ impl Job {
         let _claim =
             self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
         let mut renewer = Renewer::new(&self, works.clone());
-        let started = self.begin(origin, &mut versions, &mut renewer, &works, &mut orders).await;
+        let started =
+            self.start_or_adopt(origin, &mut versions, &mut renewer, &works, &mut orders).await;
         let Some(mut started) = started else { return self.leave_volumes() };
         self.reports.set_container(started.container.take());
-        self.note_unaudited(&started.delivered, &versions);
+        self.record_gap_if_unaudited(&started.delivered, &versions);
         if let Some(health) = started.image_health.take() {
             // Store the image's check in the spec, so that the next daemon has it too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
         }
         let renewals = renewer.start(&self, &versions.certificates, started.running.prober());
-        self.live(started, versions, renewals, works, orders).await;
+        self.supervise(started, versions, renewals, works, orders).await;
     }
 
-    async fn live(
+    async fn supervise(
         self,
         StartedTask { delivered, mut running, task_fds, .. }: StartedTask,
         mut versions: TaskVersions,
-        mut renewals: Renewals,
+        mut renewals: RenewerHandle,
         mut works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
         let mut health = self.watch_health(&running, &mut versions);
         let init_pid = running.init_pid();
-        self.keep(&versions, &delivered, init_pid, task_fds.as_ref());
+        self.save_state(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
         let outputs = capture_output(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
@@ -201,7 +202,7 @@ impl Job {
         }
         let exit = loop {
             let save = |versions: &TaskVersions| {
-                self.keep(versions, &delivered, init_pid, task_fds.as_ref());
+                self.save_state(versions, &delivered, init_pid, task_fds.as_ref());
             };
             tokio::select! {
                 exit = running.wait() => break exit,
@@ -249,7 +250,7 @@ impl Job {
         };
         outputs.await;
         drop((renewals, delivered));
-        self.setup.logs.end(id, self.setup.budget.for_ended());
+        self.setup.logs.end(id, self.setup.budget.finished_task_reserve());
         self.leave_volumes();
         self.report_end(
             &exit,
@@ -273,7 +274,7 @@ impl Job {
             ((_, _, code), Some(reason)) if !is_stopped => (TaskState::Failed, reason, code),
             (status, _) => status,
         };
-        self.reports.ended(id, state, &error, code);
+        self.reports.report_ended(id, state, &error, code);
         if is_saved {
             // Keep the record until the exit is reported, so that the next daemon knows that the
             // task ran.
@@ -287,7 +288,7 @@ impl Job {
     }
 
     /// Starts or adopts the task. If that does not succeed, reports the outcome and returns `None`.
-    async fn begin(
+    async fn start_or_adopt(
         &self,
         origin: TaskOrigin,
         versions: &mut TaskVersions,
@@ -301,7 +302,7 @@ impl Job {
                 let Some(started) =
                     self.start_unless_stopped(work, versions, renewer, works, orders).await
                 else {
-                    self.reports.ended(id, TaskState::Shutdown, "", None);
+                    self.reports.report_ended(id, TaskState::Shutdown, "", None);
                     return None;
                 };
                 started
@@ -330,7 +331,7 @@ impl Job {
         };
         let reason = coffer_os::error_chain::chain(&error);
         tracing::info!(task = %id, reason, "task failed to start");
-        self.reports.ended(id, TaskState::Rejected, &reason, code);
+        self.reports.report_ended(id, TaskState::Rejected, &reason, code);
         None
     }
 
@@ -349,8 +350,8 @@ impl Job {
                 Ok(work) => work,
                 Err(error) => return (None, Err(error)),
             };
-            let permit = self.charge.begin_start().await;
-            (permit, self.prepare(newest(works, self.task, work), versions).await)
+            let permit = self.charge.acquire_start_permit().await;
+            (permit, self.prepare(latest_work(works, self.task, work), versions).await)
         };
         let (permit, prepared) = tokio::select! {
             biased;
@@ -363,7 +364,7 @@ impl Job {
         }
         // Release the start permit, because pulling the image may take an hour.
         drop(permit);
-        self.reports.prepares(self.task);
+        self.reports.report_preparing(self.task);
         tokio::select! {
             result = starting => Some(result),
             _ = next_order(orders, TaskCommand::Run) => None,
@@ -385,8 +386,8 @@ impl Job {
         let Ok(work) = works.wait_for(has_changed).await.map(|work| Arc::clone(&work)) else {
             return std::future::pending().await;
         };
-        self.charge.take_turn().await;
-        newest(works, self.task, work)
+        self.charge.wait_for_turn().await;
+        latest_work(works, self.task, work)
     }
 
     fn watch_health(
@@ -430,7 +431,7 @@ impl Job {
     /// Reports that the task is running, and which versions it holds.
     pub(super) fn report(&self, versions: &TaskVersions) {
         let state = if versions.is_healthy { TaskState::Running } else { TaskState::Starting };
-        self.reports.runs(self.task, state, versions.held(), versions.seen);
+        self.reports.report_running(self.task, state, versions.held(), versions.seen);
     }
 
     /// Adopts a running task from a previous daemon.
@@ -440,10 +441,13 @@ impl Job {
         versions: &mut TaskVersions,
     ) -> Result<StartedTask, RunError> {
         let HandedOverTask { record, task_fds, files: mut delivered, .. } = inherited;
-        delivered.take();
+        delivered.take_ownership();
         *versions = record.versions;
         let running = RunningTask::adopt(&task_fds, record.init_pid).map_err(RunError::Admit)?;
-        self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
+        self.record_audit_gap(
+            versions,
+            "cofferd was killed or reloaded, and lost its latest records",
+        );
         tracing::info!(task = %self.task, "adopted a running task from the previous daemon");
         Ok(StartedTask {
             delivered,
@@ -456,7 +460,7 @@ impl Job {
     }
 
     /// Saves the task's current state with the supervisor.
-    fn keep(
+    fn save_state(
         &self,
         versions: &TaskVersions,
         delivered: &DeliveredFiles,
@@ -485,7 +489,7 @@ impl Job {
             secrets: SavedBackend::of(&delivered.secrets),
             configs: delivered.configs.as_ref().map(SavedBackend::of),
         };
-        if let Err(error) = record.keep(&self.setup.supervisor, self.task, task_fds, delivered) {
+        if let Err(error) = record.save(&self.setup.supervisor, self.task, task_fds, delivered) {
             tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
             // Remove the previous record, or the next daemon would restore old secrets from it.
             handed_over_task::forget(&self.setup.supervisor, self.task);
@@ -500,7 +504,7 @@ async fn forget_once_reported(supervisor: SupervisorClient, reports: Reports, id
 }
 
 /// Returns the latest assignments, unless a change of the node's role has emptied them.
-fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, previous: Arc<Work>) -> Arc<Work> {
+fn latest_work(works: &watch::Receiver<Arc<Work>>, task: TaskId, previous: Arc<Work>) -> Arc<Work> {
     let latest = Arc::clone(&works.borrow());
     if latest.assignments.contains_key(&task) { latest } else { previous }
 }
@@ -519,7 +523,7 @@ async fn next_condition(
     };
     tokio::select! {
         changed = changed => changed,
-        () = files.secrets.ended() => {
+        () = files.secrets.wait_for_abort() => {
             HealthState::Unhealthy("task: its secrets file system was aborted on the node".to_owned())
         }
     }

@@ -11,7 +11,7 @@ use coffer_storage::worker::Peer;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::assignments::{Assignments, Reporter};
+use super::assignments::{AssignmentStream, Reporter};
 
 /// An open session with the leader.
 pub struct Session {
@@ -73,28 +73,28 @@ pub async fn begin(
     let request =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
     let mut stream = client.session(request).await?.into_inner();
-    let first = stream.message().await?.ok_or_else(ended)?;
+    let first = stream.message().await?.ok_or_else(session_ended_error)?;
     let session = Session { client, id: first.session_id.clone() };
     Ok((session, SessionUpdates(stream), parse_update(first)?))
 }
 
-fn ended() -> Status {
+fn session_ended_error() -> Status {
     Status::unavailable("the manager closed the session")
 }
 
 impl SessionUpdates {
     /// Waits for the next update.
     pub(crate) async fn next(&mut self) -> Result<SessionUpdate, Status> {
-        parse_update(self.0.message().await?.ok_or_else(ended)?)
+        parse_update(self.0.message().await?.ok_or_else(session_ended_error)?)
     }
 }
 
 impl Session {
     /// Opens the stream of this node's assignments.
-    pub async fn assignments(&mut self) -> Result<Assignments, Status> {
+    pub async fn assignments(&mut self) -> Result<AssignmentStream, Status> {
         let request = swarmkit::AssignmentsRequest { session_id: self.id.clone() };
         let mut client = self.client.clone().max_decoding_message_size(ASSIGNMENT_BYTES_MAX);
-        Ok(Assignments::new(client.assignments(request).await?.into_inner()))
+        Ok(AssignmentStream::new(client.assignments(request).await?.into_inner()))
     }
 
     pub(crate) fn reporter(&self) -> Reporter {

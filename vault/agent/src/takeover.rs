@@ -13,7 +13,7 @@ use coffer_runner::supervisor::client::SavedDescriptors;
 
 use super::delivery::{
     DedicatedFileSystem, DeliveredDirectory, DeliveryContext, FileBackend, WAITERS, options,
-    waiters,
+    waiters_key,
 };
 use super::handed_over_task::{HandedOverTask, SavedBackend, SavedTask, VisibleFiles};
 use super::task_files::DeliveredFiles;
@@ -56,7 +56,7 @@ pub fn inherit(
             let key = entry.key.clone();
             saved_tasks.extend(SavedTask::read(entry).unwrap_or_else(|error| {
                 tracing::error!(key, %error, "cannot recover a task; stopping it");
-                context.supervisor.forget(&key);
+                context.supervisor.remove_descriptors(&key);
                 None
             }));
         }
@@ -163,7 +163,7 @@ fn restore_task(
 ) -> Result<HandedOverTask, TakeoverError> {
     let SavedTask { id, record, task_fds, descriptors: [secret_fds, config_fds] } = task;
     let restore_dir = |kind, files, descriptors| {
-        let backend = backend(kind, files, descriptors, &namespace, shared_state, context)?;
+        let backend = restore_backend(kind, files, descriptors, &namespace, shared_state, context)?;
         Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, context))
     };
     let (secrets_before, configs_before) =
@@ -176,7 +176,7 @@ fn restore_task(
     Ok(HandedOverTask { id, record, task_fds, files: DeliveredFiles { secrets, configs } })
 }
 
-fn backend(
+fn restore_backend(
     kind: SavedBackend,
     (files, previous): (Vec<File>, Option<Vec<File>>),
     descriptors: Vec<OwnedFd>,
@@ -191,8 +191,11 @@ fn backend(
             Ok(FileBackend::Shared(Arc::clone(shared), id))
         }
         SavedBackend::Dedicated { alone: owner, key, offered } => {
-            let saved_system =
-                saved_file_system(descriptors, offered, saved_waiters.get(&waiters(Some(owner))))?;
+            let saved_system = saved_file_system(
+                descriptors,
+                offered,
+                saved_waiters.get(&waiters_key(Some(owner))),
+            )?;
             let published = PublishedSubtree {
                 id: owner.id,
                 files,

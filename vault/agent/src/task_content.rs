@@ -31,24 +31,24 @@ impl Job {
 
     /// Decrypts the versions assigned to the task, if they fit in the node's memory budget. Returns
     /// the task's memory cost, not including its files.
-    pub(super) fn open(
+    pub(super) fn decrypt_versions(
         &self,
         values: &Values,
         versions: &mut TaskVersions,
     ) -> Result<usize, RunError> {
         let cost = task_cost(&self.spec, versions.desired_bytes(values));
         self.charge.raise(cost)?;
-        versions.open(values)?;
+        versions.decrypt(values)?;
         Ok(cost)
     }
 
     /// Builds the files from the decrypted versions, if they also fit in the budget.
-    pub(super) async fn files(
+    pub(super) async fn build_files(
         &self,
         cost: usize,
         versions: &TaskVersions,
     ) -> Result<Files, RunError> {
-        let files = self.fill_files(versions).await?;
+        let files = self.render_files(versions).await?;
         self.charge.raise(cost + self.cost_of(&files))?;
         Ok(files)
     }
@@ -56,16 +56,19 @@ impl Job {
     /// Charges a task inherited from the previous daemon to the budget, and returns its files.
     pub(super) async fn resume_files(&self, versions: &TaskVersions) -> Option<Files> {
         let headroom = versions.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
-        self.charge.force(self.opened_cost(versions) + headroom);
-        self.fill_files(versions).await.ok().inspect(|files| self.charge.force(self.cost_of(files)))
+        self.charge.force_charge(self.decrypted_cost(versions) + headroom);
+        self.render_files(versions)
+            .await
+            .ok()
+            .inspect(|files| self.charge.force_charge(self.cost_of(files)))
     }
 
     /// Returns the cost of a task whose values are already decrypted, not including its files.
-    fn opened_cost(&self, versions: &TaskVersions) -> usize {
+    fn decrypted_cost(&self, versions: &TaskVersions) -> usize {
         task_cost(&self.spec, versions.desired_bytes(&Values::Opened(versions.values.clone())))
     }
 
-    async fn fill_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
+    async fn render_files(&self, versions: &TaskVersions) -> Result<Files, RunError> {
         let owner = self.owner();
         let facts = self.facts.as_deref();
         let sets = versions.certificates.iter().map(|certificate| certificate.current.as_ref());
@@ -73,8 +76,8 @@ impl Job {
         let recipient = self.recipient();
         let versions = versions.clone();
         let mut files = recipient
-            .fill(move |renderer| {
-                task_files::files(renderer, owner, &versions, |file| file.desired)
+            .render(move |renderer| {
+                task_files::build_files(renderer, owner, &versions, |file| file.desired)
             })
             .await?;
         files.secrets.extend(certificates);
@@ -99,7 +102,7 @@ impl Job {
 
     pub(super) fn leave_volumes(&self) {
         if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
-            volumes.ended(&facts.service_name, self.task);
+            volumes.task_ended(&facts.service_name, self.task);
         }
     }
 
@@ -111,7 +114,7 @@ impl Job {
     ) {
         let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
         if self.spec.delivery == Delivery::Strict {
-            return volumes.refuse(&facts.service_name);
+            return volumes.unpublish(&facts.service_name);
         }
         // Secrets and configs share one directory. If names collide, the secret wins.
         let secret_names: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
@@ -138,14 +141,18 @@ impl Job {
 
     /// Records an audit gap if the task's files are plain in-memory files, because opens of those
     /// cannot be observed.
-    pub(super) fn note_unaudited(&self, delivered: &DeliveredFiles, versions: &TaskVersions) {
+    pub(super) fn record_gap_if_unaudited(
+        &self,
+        delivered: &DeliveredFiles,
+        versions: &TaskVersions,
+    ) {
         if SavedBackend::of(&delivered.secrets) == SavedBackend::Memory {
-            self.note_gap(versions, "it was delivered as a file in memory");
+            self.record_audit_gap(versions, "it was delivered as a file in memory");
         }
     }
 
     /// Records that the audit log may be missing opens of the task's versions.
-    pub(super) fn note_gap(&self, versions: &TaskVersions, reason: &str) {
+    pub(super) fn record_audit_gap(&self, versions: &TaskVersions, reason: &str) {
         // Skip tasks that exist only to supply a volume, because they never read the files
         // themselves.
         if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
@@ -157,7 +164,11 @@ impl Job {
                     .iter()
                     .map(|certificate| HeldVersion::new(object, certificate.current.version)),
             );
-            self.setup.delivery.opens().gaps((self.task, facts.service), &held_versions, reason);
+            self.setup.delivery.opens().record_gaps(
+                (self.task, facts.service),
+                &held_versions,
+                reason,
+            );
         }
     }
 
@@ -182,11 +193,11 @@ impl Job {
                 return None;
             }
         };
-        let cost = self.open(&work.values, versions);
+        let cost = self.decrypt_versions(&work.values, versions);
         // Drop `work` early. It may hold a reference to the manager, which must shut down if this
         // node is demoted.
         drop(work);
-        let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
+        let files = async { self.build_files(cost? + delivered.old_bytes(), versions).await }.await;
         let result = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
             next.mark_delivered();
@@ -198,7 +209,7 @@ impl Job {
         let signal_to_send = match result {
             Ok((next, files)) => {
                 *versions = next;
-                self.note_unaudited(delivered, versions);
+                self.record_gap_if_unaudited(delivered, versions);
                 self.publish_to_volumes(files, versions);
                 tracing::info!(task = %id, "the task's secrets changed");
                 signal
@@ -211,7 +222,7 @@ impl Job {
             }
         };
         if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
-            volumes.until_use_is_reported(&facts.service_name).await;
+            volumes.wait_for_usage_report(&facts.service_name).await;
         }
         self.report(versions);
         signal_to_send
@@ -246,13 +257,13 @@ impl Job {
         delivered: &DeliveredFiles,
         save: impl Fn(&TaskVersions),
     ) -> Result<(), String> {
-        self.charge.take_turn().await;
-        let cost = self.opened_cost(next) + delivered.old_bytes();
-        let files = self.files(cost, next).await.map_err(|error| chain(&error))?;
+        self.charge.wait_for_turn().await;
+        let cost = self.decrypted_cost(next) + delivered.old_bytes();
+        let files = self.build_files(cost, next).await.map_err(|error| chain(&error))?;
         // Save first, or the next daemon could restore the old certificate.
         save(next);
         delivered.secrets.replace(files.secrets.clone()).map_err(|error| chain(&error))?;
-        self.note_unaudited(delivered, next);
+        self.record_gap_if_unaudited(delivered, next);
         self.publish_to_volumes(files, next);
         tracing::info!(task = %self.task, "the task's certificates changed");
         Ok(())

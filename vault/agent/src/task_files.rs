@@ -40,9 +40,9 @@ pub(super) struct DeliveredFiles {
 
 impl DeliveredFiles {
     /// Takes ownership of the files, so that dropping this value removes them.
-    pub(super) fn take(&mut self) {
-        self.secrets.take();
-        self.configs.iter_mut().for_each(DeliveredDirectory::take);
+    pub(super) fn take_ownership(&mut self) {
+        self.secrets.take_ownership();
+        self.configs.iter_mut().for_each(DeliveredDirectory::take_ownership);
     }
 
     pub(super) fn admit(&self, scope: &AccessScope) -> std::io::Result<()> {
@@ -80,7 +80,7 @@ pub(super) fn owner(spec: &TaskSpec, leased_uid: u32) -> (u32, u32) {
 }
 
 /// Builds a task's secrets and configs, using `select_version` to select the version of each.
-pub(super) fn files(
+pub(super) fn build_files(
     renderer: &Renderer<'_>,
     owner: (u32, u32),
     versions: &TaskVersions,
@@ -107,9 +107,9 @@ pub(super) fn files(
     let mut configs = Vec::new();
     for granted in &granted_values {
         let (class, name) = class_and_name(granted.grant);
-        let rendered = renderer.value(class, granted.value, &granted_values);
+        let rendered = renderer.render_value(class, granted.value, &granted_values);
         let rendered = rendered.map_err(|source| RunError::Template { class, name, source })?;
-        let file = file(granted, rendered, owner)?;
+        let file = build_file(granted, rendered, owner)?;
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
     Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
@@ -159,7 +159,7 @@ pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
     files.filter_map(link).collect()
 }
 
-fn file(
+fn build_file(
     &GrantedValue { position, grant, version, .. }: &GrantedValue<'_>,
     RenderedValue { value, inputs_hash }: RenderedValue,
     (owner, group): (u32, u32),

@@ -95,18 +95,18 @@ struct RenderedSettings {
 }
 
 impl RenderedSettings {
-    fn fill(renderer: &Renderer<'_>) -> Result<Self, RunError> {
+    fn render(renderer: &Renderer<'_>) -> Result<Self, RunError> {
         let spec = renderer.spec();
         let hostname =
-            spec.hostname.as_ref().map(|name| renderer.text(name.as_str())).transpose()?;
+            spec.hostname.as_ref().map(|name| renderer.render_text(name.as_str())).transpose()?;
         if hostname.as_ref().is_some_and(|name| !Hostname::is_plain(name)) {
             return Err(RunError::Hostname);
         }
         let container = spec.image.as_ref().map(|image| {
-            let name = renderer.text("{{.Task.Name}}")?;
+            let name = renderer.render_text("{{.Task.Name}}")?;
             Ok::<_, RunError>((name, container_settings::render_options(renderer, &image.options)?))
         });
-        Ok(Self { hostname, env: renderer.env()?, container: container.transpose()? })
+        Ok(Self { hostname, env: renderer.render_env()?, container: container.transpose()? })
     }
 
     fn bytes(&self) -> usize {
@@ -147,14 +147,14 @@ impl Job {
         if let Some(assignment) = work.assignments.get(&self.task) {
             versions.set_desired(assignment);
         }
-        let cost = self.open(&work.values, versions)?;
-        let registry = self.registry(&work)?;
+        let cost = self.decrypt_versions(&work.values, versions)?;
+        let registry = self.registry_credential(&work)?;
         // Drop `work` early. It may hold a reference to the manager, which must shut down if this
         // node is demoted.
         drop(work);
-        let settings = self.recipient().fill(RenderedSettings::fill).await?;
+        let settings = self.recipient().render(RenderedSettings::render).await?;
         let headroom = self.spec.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
-        let files = self.files(cost + headroom + settings.bytes(), versions).await?;
+        let files = self.build_files(cost + headroom + settings.bytes(), versions).await?;
         Ok(RenderedTask { texts: settings, files, registry })
     }
 
@@ -181,18 +181,18 @@ impl Job {
         let mut image_health = None;
         let mut container_status = None;
         let mut running = match self.spec.image.as_ref().zip(container) {
-            None => self.command(env, hostname, mounts, &delivered).await?,
+            None => self.start_command(env, hostname, mounts, &delivered).await?,
             Some((image, (name, options))) => {
                 let spec = self.container_spec(image, &options, name, env, hostname);
-                let container = self.container(&spec, registry, mounts, &delivered).await?;
-                image_health = health::parse_image_check(container.check());
+                let container = self.create_container(&spec, registry, mounts, &delivered).await?;
+                image_health = health::parse_image_check(container.health_check());
                 // Pulling the image may have taken an hour, so check for newer versions.
                 let work = Arc::clone(&works.borrow());
                 files = self.catch_up(work, &delivered, versions).await?.unwrap_or(files);
                 let id = container.id().to_owned();
                 let running = self.start_container(container, &delivered).await?;
                 container_status =
-                    Some(ContainerStatus { ports: self.ports_of(&id, &options).await, id });
+                    Some(ContainerStatus { ports: self.published_ports(&id, &options).await, id });
                 running
             }
         };
@@ -212,7 +212,7 @@ impl Job {
         })
     }
 
-    async fn command(
+    async fn start_command(
         &self,
         env: Vec<String>,
         hostname: Option<String>,
@@ -227,16 +227,16 @@ impl Job {
             user: self.user()?,
             hostname,
             hide: self.setup.hide.clone(),
-            test: self.test(),
+            test: self.health_check_command(),
             variables: self.variables(),
-            confinement: self.setup.confiner.reserving(&self.api_ports).confine(
+            confinement: self.setup.confiner.with_reserved_ports(&self.api_ports).confine(
                 &self.task.to_string(),
                 *limits,
                 &self.node_ports,
             )?,
         };
         let prepared = coffer_runner::launch(&spec, mounts).await?;
-        let namespace = PidNamespace::of(prepared.init_pid()).map_err(RunError::Admit)?;
+        let namespace = PidNamespace::for_process(prepared.init_pid()).map_err(RunError::Admit)?;
         files.admit(&namespace.into()).map_err(RunError::Admit)?;
         Ok(prepared.start().await?)
     }
@@ -268,14 +268,14 @@ impl Job {
             ),
             links: links(&self.spec),
             staging_dir: self.setup.run_dir.join(format!("{STAGING_PREFIX}{}", self.task)),
-            test: self.test(),
+            test: self.health_check_command(),
             uses_image_test: self.spec.health.is_none() && !image.options.has_no_health_check,
             name,
         }
     }
 
     /// Returns the registry credential for pulling the image, if the service has one.
-    fn registry(&self, work: &Work) -> Result<Option<Credential>, RunError> {
+    fn registry_credential(&self, work: &Work) -> Result<Option<Credential>, RunError> {
         let Some((grant, image)) = self.spec.registry().zip(self.spec.image.as_ref()) else {
             return Ok(None);
         };
@@ -290,7 +290,7 @@ impl Job {
         Ok((!header.is_empty()).then_some(Credential { secret: grant.object, header }))
     }
 
-    async fn container(
+    async fn create_container(
         &self,
         spec: &ContainerSpec,
         registry: Option<Credential>,
@@ -298,7 +298,7 @@ impl Job {
         files: &DeliveredFiles,
     ) -> Result<Container, RunError> {
         let containers = self.containers.as_ref().ok_or(RunError::NoEngine)?;
-        containers.make_bridges(self.spec.networks()).await?;
+        containers.create_bridges(self.spec.networks()).await?;
         let dir = &self.setup.private_images;
         private_images::authorize(&containers.engine, dir, &spec.image, registry.as_ref()).await?;
         let header = registry.map(|credential| credential.header);
@@ -325,7 +325,7 @@ impl Job {
             let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
             groups.is_ok_and(|groups| groups.contains(&id))
         };
-        let init_namespace = PidNamespace::of(running.init_pid()).ok();
+        let init_namespace = PidNamespace::for_process(running.init_pid()).ok();
         if let Some(namespace) = init_namespace.filter(|_| is_inside(running.init_pid())) {
             files.admit(&namespace.into()).map_err(RunError::Admit)?;
         }
@@ -334,7 +334,7 @@ impl Job {
 
     /// Returns the container's published ports. They are informational, so a failed lookup does not
     /// fail the task.
-    async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
+    async fn published_ports(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
         let Some(containers) = self.containers.as_ref().filter(|_| !options.ports.is_empty())
         else {
             return Vec::new();
@@ -353,9 +353,9 @@ impl Job {
         if !assignment.is_some_and(|assignment| versions.set_desired(assignment)) {
             return Ok(None);
         }
-        let cost = self.open(&work.values, versions)?;
+        let cost = self.decrypt_versions(&work.values, versions)?;
         drop(work);
-        let files = self.files(cost, versions).await?;
+        let files = self.build_files(cost, versions).await?;
         delivered.replace(files.clone()).map_err(RunError::Replace)?;
         versions.mark_delivered();
         Ok(Some(files))
@@ -382,7 +382,7 @@ impl Job {
         self.facts.as_ref().map_or("", |facts| &facts.service_name)
     }
 
-    fn test(&self) -> Vec<String> {
+    fn health_check_command(&self) -> Vec<String> {
         self.spec.health.as_ref().map_or_else(Vec::new, |health| health.test.clone())
     }
 

@@ -91,7 +91,7 @@ impl TaskVersions {
     }
 
     /// Decrypts the wanted values that have not been decrypted yet.
-    pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
+    pub(super) fn decrypt(&mut self, values: &Values) -> Result<(), RunError> {
         let desired = self.files.iter().filter_map(|file| Some((file.key(file.desired)?, file)));
         let missing: BTreeMap<_, _> =
             desired.filter(|(key, _)| !self.values.contains_key(key)).collect();

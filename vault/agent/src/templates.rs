@@ -83,7 +83,7 @@ impl Recipient {
     ///
     /// Expensive templates are rendered one at a time. Together they therefore use at most one core
     /// and the memory of one template, and they delay only each other.
-    pub async fn fill<T: Send + 'static>(
+    pub async fn render<T: Send + 'static>(
         self,
         fill: impl Fn(&Renderer<'_>) -> T + Send + 'static,
     ) -> T {
@@ -123,7 +123,7 @@ impl Renderer<'_> {
     }
 
     /// Renders non-secret text.
-    pub fn text(&self, text: &str) -> Result<String, RenderError> {
+    pub fn render_text(&self, text: &str) -> Result<String, RenderError> {
         // Most strings are not templates.
         if !text.contains("{{") {
             return Ok(text.to_owned());
@@ -132,17 +132,17 @@ impl Renderer<'_> {
     }
 
     /// Renders the environment. Only the values may contain templates.
-    pub fn env(&self) -> Result<Vec<String>, RenderError> {
+    pub fn render_env(&self) -> Result<Vec<String>, RenderError> {
         let entry = |entry: &String| {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-            Ok(format!("{name}={}", self.text(value)?))
+            Ok(format!("{name}={}", self.render_text(value)?))
         };
         self.recipient.spec.env.iter().map(entry).collect()
     }
 
     /// Renders a secret or config if it is a template. `granted_values` lists the values that the
     /// template may refer to. The result has the creation time of its newest input.
-    pub fn value(
+    pub fn render_value(
         &self,
         class: Class,
         value: &Value,
@@ -250,7 +250,9 @@ mod tests {
         };
         let text = "{{env \"AT\"}} {{secret \"password\"}} {{config \"plain\"}}{{env \"NO\"}}";
         let render = |version| {
-            renderer.value(Class::Config, &value(text, 5, true), &granted_values(version)).unwrap()
+            renderer
+                .render_value(Class::Config, &value(text, 5, true), &granted_values(version))
+                .unwrap()
         };
         let first = render(1);
         assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
@@ -261,7 +263,7 @@ mod tests {
             "the hash should be stable across daemons"
         );
         assert_ne!(first.inputs_hash, render(2).inputs_hash);
-        let result = renderer.value(
+        let result = renderer.render_value(
             Class::Config,
             &value("{{config \"password\"}}", 5, true),
             &granted_values(1),
@@ -269,13 +271,16 @@ mod tests {
         let error = result.err().unwrap().to_string();
         assert_eq!(error, "line 1 of a template: the task has no config with this target");
         let long_template = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
-        let result =
-            renderer.value(Class::Secret, &value(long_template, 5, true), &granted_values(1));
+        let result = renderer.render_value(
+            Class::Secret,
+            &value(long_template, 5, true),
+            &granted_values(1),
+        );
         assert!(matches!(result, Err(RenderError::Long { end: SECRET_BYTES_END, .. })));
-        assert_eq!(renderer.env().unwrap()[2], "HOST=one-1");
+        assert_eq!(renderer.render_env().unwrap()[2], "HOST=one-1");
         let without_facts = Recipient { facts: None, ..recipient.clone() };
         let without_facts = without_facts.renderer(WorkBudget::default());
-        assert!(matches!(without_facts.env(), Err(RenderError::Unknown)));
-        assert_eq!(without_facts.text("as it is").unwrap(), "as it is");
+        assert!(matches!(without_facts.render_env(), Err(RenderError::Unknown)));
+        assert_eq!(without_facts.render_text("as it is").unwrap(), "as it is");
     }
 }

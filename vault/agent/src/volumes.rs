@@ -181,14 +181,14 @@ impl Inner {
     }
 
     /// Returns the versions that a container or systemd unit would get if it started now.
-    fn shown(&self, name: &str) -> Vec<HeldVersion> {
+    fn visible_versions(&self, name: &str) -> Vec<HeldVersion> {
         let mounted = self.ledger.shown.get(name).filter(|_| self.volumes.contains_key(name));
         let mounted = mounted.map(|versions| versions.now.clone());
         mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
     }
 
     /// Fills the volume with the files of its service's newest task.
-    fn show(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
+    fn fill_volume(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
         let newest = self.sources.get(name).and_then(|tasks| tasks.last());
         let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
         volume.fill(source, self.observer.as_ref(), opens)?;
@@ -204,7 +204,7 @@ impl Inner {
         let Some(volume) = self.volumes.get_mut(name).filter(|volume| !volume.is_empty) else {
             return;
         };
-        volume.files.empty();
+        volume.files.truncate_all();
         volume.is_empty = true;
         self.ledger.shown.remove(name);
         match volume.files.replace(&[]) {
@@ -230,8 +230,8 @@ impl Volumes {
             Ledger::default()
         });
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
-        for (name, root) in mount_points::existing(&dir)? {
-            match RamFiles::resume(root).and_then(Volume::of) {
+        for (name, root) in mount_points::list_volumes(&dir)? {
+            match RamFiles::resume(root).and_then(Volume::new) {
                 Ok(volume) => drop(inner.volumes.insert(name, volume)),
                 Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
             }
@@ -313,7 +313,7 @@ impl Volumes {
     }
 
     /// Records that a task is starting.
-    pub fn expect(&self, service: &str, task: TaskId) {
+    pub fn task_starting(&self, service: &str, task: TaskId) {
         self.inner.lock().starting.insert(task, service.to_owned());
     }
 
@@ -329,13 +329,13 @@ impl Volumes {
             Some(existing) => *existing = source,
             None => tasks.push(source),
         }
-        self.show(&mut inner, service);
+        self.update_volume(&mut inner, service);
         drop(inner);
         self.published.notify_waiters();
     }
 
-    fn show(&self, inner: &mut Inner, name: &str) {
-        if let Err(error) = inner.show(name, &self.opens) {
+    fn update_volume(&self, inner: &mut Inner, name: &str) {
+        if let Err(error) = inner.fill_volume(name, &self.opens) {
             tracing::error!(name, %error, "cannot update a volume; keeping its current secrets");
         }
         let Ledger { loads, failures, .. } = &inner.ledger;
@@ -347,7 +347,7 @@ impl Volumes {
 
     /// Records that a task has exited. The last task's files stay in the volume for a while, in
     /// case a replacement is about to start.
-    pub fn ended(&self, service: &str, task: TaskId) {
+    pub fn task_ended(&self, service: &str, task: TaskId) {
         let mut inner = self.inner.lock();
         inner.refused.remove(&task);
         inner.starting.remove(&task);
@@ -356,7 +356,7 @@ impl Volumes {
         if tasks.is_empty() {
             inner.sources.remove(service);
         } else {
-            self.show(&mut inner, service);
+            self.update_volume(&mut inner, service);
         }
     }
 
@@ -384,15 +384,18 @@ impl Volumes {
         let details = volume.identify(file).cloned();
         if details.is_none() {
             let reason = "a file of an earlier revision was opened through a descriptor";
-            inner.source(name)?.note_gap(&self.opens, reason);
+            inner.source(name)?.record_audit_gap(&self.opens, reason);
         }
         details
     }
 
-    fn note_lost_opens(&self) {
+    fn record_lost_opens(&self) {
         let inner = self.inner.lock();
         for source in inner.volumes.keys().filter_map(|name| inner.source(name)) {
-            source.note_gap(&self.opens, "the kernel did not report all opens through volumes");
+            source.record_audit_gap(
+                &self.opens,
+                "the kernel did not report all opens through volumes",
+            );
         }
     }
 
@@ -410,7 +413,7 @@ impl Volumes {
     }
 
     /// Stops publishing a service's files, so that only its own tasks can read them.
-    pub(crate) fn refuse(&self, service: &str) {
+    pub(crate) fn unpublish(&self, service: &str) {
         let inner = &mut *self.inner.lock();
         let starting = inner.starting.extract_if(.., |_, name| name == service);
         inner.refused.extend(starting.map(|(task, _)| task));
@@ -469,7 +472,7 @@ impl Volumes {
             self.changed.notify_one();
             return Err(error(name.to_owned()));
         }
-        let tree = self.tree_of(name)?;
+        let tree = self.open_tree(name)?;
         let _guard = self.mount_lock.lock();
         Ok(mount_points::mount_for_engine(&self.mount_dir, name, &tree, engine_pid)?)
     }
@@ -501,7 +504,7 @@ impl Volumes {
         }
     }
 
-    fn tree_of(&self, name: &str) -> Result<OwnedFd, VolumeError> {
+    fn open_tree(&self, name: &str) -> Result<OwnedFd, VolumeError> {
         let mut inner = self.inner.lock();
         if let Some(volume) = inner.volumes.get(name) {
             // A container must never start with an empty directory.
@@ -513,8 +516,8 @@ impl Volumes {
         let files = RamFiles::publish(&[])?;
         mount_points::mount_for_daemon(&self.mount_dir, name, files.root())?;
         let tree = files.tree()?;
-        inner.volumes.insert(name.to_owned(), Volume::of(files)?);
-        inner.show(name, &self.opens)?;
+        inner.volumes.insert(name.to_owned(), Volume::new(files)?);
+        inner.fill_volume(name, &self.opens)?;
         Ok(tree)
     }
 
@@ -543,7 +546,7 @@ impl Volumes {
     /// Asks the engine for all containers, running or not, that use this driver's volumes.
     async fn containers(&self) -> Result<Vec<VolumeUser>, LocalError> {
         // An engine that started before this daemon may not list the volumes.
-        self.engine.users_of(DRIVER, &self.names()).await
+        self.engine.list_volume_users(DRIVER, &self.names()).await
     }
 
     /// Handles the engine's request to remove a volume.
@@ -555,7 +558,7 @@ impl Volumes {
         let mut inner = self.inner.lock();
         inner.ledger.shown.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {
-            volume.files.empty();
+            volume.files.truncate_all();
             mount_points::unmount_volume(&self.mount_dir, name);
         }
         Ok(())

@@ -150,7 +150,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
             });
             // Without throttling, thousands of changing tasks would monopolize the agent's thread.
             tokio::select! {
-                () = throttle.end().take() => {}
+                () = throttle.end().wait() => {}
                 () = sender.closed() => return,
             }
         }

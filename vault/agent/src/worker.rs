@@ -47,7 +47,7 @@ use zeroize::Zeroizing;
 
 pub use assigned::WorkerAssignments;
 pub use coffer_storage::worker::WorkerAddresses;
-pub use session::{LoopExit, WorkerControl, WorkerInfo, keep_session};
+pub use session::{LoopExit, WorkerControl, WorkerInfo, maintain_session};
 
 /// The initial and maximum intervals between refreshes of the manager list.
 const MANAGER_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -161,7 +161,7 @@ impl WorkerFiles {
 
 impl Worker {
     /// Creates a worker from its persistent state.
-    pub fn of(files: WorkerFiles) -> Result<Self, TlsError> {
+    pub fn from_files(files: WorkerFiles) -> Result<Self, TlsError> {
         let WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted } = files;
         Ok(Self {
             membership,
@@ -193,7 +193,9 @@ impl Worker {
         if !home.contains(&Path::new(CLUSTER).join(known_file::NAME)) {
             return Ok(None);
         }
-        Ok(Some(Self::of(WorkerFiles::read(home.as_ref())?).map_err(ManagerError::Identity)?))
+        Ok(Some(
+            Self::from_files(WorkerFiles::read(home.as_ref())?).map_err(ManagerError::Identity)?,
+        ))
     }
 
     /// Returns this node's identity in the cluster.
@@ -233,7 +235,7 @@ impl Worker {
     }
 
     /// Waits until the worker has a session.
-    pub async fn in_session(&self) {
+    pub async fn wait_for_session(&self) {
         let mut receiver = self.session_status.subscribe();
         // This cannot fail, because the worker owns the sender.
         receiver.wait_for(|status| status.through.is_some()).await.ok();
@@ -247,7 +249,7 @@ impl Worker {
     /// Returns the identity claimed by this worker's certificate.
     pub fn claim(&self) -> Result<Claim, WorkerError> {
         let chain = pem_to_der(&self.tls.chain())?;
-        Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
+        Ok(Claim::from_der(chain.first().map_or(&[], Vec::as_slice))?)
     }
 
     /// Reads this worker's credentials from its identity file.
@@ -264,7 +266,7 @@ impl Worker {
 
     /// Returns a TLS client configuration that accepts only known managers. A valid certificate is
     /// not enough.
-    pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn tls_client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let trusted = self.trusted_managers();
         let keys = trusted.managers.iter().flat_map(|manager| &manager.keys);
         self.tls.pinned_client(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
@@ -302,18 +304,18 @@ impl Worker {
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
-        let responses = poller.ask_known(&before.candidates(), addrs).await;
-        let after = before.clone().after(&responses);
+        let responses = poller.poll_known_managers(&before.candidates(), addrs).await;
+        let after = before.clone().updated_from(&responses);
         let is_unchanged = after == before && self.addresses().managers == peers(&after.managers);
         if responses.is_empty() || is_unchanged {
             return Ok(());
         }
         let names: Vec<_> = after.managers.iter().map(|manager| manager.id.as_str()).collect();
         tracing::info!(managers = names.join(" "), "this worker's managers changed");
-        self.remember(after)
+        self.save_managers(after)
     }
 
-    fn remember(&self, trusted: TrustedManagers) -> io::Result<()> {
+    fn save_managers(&self, trusted: TrustedManagers) -> io::Result<()> {
         let key = self.disk_key.expose();
         let context = self.membership.context();
         let file = managers::to_file(&trusted, key, &context, entropy::random());
@@ -415,7 +417,7 @@ pub fn peers(managers: &[ListedManager]) -> Vec<Peer> {
 
 /// Keeps refreshing the manager list while it differs from the one in the session, since some
 /// managers learn of a change later than others. Never returns.
-pub async fn keep_managers(worker: &Worker) {
+pub async fn refresh_managers_loop(worker: &Worker) {
     let mut announced = worker.announced.subscribe();
     let mut pause = MANAGER_REFRESH_INTERVAL;
     loop {
@@ -438,7 +440,7 @@ pub async fn keep_managers(worker: &Worker) {
 }
 
 /// Renews the certificate whenever a renewal is due or requested. Never returns.
-pub async fn keep_certificate(worker: &Worker) {
+pub async fn renew_certificate_loop(worker: &Worker) {
     let jitter = u32::from_le_bytes(entropy::random());
     let seconds_left = || {
         let Ok(claim) = worker.claim() else { return 0 };
@@ -446,7 +448,7 @@ pub async fn keep_certificate(worker: &Worker) {
         let earliest_secs =
             if worker.session_status().through.is_some() { claim.not_before_secs } else { 0 };
         let now_secs = clock::now().secs().max(earliest_secs);
-        coffer_pki::renewal::due(&claim, jitter, now_secs).saturating_sub(now_secs)
+        coffer_pki::renewal::due_secs(&claim, jitter, now_secs).saturating_sub(now_secs)
     };
     loop {
         let remaining = Duration::from_secs(seconds_left());
@@ -472,5 +474,5 @@ pub async fn keep_certificate(worker: &Worker) {
 /// Writes a new worker's files on a blocking thread, and returns the worker.
 pub async fn create_worker(files: WorkerFiles) -> Result<Worker, WorkerError> {
     let files = simulation::blocking(move || files.write().map(|()| files)).await;
-    Ok(Worker::of(files.map_err(|_| WorkerError::Stopped)??)?)
+    Ok(Worker::from_files(files.map_err(|_| WorkerError::Stopped)??)?)
 }

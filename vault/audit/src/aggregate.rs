@@ -89,7 +89,7 @@ impl Aggregator {
 
     /// Returns the aggregated records that the rate limit allows, or all of them if `force` is set.
     /// Starts a new batch for every caller.
-    pub(super) fn take(&mut self, now_secs: u64, force: bool) -> Vec<Record> {
+    pub(super) fn take_ready(&mut self, now_secs: u64, force: bool) -> Vec<Record> {
         let mut records = Vec::new();
         for caller in self.0.values_mut() {
             caller.single = 0;
@@ -139,7 +139,7 @@ mod tests {
             10_000,
             "root and replicated changes are never aggregated"
         );
-        let counted = aggregator.take(0, false);
+        let counted = aggregator.take_ready(0, false);
         assert_eq!(counted.len(), 2 * (KINDS_MAX + 1));
         let times: usize =
             counted.iter().map(|record| usize::try_from(record.times).unwrap()).sum();
@@ -156,7 +156,7 @@ mod tests {
         }
         assert!(
             aggregator
-                .take(0, false)
+                .take_ready(0, false)
                 .iter()
                 .any(|record| record.actor.call == call && record.log() == Log::Reads)
         );
@@ -173,7 +173,7 @@ mod tests {
         for now_secs in 0..secs {
             let calls = (200..240).filter_map(|call| aggregator.admit(now_secs, key, record(call)));
             written.extend(calls.collect::<Vec<_>>());
-            let counted = aggregator.take(now_secs, now_secs + 1 == secs);
+            let counted = aggregator.take_ready(now_secs, now_secs + 1 == secs);
             written_at = if counted.is_empty() { written_at } else { now_secs };
             assert!(now_secs < written_at + 100, "counts are written promptly");
             written.extend(counted);

@@ -13,10 +13,10 @@ use coffer_core::time::Timestamp;
 use coffer_os::entropy;
 use coffer_storage::dir::Dir;
 use coffer_storage::log::{
-    self, Fault, LogError, LogKey, LogReader, LogWriter, Position, Record as Stored, Renewal,
-    Submission, WriterHooks,
+    self, Fault, KeySwitchHandle, LogError, LogKey, LogReader, LogWriter, Position,
+    Record as Stored, Submission, WriterHooks,
 };
-use coffer_storage::watch::Pulse;
+use coffer_storage::watch::DiskActivity;
 use parking_lot::Mutex;
 use ring::digest::{Context, SHA256};
 
@@ -42,7 +42,7 @@ pub struct Chain {
     reader: LogReader,
     dir: Arc<dyn Dir>,
     key: LogKey,
-    pub(super) renewal: Renewal,
+    pub(super) renewal: KeySwitchHandle,
 }
 
 /// The write side of the log.
@@ -55,18 +55,18 @@ pub(super) struct Writer {
 struct Index {
     /// Records up to and including this number have been dropped.
     dropped: u64,
-    links: Links,
+    links: ChainVerifier,
     summaries: VecDeque<Summary>,
 }
 
 /// The state for verifying the hash chain, one record at a time.
 #[derive(Clone, Copy, Default)]
-struct Links {
+struct ChainVerifier {
     head: Head,
     broken_at: u64,
 }
 
-impl Links {
+impl ChainVerifier {
     fn follow(&mut self, number: u64, bytes: &[u8]) {
         // The oldest record cannot be checked, because its predecessor has been dropped.
         if self.head.number != 0
@@ -127,7 +127,7 @@ impl Chain {
         location: log::LogLocation,
         key: LogKey,
         fault: fn(&Fault),
-        pulse: Pulse,
+        pulse: DiskActivity,
         on_record: &mut dyn FnMut(&Record),
     ) -> Result<Writer, LogError> {
         let entropy = Box::new(entropy::random::<32>);
@@ -201,7 +201,7 @@ impl Chain {
             }
             let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
             let Some(run) = run.filter(|run| !run.is_empty()) else {
-                page.pass(span, end);
+                page.advance_past(span, end);
                 break;
             };
             let mut entries = self.read(run)?;
@@ -213,7 +213,7 @@ impl Chain {
                 && remaining_bytes > 0
                 && let Some((number, bytes)) = entries.next()
             {
-                page.pass(span, number);
+                page.advance_past(span, number);
                 let record = Record::decode(number, &bytes);
                 let record = record.filter(|record| matcher.matches(record.at, record.terms()));
                 remaining_bytes =
@@ -245,7 +245,7 @@ impl Chain {
         loop {
             let index = self.index.lock();
             let first = index.dropped + 1;
-            let Links { head, broken_at } = index.links;
+            let ChainVerifier { head, broken_at } = index.links;
             drop(index);
             let is_kept = |number| (first..=head.number).contains(&number);
             let read_entry =
@@ -270,7 +270,7 @@ impl Chain {
     /// `should_continue` returns false.
     pub fn verify(&self, should_continue: &dyn Fn() -> bool) -> Result<(), LogError> {
         let read_links = || {
-            let mut links = Links::default();
+            let mut links = ChainVerifier::default();
             let last = self.last();
             self.read_all(&mut |number, bytes| links.follow(number, bytes), should_continue)?;
             let is_complete = links.head.number >= last || self.index.lock().dropped >= last;
@@ -332,8 +332,8 @@ impl Writer {
     }
 
     /// Returns the range of old records that must be dropped for the log to fit in `bytes`.
-    pub(super) fn beyond(&self, bytes: u64) -> RangeInclusive<u64> {
-        let last = self.chain.reader.last_beyond(bytes).map_or(0, |index| index + 1);
+    pub(super) fn excess_records(&self, bytes: u64) -> RangeInclusive<u64> {
+        let last = self.chain.reader.purge_index_for_size(bytes).map_or(0, |index| index + 1);
         self.chain.index.lock().dropped + 1..=last
     }
 

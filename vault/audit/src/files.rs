@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use coffer_core::audit::Log;
 use coffer_storage::log::{Fault, LogError, LogKey, LogLocation, MarkFile};
-use coffer_storage::watch::Pulse;
+use coffer_storage::watch::DiskActivity;
 
 use super::Record;
 use super::chain::{Chain, Writer};
@@ -21,7 +21,7 @@ pub(super) struct AuditDirectory {
     pub location: LogLocation,
     pub key: LogKey,
     pub fault: fn(&Fault),
-    pub pulses: [Pulse; 3],
+    pub pulses: [DiskActivity; 3],
 }
 
 /// The read side of the open logs.
@@ -39,13 +39,13 @@ pub(super) struct FilesCell {
     is_renewal_due: AtomicBool,
 }
 
-pub(super) fn failed(call: &'static str) -> impl Fn(io::Error) -> LogError {
+pub(super) fn io_error(call: &'static str) -> impl Fn(io::Error) -> LogError {
     move |source| LogError::Io { call, file: "audit".into(), source }
 }
 
 impl AuditDirectory {
     fn names(&self) -> Result<Vec<String>, LogError> {
-        self.location.dir.names().map_err(failed("listing"))
+        self.location.dir.names().map_err(io_error("listing"))
     }
 
     pub(super) fn is_large(&self) -> Result<bool, LogError> {
@@ -53,7 +53,7 @@ impl AuditDirectory {
         let mut files = names.len();
         for dir_name in names.iter().filter_map(|name| name.strip_suffix(".mark")) {
             let names = self.location.dir.subdir(dir_name).and_then(|dir| dir.names());
-            files += names.map_err(failed("listing"))?.len();
+            files += names.map_err(io_error("listing"))?.len();
         }
         Ok(files > FILES_AWAITED_MAX)
     }
@@ -67,7 +67,7 @@ impl AuditDirectory {
         if log != Log::Changes {
             return self.open_subdir(log, log.name(), on_record);
         }
-        let pulse = log.of(&self.pulses).clone();
+        let pulse = log.select(&self.pulses).clone();
         Chain::open(self.location.clone(), self.key.clone(), self.fault, pulse, on_record)
     }
 
@@ -91,10 +91,10 @@ impl AuditDirectory {
     ) -> Result<Writer, LogError> {
         let mark = MarkFile { dir: Arc::clone(&self.location.dir), name: format!("{name}.mark") };
         let location =
-            LogLocation { dir: self.location.dir.subdir(name).map_err(failed("opening"))?, mark };
+            LogLocation { dir: self.location.dir.subdir(name).map_err(io_error("opening"))?, mark };
         let context = [&self.key.context, name.as_bytes()].concat();
         let key = LogKey { context, ..self.key.clone() };
-        let pulse = log.of(&self.pulses).clone();
+        let pulse = log.select(&self.pulses).clone();
         Chain::open(location, key, self.fault, pulse, on_record)
     }
 }
@@ -117,12 +117,12 @@ impl FilesCell {
     /// Stores the result and wakes all waiters. Only the first call has any effect.
     pub(super) fn set(&self, files: Option<Files>) {
         if self.files.set(files).is_ok() && self.is_renewal_due.load(Ordering::SeqCst) {
-            self.renew();
+            self.switch_disk_key();
         }
     }
 
     /// Switches each log to the newest disk key, either now or as soon as it is open.
-    pub(super) fn renew(&self) {
+    pub(super) fn switch_disk_key(&self) {
         self.is_renewal_due.store(true, Ordering::SeqCst);
         self.get()
             .into_iter()

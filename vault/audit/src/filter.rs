@@ -68,7 +68,7 @@ impl<T> Page<T> {
     }
 
     /// Advances the cursor past this record number.
-    pub(super) fn pass(&mut self, span: Span, number: u64) {
+    pub(super) fn advance_past(&mut self, span: Span, number: u64) {
         self.next =
             if span.is_backwards { number.saturating_sub(1) } else { number.saturating_add(1) };
     }

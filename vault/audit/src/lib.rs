@@ -37,10 +37,10 @@ use coffer_core::id::ObjectId;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Actor, Outcome};
 use coffer_core::time::Timestamp;
-use coffer_os::{counted_as, fail_stop, simulation};
+use coffer_os::{accounting_uid, fail_stop, simulation};
 use coffer_pki::issued::Record as Issued;
 use coffer_storage::log::{self, Fault, LogError, LogKey};
-use coffer_storage::watch::Pulse;
+use coffer_storage::watch::DiskActivity;
 use parking_lot::Mutex;
 
 pub use chain::Chain;
@@ -103,14 +103,14 @@ struct Shared {
     thread: Option<JoinHandle<()>>,
     opened: Arc<FilesCell>,
     /// The liveness monitors of the three log writers. Monitoring starts before the writers exist.
-    pulses: [Pulse; 3],
+    pulses: [DiskActivity; 3],
     keep_secs: u64,
 }
 
 impl Drop for Shared {
     /// Writes the queued records before closing the files.
     fn drop(&mut self) {
-        self.queue.end();
+        self.queue.request_shutdown();
         if let Some(thread) = self.thread.take() {
             // If the thread panicked, the panic has already been reported.
             thread.join().ok();
@@ -168,7 +168,7 @@ impl Audit {
             let writer_loop = WriterThread::open(directory, settings, guard)?;
             builder.spawn(move || writer_loop.run())
         };
-        let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
+        let thread = Some(spawned.map_err(files::io_error("starting the writer of"))?);
         Ok(Self(Some(Arc::new(Shared { queue, thread, opened: files_cell, pulses, keep_secs }))))
     }
 
@@ -200,30 +200,30 @@ impl Audit {
     }
 
     /// Returns the retention period in seconds.
-    pub fn keep_secs(&self) -> u64 {
+    pub fn retention_secs(&self) -> u64 {
         self.0.as_ref().map_or(0, |shared| shared.keep_secs)
     }
 
     /// Returns one of the logs for reading. Blocks until the files have been loaded.
     pub fn chain(&self, log: Log) -> Option<&Chain> {
-        Some(log.of(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
+        Some(log.select(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
     }
 
     /// Returns the records that were copied out of a full log before it dropped them, or `None` if
     /// the log has never been full. Blocks until the files have been loaded.
     pub fn rescued(&self, log: Log) -> Option<&Chain> {
-        log.of(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
+        log.select(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
     }
 
     /// Returns the monitors that show whether each writer is waiting on the disk.
-    pub fn pulses(&self) -> Vec<(&'static str, Pulse)> {
+    pub fn pulses(&self) -> Vec<(&'static str, DiskActivity)> {
         let pulses = self.0.iter().flat_map(|shared| shared.pulses.clone());
         ["audit", "audit/reads", "audit/calls"].into_iter().zip(pulses).collect()
     }
 
     /// Switches to the newest disk key for all future records.
-    pub fn renew(&self) {
-        self.0.iter().for_each(|shared| shared.opened.renew());
+    pub fn switch_disk_key(&self) {
+        self.0.iter().for_each(|shared| shared.opened.switch_disk_key());
     }
 
     /// Returns the oldest disk key that any audit file is encrypted with. Until the files are
@@ -291,7 +291,7 @@ impl Audit {
 
     /// Returns the issued certificates found in the retained records, by number. Stops early if
     /// `should_continue` returns false.
-    pub fn issued(
+    pub fn issued_certificates(
         &self,
         should_continue: &dyn Fn() -> bool,
     ) -> Result<BTreeMap<u64, Arc<Issued>>, LogError> {
@@ -311,7 +311,7 @@ impl Shared {
     /// Queues records. If the queue is full, this blocks rather than dropping any.
     fn push(&self, calls: impl IntoIterator<Item = RecordedCall>) {
         if self.queue.push(calls).is_err() {
-            fail_stop::after_audit_ended();
+            fail_stop::after_audit_writer_died();
         }
     }
 }
@@ -325,7 +325,9 @@ fn limit_key_for(Record { actor, attribution, .. }: &Record) -> Option<LimitKey>
         return Some(LimitKey::Client(digest.as_ref().try_into().unwrap_or_default()));
     }
     actor.caller.filter(|caller| *caller == Caller::Operator)?;
-    let Some(client) = &actor.client else { return Some(LimitKey::User(counted_as(actor.uid))) };
+    let Some(client) = &actor.client else {
+        return Some(LimitKey::User(accounting_uid(actor.uid)));
+    };
     let mut key = [0; 32];
     key.iter_mut().zip(client.serial()).for_each(|(to, from)| *to = *from);
     Some(LimitKey::Client(key))

@@ -12,7 +12,7 @@ use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
 use super::aggregate::Aggregator;
-use super::repeats::{ReadAllowance, ReadKey, Repeats};
+use super::repeats::{ReadAllowance, ReadKey, RepeatCounter};
 use super::{Record, RecordedCall};
 
 /// The maximum time for which the record of a read-only call is buffered. This bounds how much a
@@ -53,7 +53,7 @@ struct QueueState {
     /// Calls that arrived while the logs were still loading, before `exported` was set.
     early: Vec<RecordedCall>,
     aggregator: Aggregator,
-    repeats: Repeats,
+    repeats: RepeatCounter,
     flushes: Vec<Flush>,
     is_ending: bool,
     has_ended: bool,
@@ -74,7 +74,7 @@ impl RecordQueue {
         }
         let was_idle = pending.is_idle();
         let now_secs = clock::now().secs();
-        calls.into_iter().for_each(|call| pending.take(now_secs, call));
+        calls.into_iter().for_each(|call| pending.enqueue(now_secs, call));
         if was_idle && !pending.is_idle() || pending.is_urgent() {
             self.work.notify_one();
         }
@@ -121,7 +121,7 @@ impl RecordQueue {
         pending.exported = Some(exported);
         let now_secs = clock::now().secs();
         for call in std::mem::take(&mut pending.early) {
-            pending.take(now_secs, call);
+            pending.enqueue(now_secs, call);
         }
         self.has_space.notify_all();
     }
@@ -139,7 +139,7 @@ impl RecordQueue {
         let buffer = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
         let mut records = std::mem::replace(&mut pending.records, buffer);
         let now_secs = clock::now().secs();
-        records.extend(pending.aggregator.take(now_secs, force));
+        records.extend(pending.aggregator.take_ready(now_secs, force));
         let flushes = std::mem::take(&mut pending.flushes);
         let is_ending = pending.is_ending;
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
@@ -160,20 +160,20 @@ impl RecordQueue {
     }
 
     /// Asks the writer thread to drain the queue and exit.
-    pub(super) fn end(&self) {
+    pub(super) fn request_shutdown(&self) {
         self.pending.lock().is_ending = true;
         self.work.notify_one();
     }
 }
 
 impl QueueState {
-    fn take(&mut self, now_secs: u64, RecordedCall { record, key }: RecordedCall) {
+    fn enqueue(&mut self, now_secs: u64, RecordedCall { record, key }: RecordedCall) {
         let record = record.truncate();
         let Some(exported) = &self.exported else {
             return self.early.push(RecordedCall { record, key });
         };
         // Skip entries that are replayed after a restart.
-        if (1..=*record.log().of(exported)).contains(&record.index) {
+        if (1..=*record.log().select(exported)).contains(&record.index) {
             return;
         }
         let recent =

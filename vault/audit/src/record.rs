@@ -150,7 +150,7 @@ impl Record {
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::KvGet | Call::AccessLogout))
-                || call.map(Call::who) == Some(CallRule::Login)
+                || call.map(Call::rule) == Some(CallRule::Login)
                 || matches!(call, Some(Call::SessionsCreate | Call::SessionsRenew))
                 // Revoking an access token is a change, unlike revoking a session.
                 || call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
@@ -390,8 +390,9 @@ mod tests {
             index: 42,
             ..Record::new(Timestamp::from_nanos(9), actor.clone(), None)
         };
-        let certificate =
-            |n| Issued::after(n, CHAIN_START, 9, CertificateSummary::of("no certificate"));
+        let certificate = |n| {
+            Issued::new_after(n, CHAIN_START, 9, CertificateSummary::from_pem("no certificate"))
+        };
         let issued = vec![Arc::new(certificate(0)), Arc::new(certificate(1))];
         let with_issued = Record { issued, ..record.clone() };
         let client =

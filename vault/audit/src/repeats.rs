@@ -59,7 +59,7 @@ pub struct ReadAllowance {
 }
 
 /// The open windows of all callers.
-pub(super) struct Repeats {
+pub(super) struct RepeatCounter {
     windows: BTreeMap<ReadKey, Window>,
     versions: usize,
     versions_by_caller: BTreeMap<Option<LimitKey>, usize>,
@@ -80,7 +80,7 @@ impl Window {
     }
 }
 
-impl Default for Repeats {
+impl Default for RepeatCounter {
     fn default() -> Self {
         let early = TokenBucket::new(EARLY_RECORDS, 0);
         Self {
@@ -93,7 +93,7 @@ impl Default for Repeats {
     }
 }
 
-impl Repeats {
+impl RepeatCounter {
     /// Opens a window if there is room. Returns the count of the window that it replaces.
     pub(super) fn open(
         &mut self,
@@ -197,7 +197,7 @@ mod tests {
         ReadKey::new(&Actor::CLUSTER, None, vec![(ObjectId::MIN, 1); versions])
     }
 
-    fn count(repeats: &mut Repeats, key: &ReadKey, secs: u64) -> bool {
+    fn count(repeats: &mut RepeatCounter, key: &ReadKey, secs: u64) -> bool {
         let address = format!("10.0.0.{secs}").parse().ok();
         let actor = Actor { call: Call::SecretsRead.number(), address, ..Actor::CLUSTER };
         repeats.count(key, Timestamp::from_nanos(secs * 1_000_000_000), &actor, || None)
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn repeats_share_one_record_for_a_minute() {
-        let mut repeats = Repeats::default();
+        let mut repeats = RepeatCounter::default();
         repeats.open(key(1), None, 100);
         for (secs, is_counted) in [(100, true), (159, true), (160, false), (5, false)] {
             assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
@@ -219,7 +219,7 @@ mod tests {
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn queries_cannot_turn_every_repeat_into_a_record() {
-        let mut repeats = Repeats::default();
+        let mut repeats = RepeatCounter::default();
         let mut written = 0;
         repeats.open(key(1), None, 0);
         for _ in 0..3_000 {
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn no_window_opens_while_the_table_is_full() {
-        let mut repeats = Repeats::default();
+        let mut repeats = RepeatCounter::default();
         for uid in 1..=5 {
             let allowance = ReadAllowance { caller: LimitKey::User(uid), left: u64::MAX };
             repeats.open(ReadKey { uid, ..key(CALLER_VERSIONS_MAX) }, Some(allowance), 0);
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn one_caller_cannot_take_all_windows() {
-        let mut repeats = Repeats::default();
+        let mut repeats = RepeatCounter::default();
         for (uid, versions, secs, is_counted) in
             [(1, CALLER_VERSIONS_MAX, 0, true), (1, 1, 0, false), (2, 2, 0, true), (1, 1, 60, true)]
         {
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn polling_thousands_of_secrets_stays_within_the_read_limit() {
-        let mut repeats = Repeats::default();
+        let mut repeats = RepeatCounter::default();
         let mut bucket = TokenBucket::new(READS, 0);
         let rounds = (0..4 * LONG_WINDOW_SECS).step_by(300);
         for (secs, number) in rounds.flat_map(|secs| (0..3_000).map(move |number| (secs, number))) {

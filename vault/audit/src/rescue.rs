@@ -9,7 +9,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use coffer_core::audit::Log;
-use coffer_os::counted_as;
+use coffer_os::accounting_uid;
 use coffer_storage::log::{BATCH_ALIGN, LogError};
 
 use super::Record;
@@ -27,7 +27,7 @@ const CALLER_SHARE: u64 = 8;
 const RECORDS_AT_ONCE: u64 = 1_024;
 
 /// The second log that preserves records dropped from a full log, with each caller's usage of it.
-pub(super) struct Rescue {
+pub(super) struct RescueLog {
     pub writer: Writer,
     capacity: u64,
     used: BTreeMap<Caller, Usage>,
@@ -80,12 +80,12 @@ fn caller_of(record: &Record) -> Caller {
         _ if record.actor.uid == 0 || record.actor.address.is_some() => {
             Caller::User(record.actor.uid)
         }
-        _ => Caller::User(counted_as(record.actor.uid)),
+        _ => Caller::User(accounting_uid(record.actor.uid)),
     }
 }
 
 /// Reads records in chunks, so that a long range uses little memory.
-fn in_chunks(
+fn read_in_chunks(
     chain: &Chain,
     numbers: RangeInclusive<u64>,
 ) -> impl Iterator<Item = io::Result<Vec<Record>>> {
@@ -95,7 +95,7 @@ fn in_chunks(
     starts.map(move |first| chain.records(first..=last.min(first + RECORDS_AT_ONCE - 1)))
 }
 
-impl Rescue {
+impl RescueLog {
     pub(super) fn open(
         audit_dir: &AuditDirectory,
         log: Log,
@@ -105,8 +105,8 @@ impl Rescue {
         let mut used = BTreeMap::<_, Usage>::new();
         let mut newest = None;
         // Count in a separate pass, because opening the log also visits dropped records.
-        for chunk in in_chunks(&writer.chain, writer.chain.numbers()) {
-            for record in chunk.map_err(super::files::failed("reading"))? {
+        for chunk in read_in_chunks(&writer.chain, writer.chain.numbers()) {
+            for record in chunk.map_err(super::files::io_error("reading"))? {
                 used.entry(caller_of(&record)).or_default().add(&record);
                 newest = Some(record);
             }
@@ -122,7 +122,7 @@ impl Rescue {
     /// Copies the records whose callers have not used up their share.
     pub(super) fn save(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<()> {
         let first = self.first_unsaved(from, numbers.clone())?;
-        for chunk in in_chunks(from, first..=*numbers.end()) {
+        for chunk in read_in_chunks(from, first..=*numbers.end()) {
             let mut records = chunk?;
             // Skip the notices about dropped records. A flood produces many of them, and the number
             // of the log's first record already shows what was dropped.
@@ -152,7 +152,7 @@ impl Rescue {
         let Some(newest) = self.newest.take() else { return Ok(*numbers.start()) };
         let is_newest =
             |record: &Record| Record { number: newest.number, ..record.clone() } == newest;
-        for chunk in in_chunks(from, numbers.clone()) {
+        for chunk in read_in_chunks(from, numbers.clone()) {
             if let Some(original) = chunk?.into_iter().find(is_newest) {
                 return Ok(original.number + 1);
             }
@@ -164,11 +164,11 @@ impl Rescue {
     /// callers.
     pub(super) fn expire(&mut self, oldest_secs: u64) -> io::Result<()> {
         let (first, last_expired) = self.writer.older_than(oldest_secs).into_inner();
-        let last = last_expired.max(*self.writer.beyond(self.capacity).end());
+        let last = last_expired.max(*self.writer.excess_records(self.capacity).end());
         if first > last {
             return Ok(());
         }
-        for chunk in in_chunks(&self.writer.chain, first..=last) {
+        for chunk in read_in_chunks(&self.writer.chain, first..=last) {
             for record in chunk? {
                 self.used.entry(caller_of(&record)).or_default().remove_one();
             }

@@ -23,13 +23,13 @@ use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::{Rate, TokenBucket};
-use coffer_fusefs::{OpenObserver, OpenOutcome, OpenRecord, Recorded, SubtreeId};
+use coffer_fusefs::{OpenObserver, OpenOutcome, OpenRecord, RecordStatus, SubtreeId};
 use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
 use files::Files;
 pub use pages::page;
-use service_lines::ServiceLines;
+use service_lines::ServiceRateLimiter;
 
 /// The log's subdirectory in the state directory. It is kept when the node leaves its cluster.
 pub const DIRECTORY: &str = "opens";
@@ -104,7 +104,7 @@ struct OpenBuffer {
     /// The number of entries in `counted` for each task.
     lines: BTreeMap<TaskId, usize>,
     /// Rate limiter state, keyed by service ID, or by task ID if the task's service is unknown.
-    services: BTreeMap<ObjectId, ServiceLines>,
+    services: BTreeMap<ObjectId, ServiceRateLimiter>,
     is_ending: bool,
 }
 
@@ -138,8 +138,10 @@ impl OpenBuffer {
         }
         if !self.counted.contains_key(&details) {
             let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
-            let service =
-                self.services.entry(id).or_insert_with(|| ServiceLines::new(timestamp.secs()));
+            let service = self
+                .services
+                .entry(id)
+                .or_insert_with(|| ServiceRateLimiter::new(timestamp.secs()));
             let task = details.service.map_or(details.task, |_| ObjectId::MIN.into());
             if !service.admit_or_hold(timestamp, OpenDetails { task, ..details.clone() }, opens) {
                 return;
@@ -151,7 +153,7 @@ impl OpenBuffer {
     }
 
     /// Returns the records that are ready to be written, oldest first.
-    fn take(&mut self, now_secs: u64) -> Vec<(OpenDetails, (Timestamp, u64))> {
+    fn take_ready(&mut self, now_secs: u64) -> Vec<(OpenDetails, (Timestamp, u64))> {
         self.lines.clear();
         let mut records: Vec<_> = std::mem::take(&mut self.counted).into_iter().collect();
         self.services.retain(|_, service| {
@@ -166,7 +168,7 @@ impl OpenBuffer {
 
     /// Returns whether nothing is queued or held back.
     fn is_idle(&self) -> bool {
-        let holds_nothing = self.services.values().all(ServiceLines::holds_nothing);
+        let holds_nothing = self.services.values().all(ServiceRateLimiter::has_no_held_records);
         self.counted.is_empty() && holds_nothing && !self.is_ending
     }
 }
@@ -174,11 +176,11 @@ impl OpenBuffer {
 /// Returns the path of a process's executable, or an empty string if the process has exited.
 pub fn program_of(pid: u32) -> String {
     let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
-    shortened(&program.to_string_lossy())
+    sanitize_program_path(&program.to_string_lossy())
 }
 
 /// Truncates a program's path and replaces control characters, to keep lines short.
-pub fn shortened(program: &str) -> String {
+pub fn sanitize_program_path(program: &str) -> String {
     let mut short = String::new();
     for c in program.chars().map(|c| if c.is_control() { '?' } else { c }) {
         if short.len() + c.len_utf8() > PROGRAM_BYTES_MAX {
@@ -219,7 +221,7 @@ impl OpenLog {
     }
 
     /// Records that opens of these versions may be missing, and why.
-    pub fn gaps(&self, owner: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
+    pub fn record_gaps(&self, owner: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
         let (task, service) = owner;
         for version in versions {
             self.record(OpenDetails {
@@ -266,7 +268,7 @@ impl Shared {
         let mut buffer = self.waiting.lock();
         self.changed.wait_while(&mut buffer, |buffer| buffer.is_idle());
         self.changed.wait_while_for(&mut buffer, |buffer| !buffer.is_ending, FLUSH_INTERVAL);
-        let records = buffer.take(clock::now().secs());
+        let records = buffer.take_ready(clock::now().secs());
         let is_ending = buffer.is_ending;
         drop(buffer);
         if records.is_empty() {
@@ -298,7 +300,7 @@ impl AuditHook {
 }
 
 impl OpenObserver for AuditHook {
-    fn opened(&self, record: OpenRecord) -> Recorded {
+    fn opened(&self, record: OpenRecord) -> RecordStatus {
         let OpenRecord { subtree, object, version, pid, program, uid, outcome, .. } = record;
         let is_refused = outcome != OpenOutcome::Admitted;
         if is_refused && self.may_warn() {
@@ -312,8 +314,8 @@ impl OpenObserver for AuditHook {
         }
         let reader = self.log.0.readers.lock().get(&subtree).copied();
         // If the subtree is unknown, its task has just exited, and the open is not recorded.
-        let Some((task, service)) = reader else { return Recorded::Kept };
-        let program = shortened(&program);
+        let Some((task, service)) = reader else { return RecordStatus::Kept };
+        let program = sanitize_program_path(&program);
         let (reader, gap) = Default::default();
         self.log.record(OpenDetails {
             task,
@@ -327,10 +329,10 @@ impl OpenObserver for AuditHook {
             reader,
             gap,
         });
-        Recorded::Kept
+        RecordStatus::Kept
     }
 
-    fn waiting(&self, waiters: &[u64]) -> bool {
+    fn save_waiters(&self, waiters: &[u64]) -> bool {
         (self.save_waiters)(waiters)
     }
 }

@@ -115,7 +115,7 @@ pub(super) struct Source {
 }
 
 impl Source {
-    fn notice(&self, text: String) {
+    fn record_notice(&self, text: String) {
         // This fails only if the audit log has shut down.
         self.waiting
             .push([RecordedCall { record: Record::notice(clock::now(), text), key: None }])
@@ -151,7 +151,7 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
             cursor = None;
             sink.map_or_else(
                 || source.dir.remove(&file),
-                |sink| store(source.dir.as_ref(), sink, None),
+                |sink| save_cursor(source.dir.as_ref(), sink, None),
             )?;
         }
         let Some(sink) = sink else { continue };
@@ -172,7 +172,7 @@ fn cursor_file(name: &str) -> String {
     format!("{name}.cursor")
 }
 
-fn store(dir: &dyn Dir, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
+fn save_cursor(dir: &dyn Dir, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Result<()> {
     let text = json!({ "Sink": sink.to_string(), "Cursor": cursor }).to_string();
     dir::replace(dir, &cursor_file(sink.name()), text.as_bytes())
 }
@@ -236,9 +236,9 @@ impl Progress {
         drop(state);
         let Some(shared) = audit.upgrade() else { return Ok(false) };
         for (_, text) in gaps {
-            shared.notice(format!("sink {} missed {text}", self.sink));
+            shared.record_notice(format!("sink {} missed {text}", self.sink));
         }
-        store(shared.dir.as_ref(), &self.sink, Some(cursor)).map(|()| true)
+        save_cursor(shared.dir.as_ref(), &self.sink, Some(cursor)).map(|()| true)
     }
 }
 
@@ -248,13 +248,13 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
     let mut batch = Batch { cursor: before.unwrap_or_default(), ..Batch::default() };
     for (log, last_copied) in Log::ALL.into_iter().zip(&mut batch.cursor) {
         let span = Span { from: *last_copied + 1, is_backwards: false, limit: RECORDS_MAX };
-        let page = log.of(chains).page(&Filter::default(), span)?;
+        let page = log.select(chains).page(&Filter::default(), span)?;
         if before.is_some() && span.from < page.first {
             let text = format!("records {} to {} of {}", span.from, page.first - 1, log.name());
             batch.lines.push(json!({ "Missed": text }));
             batch.gaps.push((page.first - span.from, text));
         }
-        batch.lines.extend(page.records.iter().map(|record| line(log, record)));
+        batch.lines.extend(page.records.iter().map(|record| record_to_json(log, record)));
         *last_copied = page.next - 1;
     }
     Ok(batch)
@@ -262,7 +262,7 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
 
 /// Formats a record with the fields of `coffer audit --format json` that do not depend on the
 /// cluster state.
-fn line(log: Log, record: &Record) -> Value {
+fn record_to_json(log: Log, record: &Record) -> Value {
     let actor = &record.actor;
     let attribution = &record.attribution;
     let if_has_caller = |number: u32| (!record.has_no_caller()).then_some(number);

@@ -24,7 +24,7 @@ fn open(dir: &TestDir) -> Audit {
 }
 
 fn key() -> LogKey {
-    let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
+    let disk_key = Arc::new(DiskKey::generate(|bytes| bytes.fill(1)).unwrap());
     LogKey { context: b"audit".to_vec(), disk_key }
 }
 
@@ -292,7 +292,7 @@ fn individually_rescued_records_are_charged_for_padding() {
     writer.append(
         &attributed_to("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>(),
     );
-    let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
+    let mut rescue = rescue::RescueLog::open(&home, Log::Changes, 0).unwrap();
     (1..=600).for_each(|number| rescue.save(&writer.chain, number..=number).unwrap());
     // A caller's share is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
@@ -381,7 +381,7 @@ fn process_exits_if_the_audit_writer_stops() {
     const FOLDER: &str = "AUDIT_THAT_HAS_ENDED";
     if let Some(path) = std::env::var_os(FOLDER) {
         let audit = open_at(path.as_ref(), Settings::default()).unwrap();
-        audit.0.as_ref().unwrap().queue.end();
+        audit.0.as_ref().unwrap().queue.request_shutdown();
         let start = Instant::now();
         while start.elapsed() < Duration::from_secs(30) {
             audit.record_call(listing());

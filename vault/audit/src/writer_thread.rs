@@ -14,9 +14,9 @@ use coffer_os::clock;
 use coffer_storage::log::LogError;
 
 use super::chain::Writer;
-use super::files::{AuditDirectory, Files, FilesCell, failed};
+use super::files::{AuditDirectory, Files, FilesCell, io_error};
 use super::queue::RecordQueue;
-use super::rescue::Rescue;
+use super::rescue::RescueLog;
 use super::sink::{self, Source};
 use super::{Record, Settings};
 
@@ -43,7 +43,7 @@ impl Drop for WriterGuard {
 pub(super) struct WriterThread {
     writers: [Writer; 3],
     /// The rescue log for each log that has ever been full.
-    rescues: BTreeMap<Log, Rescue>,
+    rescues: BTreeMap<Log, RescueLog>,
     audit_dir: AuditDirectory,
     settings: Settings,
     running: WriterGuard,
@@ -68,8 +68,8 @@ impl WriterThread {
         let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
             if audit_dir.has_rescued(log)? {
-                let rescue = Rescue::open(&audit_dir, log, size_limit(log, &settings))?;
-                log.of(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+                let rescue = RescueLog::open(&audit_dir, log, size_limit(log, &settings))?;
+                log.select(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
                 rescues.insert(log, rescue);
             }
         }
@@ -77,8 +77,8 @@ impl WriterThread {
         let queue = Arc::clone(&guard.waiting);
         let dir = Arc::clone(&audit_dir.location.dir);
         let source = Source { chains: chains.clone(), waiting: queue, dir };
-        let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
-        let sinks = sinks.map_err(failed("starting the sinks of"))?;
+        let sinks = sink::start(source, &settings.sinks, &|text| write_notice(&writers, text));
+        let sinks = sinks.map_err(io_error("starting the sinks of"))?;
         guard.waiting.begin(exported);
         guard.opened.set(Some(Files { chains, rescued, sinks }));
         Ok(Self { writers, rescues, audit_dir, settings, running: guard })
@@ -89,7 +89,7 @@ impl WriterThread {
             let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
             for log in Log::ALL {
                 let batch: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
-                log.of(&self.writers).append(&batch);
+                log.select(&self.writers).append(&batch);
                 self.expire(log);
             }
             for (done, _) in flushes {
@@ -107,10 +107,10 @@ impl WriterThread {
         let bytes = size_limit(log, &self.settings);
         let now_secs = self.running.waiting.trusted_secs.load(Ordering::Relaxed);
         let oldest_secs = now_secs.saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
-        self.drop_records(log, log.of(&self.writers).older_than(oldest_secs), || {
+        self.drop_records(log, log.select(&self.writers).older_than(oldest_secs), || {
             format!("older than {} days", keep_secs / DAY_SECS)
         });
-        let surplus = log.of(&self.writers).beyond(bytes);
+        let surplus = log.select(&self.writers).excess_records(bytes);
         if let Err(error) = self.rescue(log, surplus.clone(), oldest_secs) {
             // Continue anyway, because the log must stay within its size limit.
             tracing::error!(log = log.name(), %error, "cannot rescue audit records from a full log");
@@ -128,15 +128,15 @@ impl WriterThread {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
             Entry::Vacant(entry) => {
-                let opened = Rescue::open(&self.audit_dir, log, size_limit(log, &self.settings));
+                let opened = RescueLog::open(&self.audit_dir, log, size_limit(log, &self.settings));
                 entry.insert(opened.map_err(io::Error::other)?)
             }
         };
         if let Some(files) = self.running.opened.get() {
-            log.of(&files.rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+            log.select(&files.rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
         }
         if !surplus.is_empty() {
-            rescue.save(&log.of(&self.writers).chain, surplus)?;
+            rescue.save(&log.select(&self.writers).chain, surplus)?;
         }
         rescue.expire(oldest_secs)
     }
@@ -155,15 +155,15 @@ impl WriterThread {
         }
         if log != Log::Calls {
             let text = format!("dropped records {first} to {last} of {}: {}", log.name(), reason());
-            notice(&self.writers, text);
+            write_notice(&self.writers, text);
         }
-        log.of(&self.writers).drop_up_to(last);
+        log.select(&self.writers).drop_up_to(last);
     }
 }
 
 /// Writes a record about the audit log itself, and waits until it is on disk.
-fn notice(writers: &[Writer; 3], text: String) {
-    Log::Changes.of(writers).append(&[&Record::notice(clock::now(), text)]);
+fn write_notice(writers: &[Writer; 3], text: String) {
+    Log::Changes.select(writers).append(&[&Record::notice(clock::now(), text)]);
 }
 
 fn size_limit(log: Log, settings: &Settings) -> u64 {

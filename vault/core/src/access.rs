@@ -26,9 +26,9 @@ mod trust;
 mod visible;
 
 pub use bearer::{Lease, LeaseTerms, SessionChange, bearer_key};
-pub use calls::{CALLS, Call, CallRule, Caller, may};
+pub use calls::{CALLS, Call, CallRule, Caller, may_call};
 pub use explain::RightHolder;
-pub use fetched_keys::{AddressError, FetchedKeys, dialable};
+pub use fetched_keys::{AddressError, FetchedKeys, require_dialable};
 pub(crate) use file::{Declaration, Fact, UserLine};
 pub use file::{LineError, PolicyFile};
 pub use identity::{

@@ -65,7 +65,7 @@ impl Log {
     }
 
     /// Selects this log's element from an array in the order of `ALL`.
-    pub fn of<T>(self, [changes, reads, calls]: &[T; 3]) -> &T {
+    pub fn select<T>(self, [changes, reads, calls]: &[T; 3]) -> &T {
         match self {
             Self::Changes => changes,
             Self::Reads => reads,
@@ -209,7 +209,7 @@ pub struct Heads {
 
 impl Heads {
     /// Returns the heads that a manager published for its current logs.
-    pub fn of(&self, node: &Node) -> Option<&PublishedHeads> {
+    pub fn published_by(&self, node: &Node) -> Option<&PublishedHeads> {
         self.managers.get(&node.id).filter(|heads| Some(heads.raft_id) == node.raft_id)
     }
 
@@ -229,28 +229,29 @@ impl Heads {
         time: Timestamp,
     ) {
         let Some(raft_id) = node.raft_id else { return };
-        if let Some(previous) = self.of(node).copied() {
-            let is_stale =
-                |log: Log| log.of(reports).earlier.number != log.of(&previous.chains).head.number;
+        if let Some(previous) = self.published_by(node).copied() {
+            let is_stale = |log: Log| {
+                log.select(reports).earlier.number != log.select(&previous.chains).head.number
+            };
             if Log::ALL.into_iter().any(is_stale) {
                 return;
             }
             for log in Log::ALL {
-                let losses = log.of(reports).losses(
+                let losses = log.select(reports).losses(
                     log,
-                    log.of(&previous.chains),
+                    log.select(&previous.chains),
                     previous.at,
                     self.keep_secs(),
                     time,
                 );
-                self.keep(node, log, &losses, time);
+                self.record_losses(node, log, &losses, time);
             }
         }
         let chains = reports.map(|report| report.chain);
         self.managers.insert(node.id, PublishedHeads { raft_id, at: time, keep_secs, chains });
     }
 
-    fn keep(&mut self, node: &Node, log: Log, losses: &[Loss], time: Timestamp) {
+    fn record_losses(&mut self, node: &Node, log: Log, losses: &[Loss], time: Timestamp) {
         let kind =
             |finding: &Finding| (finding.node, finding.log, std::mem::discriminant(&finding.loss));
         for loss in losses.iter().copied() {
@@ -326,7 +327,7 @@ mod tests {
         let node = Node { raft_id: Some(1), ..first.node };
         let mut publish = |node: &Node, last, earlier| {
             heads.publish(node, DAY_SECS, &[report(1, 0, last, earlier); 3], day(1));
-            (heads.of(node).unwrap().chains[0].head.number, heads.findings.len())
+            (heads.published_by(node).unwrap().chains[0].head.number, heads.findings.len())
         };
         assert_eq!(publish(&node, 50, Head::default()), (50, 0));
         assert_eq!(publish(&node, 40, Head::default()), (50, 0), "stale");

@@ -230,7 +230,7 @@ impl Cluster {
 
     /// Returns the cross-signed certificates to include with a newly issued certificate. They chain
     /// its root CA back to earlier ones, for peers that trust only those.
-    pub fn links(&self) -> Vec<&str> {
+    pub fn cross_signed_certificates(&self) -> Vec<&str> {
         let signer = self.signer().generation;
         let newest = self.roots.change.as_ref().and_then(|change| {
             change.rotation.cross_signer(signer)?;
@@ -323,7 +323,7 @@ mod tests {
             let cluster = cluster(change);
             let actual = cluster.signer();
             assert_eq!((actual.generation, actual.certificate), signer, "{change:?}");
-            assert_eq!(cluster.links(), links, "{change:?}");
+            assert_eq!(cluster.cross_signed_certificates(), links, "{change:?}");
             assert_eq!(cluster.bundle(), bundle, "{change:?}");
         }
     }

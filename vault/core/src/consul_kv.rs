@@ -57,7 +57,7 @@ impl Rights {
     pub fn require_some_key(&self, verb: Verb, path: &Folded) -> Result<(), AccessRefusal> {
         let mut bindings =
             self.bindings().filter(|binding| binding.names.as_str().starts_with(path.as_str()));
-        if bindings.any(|binding| binding.role.has(verb, Kind::Config)) {
+        if bindings.any(|binding| binding.role.allows(verb, Kind::Config)) {
             return Ok(());
         }
         self.require(&RequiredRight::new(verb, Kind::Config, format!("{path}*")))

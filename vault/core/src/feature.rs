@@ -2,7 +2,7 @@
 //! and commands above the cluster's level are never proposed, so rolling upgrades need no downtime.
 //!
 //! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, must be
-//! added to [`since`], and `MAX_SUPPORTED` increases at most once per release.
+//! added to [`required_to_propose`], and `MAX_SUPPORTED` increases at most once per release.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ impl Level {
 
 /// Returns the level that the cluster must have reached before an action is proposed.
 #[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all actions are at level 1"))]
-pub fn since(action: &Action) -> Level {
+pub fn required_to_propose(action: &Action) -> Level {
     #[cfg(debug_assertions)]
     if let Action::Secret(crate::state::command::SecretAction::Update(..)) = action
         && let Some(level) = crate::planted::level()
@@ -45,7 +45,7 @@ pub fn needed_to_apply(action: &Action) -> Level {
     if let Action::Cluster(ClusterAction::RaiseLevel(raise)) = action {
         raise.level
     } else {
-        since(action)
+        required_to_propose(action)
     }
 }
 
@@ -66,7 +66,7 @@ pub struct LevelTooLow {
 }
 
 /// Checks that a command introduced at level `needed` may be proposed in a cluster at `level`.
-pub fn permit(needed: Level, level: Level) -> Result<(), LevelTooLow> {
+pub fn require_level(needed: Level, level: Level) -> Result<(), LevelTooLow> {
     if needed > level { Err(LevelTooLow { needed, level }) } else { Ok(()) }
 }
 
@@ -102,12 +102,12 @@ mod tests {
         for (needed, level, is_allowed) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)]
         {
             assert_eq!(
-                permit(Level(needed), Level(level)).is_ok(),
+                require_level(Level(needed), Level(level)).is_ok(),
                 is_allowed,
                 "{needed} at {level}"
             );
         }
-        let message = permit(Level(2), Level(1)).unwrap_err().to_string();
+        let message = require_level(Level(2), Level(1)).unwrap_err().to_string();
         let expected = "this operation requires feature level 2, but the cluster is at level 1.";
         assert!(message.starts_with(expected));
     }

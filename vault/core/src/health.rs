@@ -31,7 +31,7 @@ use crate::schedule::ServiceProblems;
 use crate::secret::canary::Failure;
 use crate::state::{CertificateProblems, DeliveryProblems, ExpiryProblems};
 use crate::time::Timestamp;
-use crate::time::approximate;
+use crate::time::format_approximate_duration;
 use crate::webhook::DeliveryStatus;
 
 pub use certificates::local_expiry_warning;
@@ -210,22 +210,22 @@ pub struct Warning {
 /// the same list.
 pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
-    raft::consensus(facts, &mut warnings);
-    raft::managers(facts, &mut warnings);
-    raft::membership(&facts.membership_view, &mut warnings);
-    raft::unlock_key(facts, &mut warnings);
-    unlock::missing_commands(facts, &mut warnings);
-    certificates(facts, &mut warnings);
-    clocks(facts, &mut warnings);
+    raft::warn_about_consensus(facts, &mut warnings);
+    raft::warn_about_managers(facts, &mut warnings);
+    raft::warn_about_membership(&facts.membership_view, &mut warnings);
+    raft::warn_about_unlock_key(facts, &mut warnings);
+    unlock::warn_about_missing_commands(facts, &mut warnings);
+    warn_about_certificates(facts, &mut warnings);
+    warn_about_clocks(facts, &mut warnings);
     time::warn(&facts.time, &mut warnings);
-    divergence::states(facts, &mut warnings);
-    backups(facts, &mut warnings);
+    divergence::warn_about_state_mismatch(facts, &mut warnings);
+    warn_about_backups(facts, &mut warnings);
     webhook::warn(facts, &mut warnings);
-    audit(facts, &mut warnings);
-    engines(facts, &mut warnings);
-    stored_certificates(facts, &mut warnings);
+    warn_about_audit_losses(facts, &mut warnings);
+    warn_about_engines(facts, &mut warnings);
+    warn_about_stored_certificates(facts, &mut warnings);
     expiry::warn(&facts.expiry, &mut warnings);
-    services(&facts.services, &mut warnings);
+    warn_about_services(&facts.services, &mut warnings);
     rotation::warn(&facts.rotations, &mut warnings);
     certificates::warn(&facts.certificates, &mut warnings);
     delivery::warn(&facts.delivery, &mut warnings);
@@ -242,12 +242,12 @@ pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
 /// them too, so each warning includes this manager's name.
 pub fn local_warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
-    resources(facts, &mut warnings);
-    divergence::conflict(facts, &mut warnings);
-    forged(facts, &mut warnings);
-    unlock::local_command(facts, &mut warnings);
-    audit_sinks(facts, &mut warnings);
-    api(&facts.hostname, &facts.api, &mut warnings);
+    warn_about_resources(facts, &mut warnings);
+    divergence::warn_about_log_conflict(facts, &mut warnings);
+    warn_about_forged_certificates(facts, &mut warnings);
+    unlock::warn_about_local_command(facts, &mut warnings);
+    warn_about_audit_sinks(facts, &mut warnings);
+    warn_about_api_port(&facts.hostname, &facts.api, &mut warnings);
     warnings
 }
 
@@ -260,14 +260,14 @@ fn warning(
     Warning { text: text.into(), hint: hint.into(), is_urgent, topic }
 }
 
-fn resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     if facts.disk_hangs {
         warnings.push(warning(
             true,
             format!("the disk of manager {name} is not responding"),
             format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
-            Topic::on("disk-stalled", name),
+            Topic::for_manager("disk-stalled", name),
         ));
     }
     if facts.disk_free < facts.disk_reserve {
@@ -278,7 +278,7 @@ fn resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 facts.disk_free >> 20
             ),
             "free up space on the state directory's file system; changes resume automatically",
-            Topic::on("disk-full", name),
+            Topic::for_manager("disk-full", name),
         ));
     }
     let used = facts.memory_used;
@@ -290,7 +290,7 @@ fn resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "remove unused configs, services or secrets (with --purge; see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
-            Topic::on("memory-full", name),
+            Topic::for_manager("memory-full", name),
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         warnings.push(warning(
@@ -301,29 +301,29 @@ fn resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 facts.memory_budget
             ),
             "purge deleted secrets (see 'coffer secret ls --deleted'), or raise --memory-budget on every manager",
-            Topic::on("memory-low", name),
+            Topic::for_manager("memory-low", name),
         ));
     }
 }
 
-fn forged(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_forged_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if let Some(node) = &facts.forged {
         warnings.push(warning(
             true,
             format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
             "run coffer cluster ca --rotate --compromised, then investigate how the key leaked",
-            Topic::on("root-key-leaked", &facts.hostname),
+            Topic::for_manager("root-key-leaked", &facts.hostname),
         ));
     }
 }
 
-fn certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.is_root_key_exposed {
         warnings.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
             "run coffer cluster ca --rotate to replace that key",
-            Topic::of("root-key-exposed"),
+            Topic::for_cluster("root-key-exposed"),
         ));
     }
     if facts.is_api_root_key_exposed {
@@ -331,7 +331,7 @@ fn certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             "anyone with a former manager's disk can impersonate a manager to users who log in",
             "run coffer access login-line --rotate, then send everyone the line it prints",
-            Topic::of("api-key-exposed"),
+            Topic::for_cluster("api-key-exposed"),
         ));
     }
     for manager in &facts.managers {
@@ -345,11 +345,11 @@ fn certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 } else {
                     format!(
                         "the certificate of manager {name} expires in {}",
-                        approximate(left_secs)
+                        format_approximate_duration(left_secs)
                     )
                 },
                 format!("check the cofferd log on {name}"),
-                Topic::on("certificate-expiry", name),
+                Topic::for_manager("certificate-expiry", name),
             ));
         }
     }
@@ -360,15 +360,18 @@ fn certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             if left_secs == 0 {
                 "the root certificate has expired".to_owned()
             } else {
-                format!("the root certificate expires in {}", approximate(left_secs))
+                format!(
+                    "the root certificate expires in {}",
+                    format_approximate_duration(left_secs)
+                )
             },
             "rotate the root CA: coffer cluster ca --rotate",
-            Topic::of("root-expiry"),
+            Topic::for_cluster("root-expiry"),
         ));
     }
 }
 
-fn backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
     let hostname_of = |id: NodeId| {
         let manager = facts.managers.iter().find(|manager| manager.node == Some(id));
@@ -380,7 +383,7 @@ fn backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path",
-            Topic::of("no-backups"),
+            Topic::for_cluster("no-backups"),
         ));
     }
     if let Some(late_secs) = facts.backups.late_secs(now) {
@@ -388,7 +391,7 @@ fn backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             true,
             format!("the next backup is {} minutes late", late_secs.div_euclid(60)),
             "check the last failure in coffer status; in the meantime, run: coffer backup save",
-            Topic::of("backup-late"),
+            Topic::for_cluster("backup-late"),
         ));
     }
     if let Some(failed) = &facts.backups.failed {
@@ -398,14 +401,14 @@ fn backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.consecutive),
             format!("check the backup directory on {host}; the backup is retried automatically"),
-            Topic::of("backup-failed"),
+            Topic::for_cluster("backup-failed"),
         ));
     }
 }
 
 /// Warns about lost or modified audit records. These warnings are not urgent, because the cluster
 /// still works and an operator has no way to clear them.
-fn audit(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_audit_losses(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     for finding in
         facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.time.now.secs()))
     {
@@ -424,7 +427,7 @@ fn audit(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("the audit log '{log}' of manager {name} {loss}"),
             hint,
-            Topic::listing(
+            Topic::for_objects(
                 "audit-loss",
                 [format!("{log} on {name} at {}", finding.at.to_second())],
             ),
@@ -432,7 +435,7 @@ fn audit(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 }
 
-fn audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let name = &facts.hostname;
     for SinkFacts { name: sink, problem, .. } in &facts.audit_sinks {
         let Some(problem) = problem else { continue };
@@ -440,18 +443,18 @@ fn audit_sinks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("the audit {sink} of manager {name} is incomplete: {problem}"),
             format!("check --audit-{sink} on {name}; it automatically catches up on any records that are still retained"),
-            Topic::on("audit-sink", &format!("{sink}/{name}")),
+            Topic::for_manager("audit-sink", &format!("{sink}/{name}")),
         ));
     }
 }
 
-fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
     if let Some(problem) = &facts.listen_problem {
         warnings.push(warning(
             false,
             format!("manager {name} cannot use the API port's address: {problem}"),
             "the manager keeps trying; free the port, or choose another: coffer cluster update --api-addr IP:PORT",
-            Topic::on("api-address", name),
+            Topic::for_manager("api-address", name),
         ));
     }
     if let Some(problem) = &facts.discovery_problem {
@@ -459,7 +462,7 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("manager {name} cannot serve Consul's API or DNS: {problem}"),
             "the manager keeps trying; free the port, or choose another with --consul-addr or --dns-addr",
-            Topic::on("consul-address", name),
+            Topic::for_manager("consul-address", name),
         ));
     }
     if let Some(problem) = &facts.pair_problem {
@@ -467,7 +470,7 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("manager {name} cannot load the API port's new certificate: {problem}"),
             "rotate or roll back the secrets until they hold a valid pair; for their names, run: coffer cluster api",
-            Topic::on("api-certificate", name),
+            Topic::for_manager("api-certificate", name),
         ));
     }
     if let Some(problem) = &facts.tls_problem {
@@ -477,7 +480,7 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
                 "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {problem}"
             ),
             "fix the files; they are reloaded automatically",
-            Topic::on("tls-files", name),
+            Topic::for_manager("tls-files", name),
         ));
     }
     let clients: Vec<&str> =
@@ -492,12 +495,12 @@ fn api(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("manager {name} accepts client certificates without an extended key usage: {clients}{suffix}"),
             "reissue them with extendedKeyUsage=clientAuth (docs/how-to/docker.md); until then, a server certificate from the same CA could also be used",
-            Topic::on("client-key-usage", name),
+            Topic::for_manager("client-key-usage", name),
         ));
     }
 }
 
-fn engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let names = &facts.silent_engines;
     if names.is_empty() {
         return;
@@ -507,20 +510,20 @@ fn engines(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         true,
         format!("the Docker Engine is not responding on {list}: no containers can start there"),
         format!("check dockerd on {list}; containers will start there again once it responds"),
-        Topic::listing("engines-down", names),
+        Topic::for_objects("engines-down", names),
     ));
 }
 
 /// Warns about failing services. This is not urgent, because one broken application must not mask a
 /// failure of the cluster itself.
-fn services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
+fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
     if let Some(first) = problems.crashing.first() {
         let list = truncated_list(&problems.crashing, SERVICES_SHOWN);
         warnings.push(warning(
             false,
             format!("tasks of these services keep failing: {list}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
-            Topic::listing("services-failing", &problems.crashing),
+            Topic::for_objects("services-failing", &problems.crashing),
         ));
     }
     if let Some(first) = problems.short.first() {
@@ -529,7 +532,7 @@ fn services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) {
             false,
             format!("these services have had too few running tasks for over a minute: {list}"),
             format!("see what they are waiting for: coffer service ps {first}"),
-            Topic::listing("services-short", &problems.short),
+            Topic::for_objects("services-short", &problems.short),
         ));
     }
 }
@@ -543,7 +546,7 @@ pub(crate) fn truncated_list(names: &[String], max: usize) -> String {
 
 /// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
 /// not depend on them.
-fn stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let expiring =
         facts.stored_certificates.iter().filter(|stored| facts.now_secs > stored.late_secs());
     let expiring = expiring.map(|stored| (stored.validity.not_after_secs, stored.object.as_str()));
@@ -553,8 +556,9 @@ fn stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         return;
     }
     let list = expiring.iter().take(CERTIFICATES_SHOWN);
-    let list: Vec<String> =
-        list.map(|(expiry_secs, object)| format!("{object} on {}", day(*expiry_secs))).collect();
+    let list: Vec<String> = list
+        .map(|(expiry_secs, object)| format!("{object} on {}", format_day(*expiry_secs)))
+        .collect();
     let suffix = match expiring.len().saturating_sub(CERTIFICATES_SHOWN) {
         0 => String::new(),
         omitted => format!(" and {omitted} more"),
@@ -564,16 +568,16 @@ fn stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         false,
         format!("certificates in secrets or configs expire soon or have expired: {list}"),
         "renew them, then store the new ones: coffer secret rotate NAME FILE",
-        Topic::listing("stored-certificates", expiring.iter().map(|(_, object)| object)),
+        Topic::for_objects("stored-certificates", expiring.iter().map(|(_, object)| object)),
     ));
 }
 
 /// Formats a date, as in `2026-11-20`.
-fn day(secs: u64) -> String {
+fn format_day(secs: u64) -> String {
     format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
 }
 
-fn clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let offsets = facts.managers.iter().enumerate();
     let offsets = offsets.filter_map(|(index, manager)| Some((index, manager.clock?)));
     let offsets: BTreeMap<usize, ClockOffset> = offsets.collect();
@@ -583,7 +587,7 @@ fn clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             continue;
         }
         let name = &manager.hostname;
-        let skew = seconds(offset);
+        let skew = format_offset(offset);
         let direction = if offset.ahead_ns > 0 { "ahead of" } else { "behind" };
         // With two clocks, either could be wrong. Sort the names so that both managers report the
         // same text.
@@ -597,13 +601,13 @@ fn clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 format!("the clock of manager {name} is {skew} s {direction} the others'")
             },
             "synchronize the clock with NTP; run coffer doctor on that machine to check it",
-            Topic::of("clock-skew"),
+            Topic::for_cluster("clock-skew"),
         ));
     }
 }
 
 /// Formats an offset in seconds, with one decimal place.
-fn seconds(offset: ClockOffset) -> String {
+fn format_offset(offset: ClockOffset) -> String {
     let tenths = offset.ahead_ns.unsigned_abs().div_euclid(100_000_000);
     format!("{}.{}", tenths.div_euclid(10), tenths.rem_euclid(10))
 }

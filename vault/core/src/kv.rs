@@ -75,7 +75,7 @@ pub fn as_raw(
 }
 
 pub(crate) fn invalid(reason: impl fmt::Display) -> AccessRefusal {
-    RefusalKind::Invalid.because(reason.to_string())
+    RefusalKind::Invalid.with_message(reason.to_string())
 }
 
 /// The first segment of a path, or `coffer` for plain names.
@@ -143,7 +143,7 @@ impl Folder {
 
     pub(crate) fn right(&self, verb: Verb) -> RequiredRight {
         match self {
-            Self::Plain => RequiredRight::of_all(verb, Kind::Secret),
+            Self::Plain => RequiredRight::on_all(verb, Kind::Secret),
             Self::Paths(prefix) => RequiredRight::new(verb, Kind::Secret, format!("{prefix}*")),
         }
     }

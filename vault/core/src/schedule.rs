@@ -59,15 +59,17 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
     };
     planner.end_drains();
     let deadlines = state.nodes().filter_map(|node| grace_deadline(node));
-    deadlines.filter(|deadline| now < *deadline).for_each(|deadline| planner.wake(deadline));
+    deadlines
+        .filter(|deadline| now < *deadline)
+        .for_each(|deadline| planner.schedule_wakeup(deadline));
     // `None` stands for all services that were removed.
     let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
-    let first = first_in_plan(state, services.len());
+    let first = pick_first_service(state, services.len());
     services.rotate_left(first);
     for service in services {
         match service {
-            Some(service) => planner.service(service),
-            None => planner.orphans(),
+            Some(service) => planner.plan_service(service),
+            None => planner.discard_orphans(),
         }
     }
     planner.plan
@@ -75,7 +77,7 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
 
 /// Picks the service to plan first. The choice varies, because a plan has a size limit and a
 /// service whose tasks keep failing could otherwise starve the others.
-fn first_in_plan(state: &State, count: usize) -> usize {
+fn pick_first_service(state: &State, count: usize) -> usize {
     if state.tasks().len() < TASK_CHANGES_MAX / 2 {
         return 0;
     }
@@ -101,7 +103,7 @@ pub fn placement_blocker(state: &State, service: &Service) -> Option<String> {
         return placement::describe_blockers(state, service, desired_tasks(state, service));
     }
     let progress = JobProgress::of(state, service);
-    let remaining = progress.to_run(&service.spec);
+    let remaining = progress.desired_running(&service.spec);
     let is_finished = progress.desired > 0 && remaining == 0;
     placement::describe_blockers(state, service, remaining).filter(|_| !is_finished)
 }
@@ -117,7 +119,7 @@ struct Slot<'a> {
 
 impl<'a> Slot<'a> {
     /// Returns the live tasks that should keep running.
-    fn staying(&self) -> impl Iterator<Item = &'a Arc<Task>> {
+    fn retained_tasks(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         self.live().filter(|task| task.desired <= TaskState::Running)
     }
 
@@ -140,14 +142,14 @@ struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn service(&mut self, service: &'a Arc<Service>) {
+    fn plan_service(&mut self, service: &'a Arc<Service>) {
         let slots = self.slots(service);
         let live = slots.iter().flat_map(Slot::live);
         // A surplus task that still serves requests holds its node's port.
-        let surplus = self.listed(service).filter(|task| task.slot > service.spec.replicas);
+        let surplus = self.catalog_tasks(service).filter(|task| task.slot > service.spec.replicas);
         let mut service_load = Load::of(live.chain(surplus).map(|task| task.node));
         if service.spec.is_job() {
-            return self.job(service, &slots, &mut service_load);
+            return self.plan_job(service, &slots, &mut service_load);
         }
         let reasons = self.replacement_reasons(service, &slots);
         let mut rollout = Rollout::of(service, reasons, &slots, self.now);
@@ -155,9 +157,9 @@ impl<'a> Planner<'a> {
             let since = service.update.as_ref().map_or(0, |update| update.since);
             self.push(TaskChange::UpdateTransition(service.id, since, transition));
         }
-        rollout.wake_at.into_iter().for_each(|time| self.wake(time));
+        rollout.wake_at.into_iter().for_each(|time| self.schedule_wakeup(time));
         for slot in &slots {
-            self.slot(service, slot, &mut rollout, &mut service_load);
+            self.plan_slot(service, slot, &mut rollout, &mut service_load);
         }
     }
 
@@ -195,7 +197,7 @@ impl<'a> Planner<'a> {
         } else {
             by_slot.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
-        let spare = self.spare(service);
+        let spare = self.surplus_task_to_keep(service);
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
             // Keep a global job's tasks even if their node is unavailable. Otherwise, the job would
@@ -220,7 +222,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the tasks to which clients of the catalog may be sending requests.
-    fn listed(&self, service: &Service) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+    fn catalog_tasks(&self, service: &Service) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         let state = self.state;
         state.tasks().of_service(service.id).filter(move |task| {
             !task.status.state.has_ended() && state.must_drain(task, TaskState::Remove)
@@ -229,16 +231,18 @@ impl<'a> Planner<'a> {
 
     /// Returns a surplus task to keep for now. Scaling down keeps the first slots, which would
     /// cause an outage while all of their tasks are being replaced.
-    fn spare(&mut self, service: &Service) -> Option<TaskId> {
+    fn surplus_task_to_keep(&mut self, service: &Service) -> Option<TaskId> {
         const KEEP_NS: u64 = 30_000_000_000;
         let until = service.meta.updated_at.plus(KEEP_NS);
         if service.spec.replicas == 0 || self.now >= until {
             return None;
         }
-        let first =
-            self.listed(service).filter(|task| !task.is_draining).min_by_key(|task| task.slot);
+        let first = self
+            .catalog_tasks(service)
+            .filter(|task| !task.is_draining)
+            .min_by_key(|task| task.slot);
         let spare = first.filter(|task| task.slot > service.spec.replicas)?;
-        self.wake(until);
+        self.schedule_wakeup(until);
         Some(spare.id)
     }
 
@@ -247,25 +251,25 @@ impl<'a> Planner<'a> {
         eligibility(node, Some(&service.spec), self.now)
     }
 
-    fn slot(
+    fn plan_slot(
         &mut self,
         service: &Service,
         slot: &Slot<'a>,
         rollout: &mut Rollout<'_>,
         service_load: &mut Load,
     ) {
-        self.trim(service, &slot.tasks);
+        self.trim_history(service, &slot.tasks);
         let (staying, is_ending) = self.classify_tasks(service, slot);
         let Some((newest, older)) = staying.split_last() else {
             // Start the next task only after the previous ones have stopped.
             if !is_ending {
-                self.fill(service, slot, service_load);
+                self.fill_slot(service, slot, service_load);
             }
             return;
         };
         let is_running = newest.status.state == TaskState::Running;
         for task in older.iter().filter(|_| is_running) {
-            self.desire(task, TaskState::Shutdown);
+            self.set_desired_state(task, TaskState::Shutdown);
         }
         if !rollout.is_old(newest) || rollout.capacity == 0 {
             return;
@@ -274,9 +278,9 @@ impl<'a> Planner<'a> {
         // without waiting.
         let is_alone = is_running || older.is_empty();
         let has_begun = match rollout.rules.order {
-            Order::StartFirst if is_alone => self.fill(service, slot, service_load),
+            Order::StartFirst if is_alone => self.fill_slot(service, slot, service_load),
             Order::StartFirst | Order::StopFirst => {
-                self.desire(newest, TaskState::Shutdown);
+                self.set_desired_state(newest, TaskState::Shutdown);
                 true
             }
         };
@@ -296,10 +300,10 @@ impl<'a> Planner<'a> {
                 }
                 // Mark the task for shutdown, so that the node stops it if it comes back.
                 NodeEligibility::Gone | NodeEligibility::Lost => {
-                    self.desire(task, TaskState::Shutdown);
+                    self.set_desired_state(task, TaskState::Shutdown);
                 }
                 NodeEligibility::Draining => {
-                    self.desire(task, TaskState::Shutdown);
+                    self.set_desired_state(task, TaskState::Shutdown);
                     is_ending = true;
                 }
                 NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable
@@ -316,21 +320,23 @@ impl<'a> Planner<'a> {
     }
 
     /// Removes finished tasks beyond the history limit.
-    fn trim(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
-        let (limit, shrinks_at) = history::kept(self.state, service, tasks, self.now);
+    fn trim_history(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
+        let (limit, shrinks_at) = history::retention_limit(self.state, service, tasks, self.now);
         if let Some(time) = shrinks_at {
-            self.wake(time);
+            self.schedule_wakeup(time);
         }
         let older = tasks.split_last().map_or(&[][..], |(_, older)| older);
         let ended: Vec<_> = older.iter().filter(|task| task.status.state.has_ended()).collect();
         let surplus = ended.len().saturating_sub(limit.saturating_sub(1));
-        for task in ended.into_iter().take(surplus).filter(|task| !job::is_record(service, task)) {
+        for task in
+            ended.into_iter().take(surplus).filter(|task| !job::is_completion_record(service, task))
+        {
             self.push(TaskChange::Forget(task.id));
         }
     }
 
     /// Creates a slot's next task if the restart policy allows it now. Returns whether it did.
-    fn fill(&mut self, service: &Service, slot: &Slot<'_>, service_load: &mut Load) -> bool {
+    fn fill_slot(&mut self, service: &Service, slot: &Slot<'_>, service_load: &mut Load) -> bool {
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
         let streak = RejectionStreak::of(&slot.tasks);
         let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &streak));
@@ -345,14 +351,14 @@ impl<'a> Planner<'a> {
         last: &Task,
         streak: &RejectionStreak,
     ) -> Option<u32> {
-        self.desire(last, TaskState::Shutdown);
+        self.set_desired_state(last, TaskState::Shutdown);
         // The spec has changed, so the restart policy for the old task does not apply.
         if last.spec_index != service.spec_index {
             return Some(0);
         }
-        let next = restart::after(last, &service.spec.restart_rules(), streak.length())?;
+        let next = restart::next_attempt(last, &service.spec.restart_rules(), streak.length())?;
         if next.due > self.now {
-            self.wake(next.due);
+            self.schedule_wakeup(next.due);
             return None;
         }
         Some(next.attempt)
@@ -407,7 +413,7 @@ impl<'a> Planner<'a> {
         let state = self.state;
         for task in state.tasks().iter() {
             match state.drain_deadline(task) {
-                Some(deadline) if deadline > self.now => self.wake(deadline),
+                Some(deadline) if deadline > self.now => self.schedule_wakeup(deadline),
                 Some(_) => self.push(TaskChange::EndDrain(task.id)),
                 None => {}
             }
@@ -415,7 +421,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Discards the tasks of removed services.
-    fn orphans(&mut self) {
+    fn discard_orphans(&mut self) {
         let state = self.state;
         for task in state.tasks().iter() {
             if state.services().get(task.service.object()).is_none() {
@@ -433,17 +439,17 @@ impl<'a> Planner<'a> {
         } else if is_gone() && !self.state.is_awaited_by_rotation(task) {
             self.push(TaskChange::Orphan(task.id));
         } else {
-            self.desire(task, TaskState::Remove);
+            self.set_desired_state(task, TaskState::Remove);
         }
     }
 
-    fn desire(&mut self, task: &Task, desired: TaskState) {
+    fn set_desired_state(&mut self, task: &Task, desired: TaskState) {
         if task.desired < desired {
             self.push(TaskChange::Desire(task.id, desired));
         }
     }
 
-    fn wake(&mut self, time: Timestamp) {
+    fn schedule_wakeup(&mut self, time: Timestamp) {
         self.plan.wake_at = Some(self.plan.wake_at.map_or(time, |before| before.min(time)));
     }
 

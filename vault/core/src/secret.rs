@@ -287,7 +287,7 @@ impl Secret {
     }
 
     /// Returns whether the number of versions exceeds the limit.
-    pub(crate) fn is_past(&self, limit: VersionLimit) -> bool {
+    pub(crate) fn exceeds_limit(&self, limit: VersionLimit) -> bool {
         self.surplus(limit) > 0
     }
 

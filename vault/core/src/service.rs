@@ -43,7 +43,9 @@ mod word;
 pub use certificate::{
     CERTIFICATES_MAX, CertificateAddress, CertificateGrant, CertificateGrantError, Per,
 };
-pub use change::{ChangeError, needs_root, refuse_job_to_service, refuse_stale_pins};
+pub use change::{
+    ChangeError, describe_root_only_change, refuse_job_to_service, refuse_stale_pins,
+};
 pub use coffer_pki::workload::{KeyType, Usage};
 pub use container::{
     ContainerError, ContainerOptions, DnsConfig, Limits, Mount, Network, Port, Privileges,
@@ -196,7 +198,7 @@ impl ServiceSpec {
         catalog_labels::drain_ns(&self.labels)?;
         let counts = [
             ("arguments", self.task.command.len()),
-            ("entry point arguments", self.task.image.as_ref().map_or(0, Image::words)),
+            ("entry point arguments", self.task.image.as_ref().map_or(0, Image::entrypoint_len)),
             ("environment entries", self.task.env.len()),
             ("labels", self.labels.as_map().len()),
         ];
@@ -322,17 +324,17 @@ impl TaskSpec {
     }
 
     /// Returns the spec's strings that can be large enough to affect its size.
-    fn words(&self) -> impl Iterator<Item = &String> {
+    fn strings(&self) -> impl Iterator<Item = &String> {
         let test = self.health.iter().flat_map(|health| &health.test);
         let image = self.image.iter();
-        let image = image.flat_map(|image| image.entrypoint.iter().chain(image.options.texts()));
+        let image = image.flat_map(|image| image.entrypoint.iter().chain(image.options.strings()));
         let exec = self.certificates.iter().flat_map(|grant| &grant.exec);
         self.command.iter().chain(&self.env).chain(test).chain(image).chain(exec)
     }
 
     /// Estimates the spec's memory usage.
     pub fn memory_bytes(&self) -> u64 {
-        let bytes = self.words().map(|word| word.len().saturating_add(size_of::<String>()));
+        let bytes = self.strings().map(|word| word.len().saturating_add(size_of::<String>()));
         let bytes = bytes.fold(size_of::<Self>(), usize::saturating_add);
         let grants = self.grants.iter().map(Grant::memory_bytes);
         let grants = grants.chain(self.certificates.iter().map(CertificateGrant::memory_bytes));
@@ -346,11 +348,11 @@ impl TaskSpec {
         if self.image.is_some() && self.delivery == Delivery::Strict {
             return Err(SpecError::StrictImage);
         }
-        let bytes = self.words().map(String::len).fold(0_usize, usize::saturating_add);
+        let bytes = self.strings().map(String::len).fold(0_usize, usize::saturating_add);
         if bytes > COMMAND_BYTES_MAX {
             return Err(SpecError::CommandTooLong { bytes });
         }
-        if self.words().any(|word| word.contains('\0')) {
+        if self.strings().any(|word| word.contains('\0')) {
             return Err(SpecError::Nul);
         }
         let is_malformed = |entry: &String| entry.find('=').is_none_or(|index| index == 0);
@@ -366,7 +368,7 @@ impl TaskSpec {
         self.grants.iter().try_for_each(Grant::validate)?;
         self.validate_variables()?;
         self.health.as_ref().map_or(Ok(()), Health::validate)?;
-        ContainerOptions::limited(self.limits).validate()?;
+        ContainerOptions::from_limits(self.limits).validate()?;
         if let Some(image) = &self.image {
             if self.limits != Limits::default() {
                 return Err(SpecError::ForCommands);

@@ -68,7 +68,7 @@ pub use builder::StateBuilder;
 pub use cluster::issued_certificates::{IssuedCertificates, Revoked};
 pub use cluster::join_tokens::JoinTokens;
 pub(crate) use cluster::time::ExpiryMap;
-pub use cluster::time::Revived;
+pub use cluster::time::RevivedCredentials;
 pub use command::cost::COST_MAX;
 use node::table::NodeTable;
 pub use secret::SecretTable;
@@ -162,8 +162,8 @@ impl Default for State {
             tokens: JoinTokens::default(),
             issued: IssuedCertificates::default(),
             trash: Trash::default(),
-            secrets: SecretTable::of(Class::Secret),
-            configs: SecretTable::of(Class::Config),
+            secrets: SecretTable::new(Class::Secret),
+            configs: SecretTable::new(Class::Config),
             key_deletion_index: 0,
             drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
@@ -199,18 +199,18 @@ impl Stamp {
         Meta { version_index: self.index, created_at: self.at, updated_at: self.at }
     }
 
-    fn event(
+    fn record_event(
         &mut self,
         kind: ObjectKind,
         action: EventAction,
         id: ObjectId,
         name: impl Into<Arc<str>>,
     ) {
-        self.event_with_changes(kind, action, id, name, None);
+        self.record_event_with_changes(kind, action, id, name, None);
     }
 
-    /// Like `event`, but also records which attributes changed.
-    fn event_with_changes(
+    /// Like `record_event`, but also records which attributes changed.
+    fn record_event_with_changes(
         &mut self,
         kind: ObjectKind,
         action: EventAction,
@@ -257,9 +257,9 @@ impl State {
             if !is_current_era && command.action.carries_dates() {
                 let text =
                     "the cluster's time was just set back, so nothing was changed: try again";
-                return Err(RefusalKind::Invalid.because(text).into());
+                return Err(RefusalKind::Invalid.with_message(text).into());
             }
-            self.act(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
+            self.apply_action(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
         if self.nodes.take_catalog_change() {
             self.catalog_index = index;
@@ -270,7 +270,7 @@ impl State {
         let outcome = result.unwrap_or_else(Outcome::Refused);
         let is_final = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
         if let Some(id) = command.request.filter(|_| is_final) {
-            self.requests.remember(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
+            self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
         for event in &mut stamp.events {
             event.is_by_root = is_by_root;
@@ -295,8 +295,8 @@ impl State {
         }
         let CreateCluster { cluster, node } = create_args;
         let id = cluster.id.object();
-        stamp.event(ObjectKind::Cluster, EventAction::Create, id, "default");
-        stamp.event(
+        stamp.record_event(ObjectKind::Cluster, EventAction::Create, id, "default");
+        stamp.record_event(
             ObjectKind::Node,
             EventAction::Create,
             node.id.object(),
@@ -316,7 +316,12 @@ impl State {
         let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
         cluster.configure(change);
         (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
-        stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+        stamp.record_event(
+            ObjectKind::Cluster,
+            EventAction::Update,
+            cluster.id.object(),
+            "default",
+        );
         // Wake the scheduler, because the new settings may require it to prune task history.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
@@ -334,7 +339,7 @@ impl State {
     /// Advances `oldest_epoch` to `epoch`, provided that no value is still sealed under an older
     /// data key.
     fn drop_epochs_before(&mut self, epoch: Epoch) -> Outcome {
-        if epoch <= self.epoch && self.sealed_before(epoch) == 0 {
+        if epoch <= self.epoch && self.count_sealed_before(epoch) == 0 {
             self.oldest_epoch = self.oldest_epoch.max(epoch);
         }
         Outcome::Done
@@ -364,7 +369,7 @@ impl State {
         self.cluster = Some(Arc::new(raised));
         // Wake the watchers, because the new level may enable more features on nodes.
         self.workload_index = stamp.index;
-        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
+        stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "default");
     }
 
     fn change_tasks(&mut self, stamp: &mut Stamp, changes: Vec<TaskChange>) -> Outcome {

@@ -17,7 +17,7 @@ use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_M
 use crate::secret::Class;
 use crate::service::task::TaskMetadata;
 use parse::Node;
-use run::Run;
+use run::Evaluator;
 use value::Value;
 
 /// The only supported template driver.
@@ -183,7 +183,7 @@ impl Template {
         // Charge for the service's labels, because they are copied into the template's input.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
-        Run::of(&self.named, resolver, work).render(&self.nodes, subject.value())
+        Evaluator::new(&self.named, resolver, work).render(&self.nodes, subject.value())
     }
 }
 

@@ -24,8 +24,8 @@ impl Timestamp {
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('Z').unwrap_or(text);
         let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
-        let [year, month, day] = numbers(date, '-')?;
-        let [hour, minute, second] = numbers(time, ':')?;
+        let [year, month, day] = parse_three_numbers(date, '-')?;
+        let [hour, minute, second] = parse_three_numbers(time, ':')?;
         let to_u8 = |number: u16| u8::try_from(number).ok();
         let month = Month::try_from(to_u8(month)?).ok()?;
         let date = Date::from_calendar_date(year.into(), month, to_u8(day)?).ok()?;
@@ -133,7 +133,7 @@ pub fn parse_duration_secs(text: &str) -> Option<u64> {
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice: `90 minutes`, `3 days`.
-pub fn approximate(secs: u64) -> String {
+pub fn format_approximate_duration(secs: u64) -> String {
     match secs {
         1 => "1 second".to_owned(),
         0..120 => format!("{secs} seconds"),
@@ -143,7 +143,7 @@ pub fn approximate(secs: u64) -> String {
     }
 }
 
-fn numbers(text: &str, separator: char) -> Option<[u16; 3]> {
+fn parse_three_numbers(text: &str, separator: char) -> Option<[u16; 3]> {
     let number = |part: &str| {
         let is_number = part.len() <= 4 && part.bytes().all(|byte| byte.is_ascii_digit());
         part.parse().ok().filter(|_| is_number)

@@ -97,7 +97,7 @@ impl Webhook {
     pub(crate) fn enqueue(&mut self, event: QueuedEvent, now: Timestamp) {
         self.queue.push(event);
         if self.queue.len() > QUEUE_EVENTS_MAX {
-            self.queue.remove(self.newest_of_busiest());
+            self.queue.remove(self.eviction_index());
             self.count_dropped(1, now);
         }
     }
@@ -110,7 +110,7 @@ impl Webhook {
 
     /// Returns the position of the event to drop. A tenant owns all names with some prefix, so this
     /// follows the most common prefix byte by byte. Using many names gains a tenant nothing.
-    fn newest_of_busiest(&self) -> usize {
+    fn eviction_index(&self) -> usize {
         let mut busiest: Vec<_> = self.queue.iter().enumerate().collect();
         for depth in 0..SOURCE_BYTES_COMPARED {
             let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();

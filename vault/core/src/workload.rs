@@ -100,7 +100,7 @@ impl Workload {
     pub fn profile(&self, name: &str) -> Result<Arc<Profile>, AccessRefusal> {
         let built_in = || (name == DEFAULT_PROFILE).then(|| Arc::new(Profile::built_in()));
         self.profiles.get(name).cloned().or_else(built_in).ok_or_else(|| {
-            RefusalKind::NotFound.because(format!(
+            RefusalKind::NotFound.with_message(format!(
                 "certificate profile {name} not found; see: coffer cert profile ls"
             ))
         })

@@ -34,7 +34,7 @@ mod watch;
 use std::future::pending;
 use std::sync::Arc;
 
-use coffer_compat_docker::{Backend, Calls, Engine, NodeState, Protect};
+use coffer_compat_docker::{Backend, Calls, CancellationShield, Engine, NodeState};
 use coffer_os::entropy;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, try_join};
@@ -65,8 +65,9 @@ pub(crate) async fn serve(
         [(); 3].map(|()| listener::incoming());
     let is_rootless = daemon.is_rootless();
     let vault = compat::CompatServer::new(&daemon);
-    let docker = Arc::new(docker(Arc::clone(&daemon), Arc::clone(&vault)));
-    let is_owner = Arc::new(move |peer: &_| authorize::caller(peer, is_rootless).owns_daemon());
+    let docker = Arc::new(docker_handler(Arc::clone(&daemon), Arc::clone(&vault)));
+    let is_owner =
+        Arc::new(move |peer: &_| authorize::classify_caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
         is_owner,
         owner,
@@ -120,22 +121,22 @@ async fn serve_grpc(
 /// Returns a handler for Docker clients. It makes gRPC calls on their behalf, which are authorized
 /// like any others. Only root may reach the Docker Engine, because access to it is equivalent to
 /// root access.
-fn docker(
+fn docker_handler(
     daemon: Arc<Daemon>,
     vault: Arc<compat::CompatServer>,
 ) -> impl Fn(listener::Connection) + Send + Sync + 'static {
-    let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
+    let engine = daemon.docker_host().map(|socket| Arc::new(Engine::new(socket.to_owned())));
     let quotas = quota::Quotas::default();
     let lists = quota::Quotas::default();
     let calls = authorize::GateLayer::new(Arc::clone(&daemon))
         .layer(dispatch::Dispatch(Arc::clone(&daemon)));
     move |mut connection| {
         let peer = connection.connect_info();
-        let caller = authorize::caller(&peer, daemon.is_rootless());
+        let caller = authorize::classify_caller(&peer, daemon.is_rootless());
         let key = Some(peer.counted_as).filter(|_| !caller.owns_daemon());
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let [quota, lists] =
-            [&quotas, &lists].map(|pool| key.map_or_else(unlimited, |key| pool.of(key)));
+            [&quotas, &lists].map(|pool| key.map_or_else(unlimited, |key| pool.for_caller(key)));
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.prepare_http1() else { return };
@@ -147,7 +148,8 @@ fn docker(
         let engine = engine.clone().filter(|_| caller.owns_daemon());
         let calls = Calls::new(calls);
         let completions = daemon.completions.clone();
-        let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
+        let protect: CancellationShield =
+            Arc::new(move |change| Box::pin(completions.protect(change)));
         let node = Arc::clone(&daemon);
         let random = entropy::random;
         let node_state = Arc::new(move || node_state(&node));

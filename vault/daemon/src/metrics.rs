@@ -77,9 +77,9 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
         async move {
             match (daemon, path.as_str()) {
                 (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
-                (Some(daemon), "/metrics") => http::metrics(page::page(daemon).await),
+                (Some(daemon), "/metrics") => http::metrics(page::render_page(daemon).await),
                 (Some(daemon), "/healthz") => {
-                    probe_response("alive", &probe::unhealthy(local_status(&daemon)))
+                    probe_response("alive", &probe::liveness_problems(local_status(&daemon)))
                 }
                 (Some(daemon), "/readyz") => {
                     let status = local_status(&daemon);
@@ -89,7 +89,7 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
                     drop(daemon);
                     probe_response(
                         "ready",
-                        &probe::unready(status_with_read(status, manager, &reads).await),
+                        &probe::readiness_problems(status_with_read(status, manager, &reads).await),
                     )
                 }
                 (Some(_), _) => http::text(

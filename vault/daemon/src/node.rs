@@ -73,7 +73,7 @@ use zeroize::Zeroizing;
 
 use join::{JoinError, JoinOptions, JoinedNode};
 use port::{Addresses, NodePort, ServeNodes};
-use tasks::Tasks;
+use tasks::TaskDisposition;
 
 /// How long a join waits without progress. Swarm uses the same timeout.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -176,7 +176,7 @@ pub struct CreatedCluster {
     pub node_id: NodeId,
     pub tokens: Tokens,
     /// The first unlock key, if autolock is on.
-    pub unlock_key: Option<coffer_manager::Locked>,
+    pub unlock_key: Option<coffer_manager::OpenedUnlockKey>,
 }
 
 /// This node's ID and address in the cluster.
@@ -265,7 +265,7 @@ impl Daemon {
         }
         let daemon = Self::assemble(config, delivery, is_locked);
         match manager {
-            Some(manager) => Ok(daemon.serving(manager).await?),
+            Some(manager) => Ok(daemon.bind_and_start_manager(manager).await?),
             None => {
                 if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
                     // The previous daemon may have left its cluster just before it exited.
@@ -290,7 +290,7 @@ impl Daemon {
             agent: parking_lot::Mutex::new(None),
             locked: locked::LockedNode::new(is_locked),
             role_change: Mutex::new(()),
-            turns: Arc::new(PollLimiter::by_cores()),
+            turns: Arc::new(PollLimiter::for_available_cores()),
             node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
             paces: CpuShares::new(SideRuntime::threads()),
@@ -304,7 +304,10 @@ impl Daemon {
         })
     }
 
-    async fn serving(self: Arc<Self>, manager: Manager) -> Result<Arc<Self>, ManagerError> {
+    async fn bind_and_start_manager(
+        self: Arc<Self>,
+        manager: Manager,
+    ) -> Result<Arc<Self>, ManagerError> {
         let port = self.bind_node_port().await;
         let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
         self.start_loaded_manager(manager, port).await;
@@ -313,7 +316,7 @@ impl Daemon {
 
     /// Starts a manager that was loaded from disk.
     async fn start_loaded_manager(&self, manager: Manager, port: NodePort) {
-        if let Err(error) = manager.consensus().lead_if_alone().await {
+        if let Err(error) = manager.consensus().wait_until_leader_if_alone().await {
             tracing::warn!(%error, "Raft is not ready yet");
         }
         let addr = self.config.advertise.map(|addr| addr.to_string());
@@ -329,7 +332,7 @@ impl Daemon {
     }
 
     /// Returns the directory of this node's secret access log. Fails while the node is locked.
-    pub(crate) fn opens(&self) -> Result<PathBuf, CallError> {
+    pub(crate) fn access_log_dir(&self) -> Result<PathBuf, CallError> {
         if self.locked.is_locked() {
             return Err(CallError::Locked);
         }
@@ -337,7 +340,7 @@ impl Daemon {
     }
 
     /// Returns the directory with the plugins' sockets.
-    pub(crate) fn plugins(&self) -> &Path {
+    pub(crate) fn plugin_dir(&self) -> &Path {
         &self.config.plugins
     }
 
@@ -358,7 +361,8 @@ impl Daemon {
         tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
         let drivers = SecretDrivers::at(self.config.plugins.clone());
         tokio::spawn(controllers::run(drivers, Arc::clone(&manager)));
-        let checks = controllers::instance_checks::InstanceChecks::avoiding(self.local_ports());
+        let checks =
+            controllers::instance_checks::InstanceChecks::with_excluded_ports(self.local_ports());
         tokio::spawn(controllers::run(checks, Arc::clone(&manager)));
         tokio::spawn(controllers::run(JoinTokenRotation, Arc::clone(&manager)));
         tokio::spawn(disk_lock::sync_disk_lock(Arc::clone(&manager)));
@@ -432,7 +436,7 @@ impl Daemon {
     }
 
     /// Returns the counters that the metrics are built from.
-    pub fn meters(&self) -> &Arc<Metrics> {
+    pub fn metrics(&self) -> &Arc<Metrics> {
         &self.config.limits.meters
     }
 
@@ -522,7 +526,7 @@ impl Daemon {
         let manager = self.manager()?;
         // Wait for pending token rotations, so that the returned tokens do not become invalid a
         // moment later.
-        manager.settled().await?;
+        manager.wait_for_token_rotation().await?;
         let (cluster, local) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
             let secret = manager.open_internal(&cluster, kind)?;
@@ -552,12 +556,12 @@ impl Daemon {
         // Wait for any role change in progress, so that the tasks that it starts are also stopped.
         let guard = self.role_change.lock().await;
         self.stop_worker(WorkerControl::Stop).await;
-        self.wind_down().await;
+        self.stop_manager_and_tasks().await;
         tokio::join!(self.node_runtime.stop(), self.callers.stop(), self.tasks.stop());
         drop(guard);
         // The secrets file system stops with this daemon, so the supervisor must not pass it to the
         // next daemon.
-        self.config.inheritance.supervisor.forget(FILES);
+        self.config.inheritance.supervisor.remove_descriptors(FILES);
         let delivery = Arc::into_inner(self).and_then(|daemon| Arc::into_inner(daemon.delivery));
         if let Some(delivery) = delivery {
             delivery.stop();
@@ -565,12 +569,12 @@ impl Daemon {
     }
 
     /// Stops the manager and this node's tasks.
-    async fn wind_down(&self) {
-        self.stop_managing(Tasks::Stop).await;
+    async fn stop_manager_and_tasks(&self) {
+        self.stop_managing(TaskDisposition::Stop).await;
     }
 
     /// Stops the manager and closes its files.
-    async fn stop_managing(&self, tasks: Tasks) {
+    async fn stop_managing(&self, tasks: TaskDisposition) {
         let Some(running) = self.node_port_task.lock().await.take() else { return };
         if let Ok(manager) = self.manager()
             && !manager.consensus().is_alone()

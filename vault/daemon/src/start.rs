@@ -125,7 +125,7 @@ fn run(args: Args) -> Result<(), StartError> {
     } else if !is_root {
         return Err(StartError::NotRoot);
     }
-    raise_descriptors();
+    raise_open_file_limit();
     // Linux 5.10 counts tasks' BPF programs as locked memory, even for root. If the limit cannot be
     // raised, the failure is reported when a task starts.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).ok();
@@ -153,7 +153,7 @@ fn run(args: Args) -> Result<(), StartError> {
 
 /// Raises the soft limit on open files, because each task needs several descriptors. The low
 /// default only exists for programs that cannot handle more.
-fn raise_descriptors() {
+fn raise_open_file_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         tracing::warn!(%error, "cannot raise the limit on open files, which restricts how many tasks can run");
@@ -175,15 +175,15 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     // The paths that are hidden from tasks must be absolute.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
     args.run_dir = std::path::absolute(&args.run_dir).map_err(StartError::Path)?;
-    let state_dir = StateDir::take(&args.state_dir)?;
+    let state_dir = StateDir::acquire(&args.state_dir)?;
     let is_rootless = args.rootless && !is_root;
     if is_rootless && args.runner == Runner::Docker {
         return Err(StartError::RootlessEngine);
     }
-    let run_dir = RunDir::take(&args.run_dir, is_rootless)?;
+    let run_dir = RunDir::prepare(&args.run_dir, is_rootless)?;
     coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
     let delivery = match shared {
-        Some(shared) => Delivery::of(shared, context),
+        Some(shared) => Delivery::from_inherited(shared, context),
         None => start_delivery(args.delivery, context)?,
     };
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
@@ -194,7 +194,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let space = Space::watch(args.state_dir.clone())
         .map_err(|source| StartError::Runtime { what: "the disk space monitor", source })?;
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };
-    let (volumes, serves_docker) = volumes_of(&args, is_rootless, &opens)?;
+    let (volumes, serves_docker) = create_volume_service(&args, is_rootless, &opens)?;
     let config = config(args, space, is_rootless, inheritance, volumes.clone());
     // From here on, a shutdown signal cannot be missed.
     let stop_signal = shutdown_signal()?;
@@ -204,7 +204,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let credentials = credentials::serve(&run_dir, volumes.as_ref(), &supervisor);
     let driver = volumes.as_ref().filter(|_| serves_docker);
     driver.map_or(Ok(()), Volumes::serve_docker).map_err(StartError::Volumes)?;
-    supervisor.serving();
+    supervisor.notify_serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
@@ -236,7 +236,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
 
 /// Returns the volume service, and whether to offer it to Docker. A rootless daemon has no volume
 /// service.
-fn volumes_of(
+fn create_volume_service(
     args: &Args,
     is_rootless: bool,
     opens: &OpenLog,
@@ -336,8 +336,8 @@ fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
         Err(_) | Ok(()) => {}
     }
     let socket = UnixListener::bind(&path).map_err(to_error)?;
-    run_dir.open_socket_to_group()?;
-    tokio::spawn(run_dir.clone().follow_group());
+    run_dir.grant_group_socket_access()?;
+    tokio::spawn(run_dir.clone().sync_group_ownership());
     Ok(socket)
 }
 
@@ -409,7 +409,7 @@ pub fn supervise() -> ExitCode {
         return ExitCode::FAILURE;
     }
     coffer_memory::harden();
-    raise_descriptors();
+    raise_open_file_limit();
     supervisor::run(args).unwrap_or_else(|error| {
         tracing::error!(%error, "the supervisor failed");
         ExitCode::FAILURE

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends notifications until consensus stops. A slow receiver does not delay the shutdown.
 pub(crate) async fn notify(manager: Arc<Manager>) {
-    let mut leadership = manager.consensus().leads();
+    let mut leadership = manager.consensus().watch_is_leader();
     let notifier = Notifier { outbox: Outbox::default(), started: Instant::now() };
     tokio::select! {
         () = run(notifier, manager) => {}
@@ -61,20 +61,20 @@ impl Controller for Notifier {
 }
 
 impl Notifier {
-    fn secs(&self) -> u64 {
+    fn elapsed_secs(&self) -> u64 {
         self.started.elapsed().as_secs()
     }
 
     async fn check_health(&mut self, manager: &Manager) {
         let raft = manager.consensus().raft_status();
-        if !self.outbox.needs_check(raft.leader.is_some() && !raft.is_leader, self.secs()) {
+        if !self.outbox.needs_check(raft.leader.is_some() && !raft.is_leader, self.elapsed_secs()) {
             return;
         }
         let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::collect(manager).await;
         if let Some(webhook) = view.state.webhook() {
             let cluster = manager.membership().cluster;
             let term = term_as_leader(&raft_status);
-            self.outbox.observe((cluster, webhook), &facts, term, self.secs());
+            self.outbox.observe((cluster, webhook), &facts, term, self.elapsed_secs());
         }
     }
 
@@ -82,15 +82,15 @@ impl Notifier {
         let cluster = manager.consensus().with_state(|state| state.cluster().cloned());
         let Some(cluster) = cluster else { return Ok(()) };
         let Some(webhook) = &cluster.webhook else { return Ok(()) };
-        self.outbox.follow(webhook, term_as_leader(&manager.consensus().raft_status()));
-        if let Some(message) = self.outbox.next_message(webhook, self.secs()) {
+        self.outbox.discard_stale(webhook, term_as_leader(&manager.consensus().raft_status()));
+        if let Some(message) = self.outbox.next_message(webhook, self.elapsed_secs()) {
             let attempt = post(manager, &cluster, &message).await;
-            self.outbox.attempted(&message, attempt, self.secs());
+            self.outbox.record_attempt(&message, attempt, self.elapsed_secs());
         }
         if let Some(progress) = self.outbox.progress(webhook) {
             let change = WebhookChange::Record(Box::new(progress));
             manager.act(Action::Cluster(ClusterAction::Webhook(change))).await?;
-            self.outbox.recorded();
+            self.outbox.mark_progress_applied();
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Body, HttpErro
 }
 
 /// Percent-encodes text for a path or query, leaving slashes unchanged.
-pub fn quoted(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn quoting_escapes_special_characters_but_not_slashes() {
-        assert_eq!(quoted("a/b-1.2"), "a/b-1.2");
-        assert_eq!(quoted("a b?c#%\u{e4}"), "a%20b%3Fc%23%25%C3%A4");
+        assert_eq!(percent_encode("a/b-1.2"), "a/b-1.2");
+        assert_eq!(percent_encode("a b?c#%\u{e4}"), "a%20b%3Fc%23%25%C3%A4");
     }
 }

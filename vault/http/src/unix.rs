@@ -58,14 +58,14 @@ impl LocalError {
 
 /// A client for one Unix socket.
 #[derive(Debug, Clone)]
-pub struct Local(Arc<Path>);
+pub struct UnixClient(Arc<Path>);
 
 /// Percent-encodes text for Docker's API, leaving the colons in image names unchanged.
-pub fn quoted(text: &str) -> String {
-    crate::quoted(text).replace("%3A", ":")
+pub fn percent_encode_for_docker(text: &str) -> String {
+    crate::percent_encode(text).replace("%3A", ":")
 }
 
-impl Local {
+impl UnixClient {
     pub fn at(socket: PathBuf) -> Self {
         Self(socket.into())
     }
@@ -75,7 +75,7 @@ impl Local {
     }
 
     /// Returns the server's PID, as reported by the kernel.
-    pub async fn process(&self) -> Result<Option<i32>, LocalError> {
+    pub async fn server_pid(&self) -> Result<Option<i32>, LocalError> {
         let credentials = self.connect().await?.peer_cred();
         Ok(credentials.ok().and_then(|peer| peer.pid()))
     }
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn quoting_escapes_json_but_not_image_names() {
-        assert_eq!(quoted("a/b:1.2"), "a/b:1.2");
-        assert_eq!(quoted("{\"x\": [1&2]}"), "%7B%22x%22:%20%5B1%262%5D%7D");
+        assert_eq!(percent_encode_for_docker("a/b:1.2"), "a/b:1.2");
+        assert_eq!(percent_encode_for_docker("{\"x\": [1&2]}"), "%7B%22x%22:%20%5B1%262%5D%7D");
     }
 }

@@ -78,7 +78,7 @@ pub trait Controller: Send + Sync + 'static {
 /// Runs a controller until consensus stops.
 pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
-    let mut leadership = manager.consensus().leads();
+    let mut leadership = manager.consensus().watch_is_leader();
     loop {
         let view = views.borrow_and_update().clone();
         let is_leader = *leadership.borrow_and_update();
@@ -88,7 +88,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
         drop(view);
         let next = match result {
             Ok(next) => {
-                manager.controllers().succeeded(C::NAME, pause_of(next));
+                manager.controllers().record_success(C::NAME, delay_until_next(next));
                 next
             }
             // Consensus has stopped, so this is a shutdown rather than a failure.
@@ -96,14 +96,14 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             Err(error) => {
                 let error = chain(&error);
                 C::log_failure(&error);
-                manager.controllers().failed(C::NAME, error, C::RETRY);
+                manager.controllers().record_failure(C::NAME, error, C::RETRY);
                 Next::After(C::RETRY)
             }
         };
         if next == Next::Now {
             continue;
         }
-        let pause = pause_of(next);
+        let pause = delay_until_next(next);
         if let Next::After(pause) = next {
             if timeout(pause, consensus_stopped(&mut leadership)).await.is_ok() {
                 return;
@@ -120,7 +120,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     }
 }
 
-fn pause_of(next: Next) -> Option<Duration> {
+fn delay_until_next(next: Next) -> Option<Duration> {
     match next {
         Next::Now | Next::Change => None,
         Next::Within(pause) | Next::After(pause) => Some(pause),

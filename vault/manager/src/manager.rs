@@ -54,7 +54,7 @@ use coffer_audit::{Audit, AuditContext, Settings};
 use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::Cluster;
-use coffer_core::cluster::renewal::Renewals;
+use coffer_core::cluster::renewal::RenewalLimiter;
 use coffer_core::feature::{self, LevelTooLow};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open};
@@ -97,14 +97,14 @@ use reports::Reports;
 pub use access::{AccessError, GuessCharge, ReadValue};
 pub use admission::{AdmitError, Applicant, IssueError};
 pub use autolock::{LockProgress, LockingError, UnlockKeys};
-pub use coffer_storage::disk_key::Locked;
-pub use crl::CrlRefused;
+pub use coffer_storage::disk_key::OpenedUnlockKey;
+pub use crl::SignCrlError;
 pub use external_ca::ExternalError;
 pub use files::Files;
 pub use https::HttpsError;
 pub use init::{ClusterInitError, ClusterInitOptions, DRAFT, init_cluster, remove_draft};
 pub use issuer_keys::FetchError;
-pub use join_tokens::{JoinTokenOptions, Reenrolled, TokenRefused};
+pub use join_tokens::{CreateTokenError, JoinTokenOptions, Reenrollment};
 pub use kv::{KvChange, KvWrite};
 pub use logins::{JwtLoginError, SetIssuerError};
 pub use peer_key::PeerKeyError;
@@ -115,7 +115,7 @@ pub use roots::{
 };
 pub use secrets::{NewSecret, NextVersion, Readers};
 pub use time::TimeError;
-pub use workload::{CaChange, CertError, SignRequest, Signed, TaskCertificate};
+pub use workload::{CaChange, CertError, SignRequest, SignedCertificate, TaskCertificate};
 
 /// The directory for the cluster's files, inside the state directory.
 pub const CLUSTER: &str = "cluster";
@@ -198,7 +198,7 @@ pub struct RequestContext {
 
 impl RequestContext {
     /// Adds caller-supplied text to this call's audit record, even if the call is later rejected.
-    pub fn note(&self, text: &str) {
+    pub fn add_audit_note(&self, text: &str) {
         self.audited.iter().for_each(|audited| *audited.note.lock() = Note::new(text));
     }
 }
@@ -246,13 +246,13 @@ pub struct Manager {
     key_queues: kv::KeyQueues,
     meters: Arc<Metrics>,
     sessions: Sessions,
-    renewals: Mutex<Renewals>,
+    renewals: Mutex<RenewalLimiter>,
     rate_limits: RateLimits,
     issuer_keys: IssuerKeys,
     reports: Reports,
     probes: Probes,
     controllers: Controllers,
-    signing: workload::Signing,
+    signing: workload::SigningState,
     check_timers: Mutex<registrations::LeaderTimers>,
 }
 
@@ -340,7 +340,7 @@ impl Manager {
             reports: Reports::default(),
             probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
-            signing: workload::Signing::default(),
+            signing: workload::SigningState::default(),
             check_timers: Mutex::default(),
         })
     }
@@ -362,7 +362,7 @@ impl Manager {
         &self.controllers
     }
 
-    pub fn meters(&self) -> &Metrics {
+    pub fn metrics(&self) -> &Metrics {
         &self.meters
     }
 
@@ -412,14 +412,14 @@ impl Manager {
     /// its last index.
     pub async fn catch_up(&self) -> Result<u64, CallError> {
         let index = self.consensus.catch_up().await;
-        self.meters.read(&index);
+        self.meters.record_read(&index);
         Ok(index?)
     }
 
     /// Returns a view with the requested freshness.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, CallError> {
-        let view = self.consensus.read_as(freshness).await;
-        self.meters.read(&view);
+        let view = self.consensus.read_with_freshness(freshness).await;
+        self.meters.record_read(&view);
         Ok(view?)
     }
 
@@ -435,7 +435,7 @@ impl Manager {
         action: Action,
     ) -> Result<Changed, CallError> {
         let result = self.act_uncounted(context, action).await;
-        self.meters.acted(&result);
+        self.meters.record_change(&result);
         result
     }
 
@@ -458,12 +458,12 @@ impl Manager {
         action: Action,
     ) -> Result<Changed, CallError> {
         // A follower's own changes, such as its tasks' statuses, must not hold up the cluster.
-        if context.actor.is_some() || *self.consensus.leads().borrow() {
+        if context.actor.is_some() || *self.consensus.watch_is_leader().borrow() {
             self.require_disk_space()?;
         }
         // The feature level never decreases, so checking against a stale view is safe.
-        feature::permit(feature::since(&action), self.consensus.level())?;
-        self.judge(&context, &action).await?;
+        feature::require_level(feature::required_to_propose(&action), self.consensus.level())?;
+        self.check_permission(&context, &action).await?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
         let slot = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
@@ -487,7 +487,7 @@ impl Manager {
         if let Some(audited) = audited {
             audited.is_logged.store(true, Ordering::Relaxed);
         }
-        Changed::of(index, outcome)
+        Changed::from_outcome(index, outcome)
     }
 
     /// Returns the permissions that a request's caller has in the given state.
@@ -503,7 +503,11 @@ impl Manager {
 
     /// Rejects an action before it is proposed if the caller lacks permission. The check is
     /// repeated when the action is applied.
-    pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
+    pub async fn check_permission(
+        &self,
+        context: &RequestContext,
+        action: &Action,
+    ) -> Result<(), CallError> {
         let authorize = || {
             let actor = context.actor.as_ref();
             let now = self.now();

@@ -33,7 +33,7 @@ impl Heap {
     ///
     /// A sealed value is often slightly longer than a power of two, and jemalloc would waste up to
     /// a quarter of its size for the secret's whole lifetime.
-    fn of(layout: Layout) -> Self {
+    fn for_layout(layout: Layout) -> Self {
         let size = layout.size();
         if !(SYSTEM_SIZES.contains(&size) && layout.align() <= SYSTEM_ALIGNMENT) {
             return Self::Jemalloc;
@@ -65,7 +65,7 @@ static SETTINGS: Option<&'static libc::c_char> =
 // allocator. Wiping only writes inside a block that the caller has just released.
 unsafe impl GlobalAlloc for WipingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match Heap::of(layout) {
+        match Heap::for_layout(layout) {
             // SAFETY: the caller upholds the `GlobalAlloc` contract, which both allocators share.
             Heap::Jemalloc => unsafe { Jemalloc.alloc(layout) },
             // SAFETY: as above.
@@ -74,7 +74,7 @@ unsafe impl GlobalAlloc for WipingAllocator {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match Heap::of(layout) {
+        match Heap::for_layout(layout) {
             // SAFETY: the caller upholds the `GlobalAlloc` contract, which both allocators share.
             Heap::Jemalloc => unsafe { Jemalloc.alloc_zeroed(layout) },
             // SAFETY: as above.
@@ -85,7 +85,7 @@ unsafe impl GlobalAlloc for WipingAllocator {
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the block has not been freed yet and is `layout.size()` bytes long.
         unsafe { wipe(block, layout.size()) };
-        match Heap::of(layout) {
+        match Heap::for_layout(layout) {
             // SAFETY: the caller upholds the `GlobalAlloc` contract, and the layout selects the
             // allocator that the block came from.
             Heap::Jemalloc => unsafe { Jemalloc.dealloc(block, layout) },
@@ -154,10 +154,10 @@ mod tests {
             (65_536, Heap::Jemalloc),
             (65_537, Heap::Jemalloc),
         ] {
-            assert_eq!(Heap::of(layout(size)), heap, "{size}");
+            assert_eq!(Heap::for_layout(layout(size)), heap, "{size}");
         }
         let pages = Layout::from_size_align(1_025, 4_096).unwrap();
-        assert_eq!(Heap::of(pages), Heap::Jemalloc);
+        assert_eq!(Heap::for_layout(pages), Heap::Jemalloc);
     }
 
     #[cfg(all(feature = "jemalloc", target_env = "gnu"))]

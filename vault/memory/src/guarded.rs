@@ -59,16 +59,16 @@ struct Slot {
 }
 
 impl Allocation {
-    fn take(len: usize) -> io::Result<Self> {
+    fn allocate(len: usize) -> io::Result<Self> {
         if PAGES.load(Ordering::Relaxed) < OWN_PAGES_MAX || len > SLOT_BYTES_MAX {
-            return Pages::take(len).map(Self::Own);
+            return Pages::allocate(len).map(Self::Own);
         }
         let size = slot_bytes(len);
         let mut slots_by_size = free_slots();
         let free = slots_by_size.entry(size).or_default();
         if free.is_empty() {
-            let pages: &Pages = Box::leak(Box::new(Pages::take(SLOT_BYTES_MAX.max(4 * size))?));
-            free.extend((0..pages.body()).step_by(size).map(|offset| Slot { pages, offset }));
+            let pages: &Pages = Box::leak(Box::new(Pages::allocate(SLOT_BYTES_MAX.max(4 * size))?));
+            free.extend((0..pages.body_len()).step_by(size).map(|offset| Slot { pages, offset }));
         }
         free.pop().map(Self::Shared).ok_or_else(|| io::ErrorKind::OutOfMemory.into())
     }
@@ -99,7 +99,7 @@ fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
 impl Guarded {
     /// Allocates `len` zeroed bytes and calls `fill` to write the secret in place.
     pub fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
-        let allocation = Allocation::take(len).map_err(|source| GuardError { len, source })?;
+        let allocation = Allocation::allocate(len).map_err(|source| GuardError { len, source })?;
         let bytes = allocation.bytes();
         // Construct the guard first, so that partial contents are wiped if `fill` panics.
         let guarded = Self { allocation: Some(allocation), len };
@@ -164,7 +164,7 @@ unsafe impl Sync for Pages {}
 
 impl Pages {
     /// Returns pages for `len` bytes, reusing a cached page if possible.
-    fn take(len: usize) -> io::Result<Self> {
+    fn allocate(len: usize) -> io::Result<Self> {
         let page_size = page_bytes();
         let body_len = len.max(1).checked_next_multiple_of(page_size);
         if body_len == Some(page_size)
@@ -180,18 +180,18 @@ impl Pages {
         // If a later step fails, dropping `pages` unmaps the memory.
         let mut pages = Self { map, map_len, bytes, locked: false };
         PAGES.fetch_add(1, Ordering::Relaxed);
-        pages.open()?;
+        pages.make_accessible()?;
         Ok(pages)
     }
 
     /// Returns the number of bytes between the guard pages.
-    fn body(&self) -> usize {
+    fn body_len(&self) -> usize {
         self.map_len - 2 * page_bytes()
     }
 
-    fn open(&mut self) -> io::Result<()> {
+    fn make_accessible(&mut self) -> io::Result<()> {
         let start = self.bytes.as_ptr().cast();
-        let body_len = self.body();
+        let body_len = self.body_len();
         // SAFETY: the range lies inside our own map.
         if unsafe { libc::mprotect(start, body_len, libc::PROT_READ | libc::PROT_WRITE) } != 0 {
             return Err(io::Error::last_os_error());
@@ -218,12 +218,12 @@ impl Pages {
 
     fn lock(&self) -> bool {
         // SAFETY: the range lies inside our own map.
-        unsafe { libc::mlock(self.bytes.as_ptr().cast(), self.body()) == 0 }
+        unsafe { libc::mlock(self.bytes.as_ptr().cast(), self.body_len()) == 0 }
     }
 
     /// Caches a single-page mapping for reuse, unless the cache is full.
     fn recycle(self) {
-        if self.locked && self.body() == page_bytes() {
+        if self.locked && self.body_len() == page_bytes() {
             let mut spares = spares();
             if spares.len() < SPARES_MAX {
                 spares.push(self);

@@ -26,11 +26,11 @@ pub struct Hardening {
 pub fn harden() -> Hardening {
     let zero_limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a local value that outlives the call.
-    let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) };
-    let core = Shortfall {
+    let return_code = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const zero_limit) };
+    let core_dumps = Shortfall {
         problem: "core dumps could not be turned off",
         hint: "start the daemon with a core limit of 0",
-        source: os_error(core),
+        source: os_error(return_code),
     };
     // SAFETY: the call takes no pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
@@ -45,7 +45,7 @@ pub fn harden() -> Hardening {
         hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
         source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
-    let steps = [core, dumpable, lock].into_iter();
+    let steps = [core_dumps, dumpable, lock].into_iter();
     let failed = steps.filter(|step| step.source.raw_os_error() != Some(0));
     Hardening { shortfalls: failed.collect() }
 }

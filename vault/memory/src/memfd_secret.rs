@@ -20,7 +20,7 @@ pub fn create(bytes: &[u8]) -> io::Result<OwnedFd> {
     if unsafe { libc::ftruncate(file.as_raw_fd(), len) } != 0 {
         return Err(io::Error::last_os_error());
     }
-    let map = Map::of(&file, bytes.len(), libc::PROT_READ | libc::PROT_WRITE)?;
+    let map = Map::new(&file, bytes.len(), libc::PROT_READ | libc::PROT_WRITE)?;
     // SAFETY: the mapping is writable, has the same length as `bytes` and does not overlap it.
     unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), map.start.cast(), map.len) };
     Ok(file)
@@ -36,7 +36,7 @@ pub fn read<T>(file: BorrowedFd<'_>, inspect: impl FnOnce(&[u8]) -> T) -> io::Re
         return Err(io::Error::last_os_error());
     }
     let len = usize::try_from(file_stat.st_size).map_err(|_| io::ErrorKind::InvalidData)?;
-    let map = Map::of(&file, len, libc::PROT_READ)?;
+    let map = Map::new(&file, len, libc::PROT_READ)?;
     // SAFETY: the mapping has `len` readable bytes and lives until `inspect` returns.
     Ok(inspect(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
 }
@@ -47,7 +47,7 @@ struct Map {
 }
 
 impl Map {
-    fn of(file: &impl AsRawFd, len: usize, protection: libc::c_int) -> io::Result<Self> {
+    fn new(file: &impl AsRawFd, len: usize, protection: libc::c_int) -> io::Result<Self> {
         let any_address = std::ptr::null_mut();
         let file = file.as_raw_fd();
         // SAFETY: this creates a new mapping at an address that the kernel chooses. The kernel

@@ -124,7 +124,7 @@ const DEFAULT_ACTION: [u64; 8] = [0; 8];
 ///
 /// This also removes the Rust runtime's stack overflow handler. An overflow still terminates the
 /// process.
-pub fn default_signals() -> io::Result<()> {
+pub fn reset_signals() -> io::Result<()> {
     // Use the raw system call, because the C library rejects the signals that it reserves.
     for signal in (1..=SIGNALS).filter(|signal| ![libc::SIGKILL, libc::SIGSTOP].contains(signal)) {
         let old_action = std::ptr::null_mut::<u64>();

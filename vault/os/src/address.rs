@@ -89,7 +89,7 @@ pub fn require_listener(requested: &str, listen: SocketAddr) -> Result<(), Addre
     }
     let port = if listen.port() == 0 { PORT } else { listen.port() };
     let candidates = socket_address(requested, port)
-        .map_or_else(|| interface(requested, port), |address| vec![address]);
+        .map_or_else(|| interface_addresses(requested, port), |address| vec![address]);
     let is_same = |address: &SocketAddr| {
         let is_wildcard = address.ip().is_unspecified() && listen.ip().is_unspecified();
         address.port() == port && (is_wildcard || address.ip() == listen.ip())
@@ -118,17 +118,17 @@ pub fn parse(text: &str, port: u16) -> Result<SocketAddr, AddressError> {
 }
 
 /// Splits `eth0` or `eth0:PORT` into an interface name and an optional port.
-fn interface_named(text: &str) -> (&str, Option<u16>) {
+fn split_interface_port(text: &str) -> (&str, Option<u16>) {
     let with_port = text.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
     with_port.map_or((text, None), |(name, port)| (name, Some(port)))
 }
 
 /// Returns an interface's addresses, IPv4 first. The list is empty if there is no such interface.
-fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
-    let (name, explicit_port) = interface_named(text);
+fn interface_addresses(text: &str, port: u16) -> Vec<SocketAddr> {
+    let (name, explicit_port) = split_interface_port(text);
     // Treat a failure to list the interfaces as an empty list.
     let entries = getifaddrs().into_iter().flatten().filter(|entry| entry.interface_name == name);
-    let addresses = entries.filter_map(|entry| address_of(&entry.address?));
+    let addresses = entries.filter_map(|entry| to_socket_addr(&entry.address?));
     let mut addresses: Vec<SocketAddr> = addresses
         .map(|address| SocketAddr::new(address.ip(), explicit_port.unwrap_or(port)))
         .collect();
@@ -139,7 +139,7 @@ fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
 /// Resolves `eth0` or `eth0:PORT`. Returns `None` if the interface does not exist or has no
 /// address.
 fn resolve_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressError> {
-    let mut addresses = interface(text, port);
+    let mut addresses = interface_addresses(text, port);
     if let Some(first) = addresses.first().copied() {
         addresses.retain(|address| address.is_ipv4() == first.is_ipv4());
     }
@@ -147,7 +147,7 @@ fn resolve_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, Addres
         [] => Ok(None),
         [address] => Ok(Some(*address)),
         multiple => {
-            let name = interface_named(text).0.to_owned();
+            let name = split_interface_port(text).0.to_owned();
             Err(AddressError::Several {
                 name,
                 addresses: multiple.iter().map(SocketAddr::ip).collect(),
@@ -157,7 +157,7 @@ fn resolve_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, Addres
 }
 
 /// Converts an interface address, skipping IPv6 link-local ones.
-fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
+fn to_socket_addr(address: &SockaddrStorage) -> Option<SocketAddr> {
     let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::from((v4.ip(), 0)));
     let v6 = address.as_sockaddr_in6().map(SockaddrIn6::ip);
     v4.or_else(|| v6.filter(|ip| !ip.is_unicast_link_local()).map(|ip| SocketAddr::from((ip, 0))))
@@ -180,7 +180,7 @@ fn default_route_ip() -> Option<IpAddr> {
 }
 
 fn named_ip(interface: InterfaceAddress) -> Option<(String, IpAddr)> {
-    Some((interface.interface_name, address_of(&interface.address?)?.ip()))
+    Some((interface.interface_name, to_socket_addr(&interface.address?)?.ip()))
 }
 
 /// Returns the machine's only address, as Swarm does when there is no default route. Docker bridges

@@ -12,7 +12,7 @@ pub struct Counter(AtomicU64);
 
 impl Counter {
     /// Increments the counter.
-    pub fn count(&self) {
+    pub fn increment(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -22,17 +22,17 @@ impl Counter {
 }
 
 /// A set of monotonic counters, keyed by a small fixed set of labels.
-pub struct CounterOf<K>(Mutex<BTreeMap<K, u64>>);
+pub struct LabeledCounter<K>(Mutex<BTreeMap<K, u64>>);
 
-impl<K> Default for CounterOf<K> {
+impl<K> Default for LabeledCounter<K> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Ord + Copy> CounterOf<K> {
+impl<K: Ord + Copy> LabeledCounter<K> {
     /// Increments the counter for `key`.
-    pub fn count(&self, key: K) {
+    pub fn increment(&self, key: K) {
         let mut counts = self.0.lock();
         let count = counts.entry(key).or_default();
         *count = count.saturating_add(1);

@@ -86,14 +86,14 @@ impl CpuShares {
         Self { by_caller: PerKey::default(), threads: u32::try_from(threads).unwrap_or(1) }
     }
 
-    pub fn of(&self, key: LimitKey) -> CpuShare {
+    pub fn for_caller(&self, key: LimitKey) -> CpuShare {
         let new_account = || {
             let paid_at = Instant::now();
             let queue = Arc::new(Semaphore::new(1));
             Mutex::new(Account { paid_at, is_slow: false, running: 0, queue })
         };
         CpuShare {
-            account: self.by_caller.of(key, new_account),
+            account: self.by_caller.get_or_create(key, new_account),
             threads: self.threads,
             waiter: None,
         }
@@ -107,7 +107,7 @@ fn thread_cpu_time() -> Duration {
 /// Returns the time to charge for a step. A caller may use three quarters of the threads' total
 /// time, or one third if its steps are long. A light caller does not pay for brief preemptions,
 /// since these are mostly Raft's threads and pausing it would leave the CPU idle.
-fn price(elapsed: Duration, cpu: Duration, handles: usize) -> Duration {
+fn step_cost(elapsed: Duration, cpu: Duration, handles: usize) -> Duration {
     if cpu >= LONG_STEP {
         return elapsed * 3;
     }
@@ -141,7 +141,7 @@ impl CpuShare {
         IS_CHARGING.set(true);
         let polled = std::panic::catch_unwind(std::panic::AssertUnwindSafe(step));
         IS_CHARGING.set(false);
-        self.pay(start, cpu_before);
+        self.charge(start, cpu_before);
         polled.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
@@ -168,7 +168,7 @@ impl CpuShare {
     }
 
     /// Charges the caller for a step.
-    fn pay(&self, start: Instant, cpu_before: Duration) {
+    fn charge(&self, start: Instant, cpu_before: Duration) {
         let elapsed = start.elapsed();
         // Reading the CPU time is a system call, so skip it where it can make little difference.
         let cpu = if elapsed < SHORT_STEP / 2 {
@@ -179,7 +179,7 @@ impl CpuShare {
         let is_long = cpu >= LONG_STEP;
         let mut account = self.account.lock();
         account.running -= 1;
-        account.paid_at += price(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
+        account.paid_at += step_cost(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
         // A single-threaded runtime cannot move its work to another thread.
         if is_long
             && !account.is_slow
@@ -211,31 +211,37 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_caller_is_moved_off_the_shared_thread() {
         let paces = CpuShares::new(1);
-        tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
+        tokio::spawn(paces.for_caller(LimitKey::User(1)).run(async { spin(LONG_STEP) }))
+            .await
+            .unwrap();
         // This step only finishes after another caller's step has run.
-        let other = paces.of(LimitKey::User(2));
+        let other = paces.for_caller(LimitKey::User(2));
         let send = |sender: std::sync::mpsc::Sender<()>| async move { sender.send(()) };
         let wait = async move {
             let (sender, receiver) = std::sync::mpsc::channel();
             tokio::spawn(other.run(send(sender)));
             receiver.recv_timeout(Duration::from_mins(1))
         };
-        assert_eq!(tokio::spawn(paces.of(LimitKey::User(1)).run(wait)).await.unwrap(), Ok(()));
+        assert_eq!(
+            tokio::spawn(paces.for_caller(LimitKey::User(1)).run(wait)).await.unwrap(),
+            Ok(())
+        );
     }
 
     #[test]
     fn only_light_callers_are_exempt_from_preemption_charges() {
         let us = Duration::from_micros;
-        assert_eq!(price(us(3_000), us(300), FEW_HANDLES), us(400));
-        assert_eq!(price(us(3_000), us(300), FEW_HANDLES + 1), us(4_000));
-        assert_eq!(price(us(3_000), SHORT_STEP, 1), us(4_000));
+        assert_eq!(step_cost(us(3_000), us(300), FEW_HANDLES), us(400));
+        assert_eq!(step_cost(us(3_000), us(300), FEW_HANDLES + 1), us(4_000));
+        assert_eq!(step_cost(us(3_000), SHORT_STEP, 1), us(4_000));
     }
 
     #[tokio::test]
     async fn waiting_steps_are_not_all_woken_at_once() {
         let paces = CpuShares::new(1);
         let polls = Arc::new(AtomicUsize::new(0));
-        let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
+        let start =
+            |_| tokio::spawn(count_polls(paces.for_caller(LimitKey::User(1)), Arc::clone(&polls)));
         futures_util::future::join_all((0..100).map(start)).await;
         let polls = polls.load(Ordering::Relaxed);
         assert!(polls < 1_000, "{polls} polls");
@@ -263,10 +269,11 @@ mod tests {
             completed.fetch_add(1, Ordering::Relaxed);
         };
         for _ in 0..100 {
-            tokio::spawn(paces.of(LimitKey::User(1)).run(call(Arc::clone(&completed))));
+            tokio::spawn(paces.for_caller(LimitKey::User(1)).run(call(Arc::clone(&completed))));
         }
-        let other =
-            paces.of(LimitKey::User(2)).run(async move { completed.load(Ordering::Relaxed) });
+        let other = paces
+            .for_caller(LimitKey::User(2))
+            .run(async move { completed.load(Ordering::Relaxed) });
         let before = tokio::spawn(other).await.unwrap();
         assert!(before < 100, "it ran after {before} calls");
     }

@@ -28,9 +28,9 @@ use coffer_core::node::connection_slots;
 
 /// Returns the UID that per-user limits are charged to. All UIDs in one of this host's subordinate
 /// ranges count as a single user.
-pub fn counted_as(uid: u32) -> u32 {
+pub fn accounting_uid(uid: u32) -> u32 {
     let ranges = std::fs::read_to_string("/etc/subuid").unwrap_or_default();
-    connection_slots::counted_as(&ranges, uid)
+    connection_slots::accounting_uid(&ranges, uid)
 }
 
 /// Returns the hostname, sanitized because the kernel allows arbitrary bytes.

@@ -15,7 +15,7 @@ impl<K, V> Default for PerKey<K, V> {
 
 impl<K: Ord, V> PerKey<K, V> {
     /// Returns the value for a key, creating it if none is currently in use.
-    pub fn of(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
+    pub fn get_or_create(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
         let mut values = self.0.lock();
         values.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             values.retain(|_, value| value.strong_count() > 0);

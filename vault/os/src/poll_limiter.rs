@@ -16,7 +16,7 @@ pub struct PollLimiter(Semaphore);
 
 impl PollLimiter {
     /// Creates a limiter with permits for half of the cores, and at least one.
-    pub fn by_cores() -> Self {
+    pub fn for_available_cores() -> Self {
         Self::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
     }
 
@@ -33,14 +33,14 @@ impl PollLimiter {
             drop(permit);
             match step {
                 Poll::Ready(output) => return output,
-                Poll::Pending => woken().await,
+                Poll::Pending => wait_for_wake().await,
             }
         }
     }
 }
 
 /// Waits until this task is woken, for whatever reason.
-async fn woken() {
+async fn wait_for_wake() {
     let mut is_woken = false;
     poll_fn(
         |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },

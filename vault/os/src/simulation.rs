@@ -86,7 +86,7 @@ pub async fn blocking_or_never<T: Send + 'static>(work: impl FnOnce() -> T + Sen
 
 /// Exits the process, or the simulated node.
 #[expect(clippy::exit, reason = "each caller documents why the process must exit")]
-pub fn end(code: i32) {
+pub fn exit_node(code: i32) {
     match simulation() {
         None => std::process::exit(code),
         Some(simulation) => simulation.end(code),

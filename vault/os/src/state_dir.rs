@@ -42,11 +42,11 @@ pub enum StateDirError {
     NotAFile { path: PathBuf },
     #[error("{} belongs to user {owner}, but this daemon runs as user {user}", path.display())]
     Owner { path: PathBuf, owner: u32, user: u32 },
-    #[error("{} is held by another cofferd{}", path.display(), holder(*.pid))]
+    #[error("{} is held by another cofferd{}", path.display(), format_lock_holder(*.pid))]
     Held { path: PathBuf, pid: Option<u32> },
 }
 
-fn holder(pid: Option<u32>) -> String {
+fn format_lock_holder(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
 }
 
@@ -59,7 +59,7 @@ pub struct StateDir {
 
 impl StateDir {
     /// Creates the directory if needed, checks its permissions and locks it.
-    pub fn take(path: &Path) -> Result<Self, StateDirError> {
+    pub fn acquire(path: &Path) -> Result<Self, StateDirError> {
         let io_error =
             |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
@@ -162,7 +162,7 @@ pub struct RunDir {
 impl RunDir {
     /// Creates the directory if needed and sets its mode. A rootless daemon's directory is private
     /// to its user.
-    pub fn take(path: &Path, is_rootless: bool) -> Result<Self, StateDirError> {
+    pub fn prepare(path: &Path, is_rootless: bool) -> Result<Self, StateDirError> {
         let io_error =
             |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
@@ -185,13 +185,13 @@ impl RunDir {
         let groups = fs::read_to_string(GROUPS).unwrap_or_default();
         let group = group_id(&groups).filter(|_| !is_rootless);
         let dir = Self { path: path.to_owned(), is_rootless, group };
-        dir.open_to_group()?;
+        dir.grant_group_access()?;
         Ok(dir)
     }
 
     /// Keeps the socket's group ownership up to date, because the `coffer` group may be created
     /// after the daemon has started. Membership needs no tracking, because the kernel checks it.
-    pub async fn follow_group(mut self) {
+    pub async fn sync_group_ownership(mut self) {
         if self.is_rootless {
             return;
         }
@@ -203,7 +203,7 @@ impl RunDir {
                 continue;
             }
             self.group = group;
-            match self.open_to_group().and_then(|()| self.open_socket_to_group()) {
+            match self.grant_group_access().and_then(|()| self.grant_group_socket_access()) {
                 Ok(()) => tracing::info!(
                     ?group,
                     "the coffer group changed: updated the socket's permissions"
@@ -226,12 +226,12 @@ impl RunDir {
         self.path.join("credentials.sock")
     }
 
-    fn open_to_group(&self) -> Result<(), StateDirError> {
+    fn grant_group_access(&self) -> Result<(), StateDirError> {
         self.set_access(&self.path, if self.group.is_some() { 0o710 } else { 0o700 })
     }
 
     /// Gives the group access to the socket, which must already exist.
-    pub fn open_socket_to_group(&self) -> Result<(), StateDirError> {
+    pub fn grant_group_socket_access(&self) -> Result<(), StateDirError> {
         self.set_access(&self.socket(), if self.group.is_some() { 0o660 } else { 0o600 })
     }
 
@@ -268,27 +268,27 @@ mod tests {
         fs::create_dir(&path).unwrap();
         for mode in [0o755, 0o710, 0o701, 0o770] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            match StateDir::take(&path).err() {
+            match StateDir::acquire(&path).err() {
                 Some(StateDirError::Open { mode: actual, .. }) => assert_eq!(actual, mode),
                 other => panic!("mode {mode:o}: {other:?}"),
             }
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
-        StateDir::take(&path).map(drop).unwrap();
+        StateDir::acquire(&path).map(drop).unwrap();
     }
 
     #[test]
     fn state_directory_lock_is_exclusive() {
         let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("state");
-        let first = StateDir::take(&path).ok().unwrap();
+        let first = StateDir::acquire(&path).ok().unwrap();
         let pid = Some(std::process::id());
-        match StateDir::take(&path).err() {
+        match StateDir::acquire(&path).err() {
             Some(StateDirError::Held { pid: actual, .. }) => assert_eq!(actual, pid),
             other => panic!("{other:?}"),
         }
         drop(first);
-        StateDir::take(&path).map(drop).unwrap();
+        StateDir::acquire(&path).map(drop).unwrap();
     }
 
     // Covers case 36 in docs/attacks.md.
@@ -325,7 +325,7 @@ mod tests {
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
         for path in [link, file] {
-            let error = StateDir::take(&path).err().unwrap();
+            let error = StateDir::acquire(&path).err().unwrap();
             let is_expected =
                 matches!(error, StateDirError::NotADirectory { .. } | StateDirError::Io { .. });
             assert!(is_expected, "{error}");

@@ -20,7 +20,7 @@ impl Throttle {
 
     /// Stops the timer and returns the pause that should follow the scan.
     pub fn end(self) -> Cooldown {
-        Cooldown(pause(self.0.elapsed()))
+        Cooldown(cooldown_duration(self.0.elapsed()))
     }
 }
 
@@ -29,7 +29,7 @@ impl Throttle {
 pub struct Cooldown(Duration);
 
 impl Cooldown {
-    pub async fn take(self) {
+    pub async fn wait(self) {
         // Skip shorter pauses, because the timer's resolution is one millisecond.
         if self.0 >= Duration::from_millis(1) {
             sleep(self.0).await;
@@ -37,7 +37,7 @@ impl Cooldown {
     }
 }
 
-fn pause(elapsed: Duration) -> Duration {
+fn cooldown_duration(elapsed: Duration) -> Duration {
     elapsed.saturating_mul(PAUSE_RATIO).min(PAUSE_MAX)
 }
 
@@ -48,8 +48,8 @@ mod tests {
     #[test]
     fn pause_is_proportional_to_work_and_capped() {
         let us = Duration::from_micros;
-        assert_eq!(pause(us(0)), us(0));
-        assert_eq!(pause(us(500)), us(4_500));
-        assert_eq!(pause(Duration::MAX), PAUSE_MAX);
+        assert_eq!(cooldown_duration(us(0)), us(0));
+        assert_eq!(cooldown_duration(us(500)), us(4_500));
+        assert_eq!(cooldown_duration(Duration::MAX), PAUSE_MAX);
     }
 }

@@ -27,8 +27,8 @@ pub struct ViewReader(ViewRestorer);
 
 impl ViewReader {
     /// Adds the next record.
-    pub fn take(&mut self, record: &[u8]) -> Result<(), CodecError> {
-        self.0.take(record)
+    pub fn add_record(&mut self, record: &[u8]) -> Result<(), CodecError> {
+        self.0.add_record(record)
     }
 
     /// Returns the completed view.

@@ -44,8 +44,8 @@ use prost::bytes::Buf;
 use super::types::{Member, Membership, Payload, Proposal};
 
 pub(super) use command::{from_stored as command_from, to_stored as command_to};
-pub(super) use object::{record_of, records_of, restore, start_of};
-pub(super) use outcome::{outcome_from, outcome_to};
+pub(super) use object::{decode_record, restore, snapshot_records, snapshot_start_record};
+pub(super) use outcome::{decode_outcome, encode_outcome};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -92,18 +92,18 @@ fn version_suffix(version: &str) -> String {
 
 /// Encodes a feature level. Nearly every command has the first level, so that is encoded as 0,
 /// which takes no space in protobuf.
-fn level_to(level: Level) -> u32 {
+fn encode_level(level: Level) -> u32 {
     if level == Level::FIRST { 0 } else { level.0 }
 }
 
 /// Decodes a feature level, and rejects it if this build does not support it. `version` is a
 /// release that supports the level, for use in the error message.
-fn level_from(stored: u32, version: &str, supported: Level) -> Result<Level, CodecError> {
+fn decode_level(stored: u32, version: &str, supported: Level) -> Result<Level, CodecError> {
     let required = Level(stored).max(Level::FIRST);
     if required > supported {
         return Err(CodecError::NewerLevel {
             needed: required,
-            supported: supported,
+            supported,
             version: version.to_owned(),
         });
     }
@@ -111,11 +111,11 @@ fn level_from(stored: u32, version: &str, supported: Level) -> Result<Level, Cod
 }
 
 /// Encodes an optional data key digest.
-pub(super) fn digest_to(digest: Option<KeyDigest>) -> Vec<u8> {
+pub(super) fn encode_digest(digest: Option<KeyDigest>) -> Vec<u8> {
     digest.map_or_else(Vec::new, |KeyDigest(digest)| digest.to_vec())
 }
 
-fn digest_from(bytes: &[u8]) -> Result<Option<KeyDigest>, CodecError> {
+fn decode_digest(bytes: &[u8]) -> Result<Option<KeyDigest>, CodecError> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -136,7 +136,7 @@ pub(super) fn encode_payload(payload: &Payload) -> Vec<u8> {
             stored::entry::Payload::Command(command::to_stored(command))
         }
         Payload::Membership(membership) => {
-            stored::entry::Payload::Membership(membership_to(membership))
+            stored::entry::Payload::Membership(encode_membership(membership))
         }
     };
     stored::Entry { payload: Some(payload) }.encode_to_vec()
@@ -156,12 +156,12 @@ fn decode_payload_up_to(supported: Level, bytes: impl Buf) -> Result<Payload, Co
             Payload::Normal(Proposal(Arc::new(command::from_stored(command, supported)?)))
         }
         stored::entry::Payload::Membership(membership) => {
-            Payload::Membership(membership_from(Some(membership))?)
+            Payload::Membership(decode_membership(Some(membership))?)
         }
     })
 }
 
-pub(super) fn membership_to(membership: &Membership) -> stored::Membership {
+pub(super) fn encode_membership(membership: &Membership) -> stored::Membership {
     let configs = membership.get_joint_config().iter();
     let members = membership.nodes().map(|(id, member)| {
         let Member { node_id, addr, keys } = member.clone();
@@ -176,7 +176,7 @@ pub(super) fn membership_to(membership: &Membership) -> stored::Membership {
     }
 }
 
-pub(super) fn membership_from(
+pub(super) fn decode_membership(
     membership: Option<stored::Membership>,
 ) -> Result<Membership, CodecError> {
     let membership = required("membership", membership)?;
@@ -184,7 +184,7 @@ pub(super) fn membership_from(
     let configs = configs.map(|set| set.ids.into_iter().collect::<BTreeSet<_>>()).collect();
     let members = membership.members.into_iter().map(|(id, member)| {
         let stored::Member { node_id, addr, keys } = member;
-        let keys = keys.iter().map(|key| common::pin_from(key)).collect::<Result<_, _>>()?;
+        let keys = keys.iter().map(|key| common::decode_pin(key)).collect::<Result<_, _>>()?;
         Ok((id, Member { node_id, addr, keys }))
     });
     let members: BTreeMap<u64, Member> = members.collect::<Result<_, CodecError>>()?;

@@ -66,9 +66,9 @@ impl Conflict {
         leader: LeaderLog<'_>,
     ) -> Result<(), Status> {
         let is_continuation =
-            log.committed().is_none_or(|committed| leader.plainly_continues(committed));
+            log.committed().is_none_or(|committed| leader.only_extends(committed));
         if (!is_continuation || leader.reuses_ids(log))
-            && let Some(committed) = Box::pin(leader.contradicted(raft, log)).await
+            && let Some(committed) = Box::pin(leader.find_contradicted_entry(raft, log)).await
         {
             self.record(raft, committed.index()).await;
         }
@@ -114,7 +114,7 @@ pub(crate) async fn check_candidate(
 }
 
 impl<'a> LeaderLog<'a> {
-    pub(crate) fn of_ids(vote: Vote, ids: &'a [Option<LogId>]) -> Self {
+    pub(crate) fn from_ids(vote: Vote, ids: &'a [Option<LogId>]) -> Self {
         Self { vote, ids, previous: None, entries: &[] }
     }
 
@@ -123,7 +123,9 @@ impl<'a> LeaderLog<'a> {
     pub(crate) fn reuses_ids(&self, log: &LogStore) -> bool {
         let sent = self.entries.iter().filter_map(|entry| Some((entry.log_id, stamp(entry)?)));
         let mut stamps = self.previous.into_iter().chain(sent);
-        stamps.any(|(id, sent_stamp)| log.stamp_of(id).is_some_and(|local| local != sent_stamp))
+        stamps.any(|(id, sent_stamp)| {
+            log.command_timestamp(id).is_some_and(|local| local != sent_stamp)
+        })
     }
 
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
@@ -132,13 +134,17 @@ impl<'a> LeaderLog<'a> {
 
     /// Returns whether the message only adds to what the same leader has already committed here.
     /// This holds for nearly every message, and needs no call to Raft's core.
-    fn plainly_continues(&self, committed: LogId) -> bool {
+    fn only_extends(&self, committed: LogId) -> bool {
         self.all_ids().all(|id| id.committed_leader_id() == committed.committed_leader_id())
             && self.entries.first().is_none_or(|entry| entry.log_id.index() > committed.index())
     }
 
     /// Returns the last committed entry if the leader's log cannot contain everything up to it.
-    async fn contradicted(&self, raft: &Raft<Types, Machine>, log: &LogStore) -> Option<LogId> {
+    async fn find_contradicted_entry(
+        &self,
+        raft: &Raft<Types, Machine>,
+        log: &LogStore,
+    ) -> Option<LogId> {
         let vote = self.vote;
         let ids: Vec<_> = self.all_ids().collect();
         let comparison = raft.with_raft_state(move |state| {

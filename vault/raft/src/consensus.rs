@@ -21,8 +21,8 @@ use coffer_os::clock::Stamps;
 use coffer_os::entropy;
 use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
-use coffer_storage::log::{self, Fault, LogKey, Renewal, TornTail, WriterHooks};
-use coffer_storage::watch::{DiskState, DiskTimeouts, DiskWatch, Pulse};
+use coffer_storage::log::{self, Fault, KeySwitchHandle, LogKey, TornTail, WriterHooks};
+use coffer_storage::watch::{DiskActivity, DiskState, DiskTimeouts, DiskWatch};
 use coffer_tls::Dialer;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
@@ -42,7 +42,7 @@ use super::leadership::{self, step_down_on_disk_hang, watch_leadership};
 use super::machine::{Machine, SnapshotContext, View};
 use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
 use super::network::{Envelope, ForwardError, LastEventTime, Network, Peers, RpcHandler};
-use super::reads::{Freshness, ReadTarget, Reads};
+use super::reads::{Freshness, ReadBatcher, ReadTarget};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
 use super::store::LogStore;
 use super::types::{Member, Proposal, Types};
@@ -133,7 +133,7 @@ pub struct Consensus {
     batcher: ProposalBatcher,
     peers: Peers,
     rpc_handler: RpcHandler,
-    reads: Reads,
+    reads: ReadBatcher,
     stamps: Arc<Stamps>,
     digests: Digests,
     leads: watch::Receiver<bool>,
@@ -166,7 +166,7 @@ impl Consensus {
         let conflict = Conflict::load(Arc::clone(&options.log_location.mark.dir));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
         let entropy = Box::new(entropy::random::<32>);
-        let pulse = Pulse::default();
+        let pulse = DiskActivity::default();
         let hooks = WriterHooks { entropy, fault: options.on_fault, pulse };
         let location = options.log_location;
         let log_options = options.log_options;
@@ -175,7 +175,7 @@ impl Consensus {
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         let store = log.clone();
         if let Some(applied) = &views.borrow().applied {
-            log.vote_at_least(applied);
+            log.set_vote_if_missing(applied);
         }
         pulses.push(("log", log.pulse()));
         let disk = DiskWatch::start(pulses, options.disk_timeouts, options.on_disk_timeout);
@@ -222,7 +222,7 @@ impl Consensus {
             log,
             conflict,
         };
-        let reads = Reads::start(raft.clone(), peers.clone());
+        let reads = ReadBatcher::start(raft.clone(), peers.clone());
         tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.followers.clone()));
         let leader_since = LastEventTime::new();
         let is_leader = watch_leadership(&raft, leader_since.clone());
@@ -270,7 +270,7 @@ impl Consensus {
     }
 
     /// Waits until this manager is the leader and has applied all previously committed entries.
-    pub async fn lead(&self) -> Result<(), ProposeError> {
+    pub async fn wait_until_leader(&self) -> Result<(), ProposeError> {
         // A single voter does not need to wait for the election timeout.
         self.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)?;
         let wait_for_leadership = async {
@@ -382,7 +382,7 @@ impl Consensus {
 
     /// If this manager is the only member, waits until it is the leader. This is called at startup,
     /// so it reads the membership directly from Raft's state.
-    pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
+    pub async fn wait_until_leader_if_alone(&self) -> Result<(), ProposeError> {
         // Check that the only member is this manager. A new manager's log may end at the first
         // membership entry, which lists only the cluster's first manager.
         let local_id = *self.raft.node_id();
@@ -396,7 +396,7 @@ impl Consensus {
                 .eq([local_id])
         });
         match is_alone.await {
-            Ok(true) => self.lead().await,
+            Ok(true) => self.wait_until_leader().await,
             Ok(false) => Ok(()),
             Err(_) => Err(ProposeError::Stopped),
         }
@@ -455,7 +455,7 @@ impl Consensus {
     }
 
     /// Returns a view with the requested freshness.
-    pub async fn read_as(&self, freshness: Freshness) -> Result<View, ProposeError> {
+    pub async fn read_with_freshness(&self, freshness: Freshness) -> Result<View, ProposeError> {
         self.require_no_conflict()?;
         match freshness {
             Freshness::Newest => return self.read().await,
@@ -528,7 +528,7 @@ impl Consensus {
     }
 
     /// Returns a receiver that tracks whether this manager is the leader.
-    pub fn leads(&self) -> watch::Receiver<bool> {
+    pub fn watch_is_leader(&self) -> watch::Receiver<bool> {
         self.leads.clone()
     }
 
@@ -652,7 +652,7 @@ impl Consensus {
     }
 
     /// Returns the handle that switches the log to the newest disk key.
-    pub fn log_renewal(&self) -> &Renewal {
+    pub fn log_renewal(&self) -> &KeySwitchHandle {
         &self.log.renewal
     }
 

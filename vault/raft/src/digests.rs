@@ -41,25 +41,25 @@ impl Digests {
         self.0.lock().last_request
     }
 
-    pub(super) fn begin(&self, view: View) {
+    pub(super) fn request_digest(&self, view: View) {
         let mut shared = self.0.lock();
         shared.last_request = Some((view.applied_index(), view.state.clock()));
         shared.waiting = Some(view);
         if !std::mem::replace(&mut shared.is_computing, true) {
-            tokio::spawn(self.clone().compute_waiting());
+            tokio::spawn(self.clone().compute_pending());
         }
     }
 
-    async fn compute_waiting(self) {
-        while let Some(view) = self.take_waiting() {
-            let digest = simulation::blocking_or_never(move || digest_of(&view)).await;
+    async fn compute_pending(self) {
+        while let Some(view) = self.take_pending() {
+            let digest = simulation::blocking_or_never(move || compute_digest(&view)).await;
             let finished = &mut self.0.lock().finished;
             finished.push_front(digest);
             finished.truncate(DIGESTS_KEPT);
         }
     }
 
-    fn take_waiting(&self) -> Option<View> {
+    fn take_pending(&self) -> Option<View> {
         let mut shared = self.0.lock();
         shared.is_computing = shared.waiting.is_some();
         shared.waiting.take()
@@ -67,7 +67,7 @@ impl Digests {
 }
 
 /// Hashes the records that a snapshot of the view would contain.
-fn digest_of(view: &View) -> StateDigest {
+fn compute_digest(view: &View) -> StateDigest {
     let mut hasher = Context::new(&SHA256);
     let result = push_records(view, |record| {
         hasher.update(record);

@@ -46,7 +46,7 @@ struct Ring {
 }
 
 impl Ring {
-    fn after(index: u64, timestamp: Timestamp) -> Self {
+    fn starting_after(index: u64, timestamp: Timestamp) -> Self {
         Self { events: VecDeque::new(), text_bytes: 0, evicted_index: index, evicted_at: timestamp }
     }
 }
@@ -61,8 +61,8 @@ pub struct Events {
 
 impl Events {
     /// Creates an empty buffer that starts after `index`, which was applied at time `timestamp`.
-    pub fn after(index: u64, timestamp: Timestamp) -> Self {
-        let ring = Arc::new(Mutex::new(Ring::after(index, timestamp)));
+    pub fn starting_after(index: u64, timestamp: Timestamp) -> Self {
+        let ring = Arc::new(Mutex::new(Ring::starting_after(index, timestamp)));
         Self { ring, applied: Arc::new(watch::Sender::new(index)) }
     }
 
@@ -87,7 +87,7 @@ impl Events {
 
     /// Clears the buffer and restarts it after `index`. Used when a snapshot is installed.
     pub fn restart(&self, index: u64, timestamp: Timestamp) {
-        *self.ring.lock() = Ring::after(index, timestamp);
+        *self.ring.lock() = Ring::starting_after(index, timestamp);
         self.applied.send_replace(index);
     }
 
@@ -102,7 +102,7 @@ impl Events {
     }
 
     /// Returns the time of the newest event that may be missing from the buffer.
-    pub fn forgotten_until(&self) -> Timestamp {
+    pub fn evicted_until(&self) -> Timestamp {
         self.ring.lock().evicted_at
     }
 
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn watcher_resumes_from_its_position() {
-        let events = Events::after(10, Timestamp::default());
+        let events = Events::starting_after(10, Timestamp::default());
         events.push(11, vec![event(11)]);
         events.push(13, vec![event(13), event(13)]);
         assert_eq!(indexes(&events, 10, 100), [11, 13, 13]);
@@ -175,7 +175,7 @@ mod tests {
     // Covers case 50 in docs/attacks.md.
     #[test]
     fn page_limit_can_split_events_with_one_index() {
-        let events = Events::after(10, Timestamp::default());
+        let events = Events::starting_after(10, Timestamp::default());
         events.push(11, vec![event(11)]);
         events.push(
             13,
@@ -202,15 +202,15 @@ mod tests {
 
     #[test]
     fn oldest_events_are_evicted_when_full() {
-        let events = Events::after(0, Timestamp::default());
+        let events = Events::starting_after(0, Timestamp::default());
         let count = u64::try_from(EVENTS_KEPT).unwrap() + 5;
         for index in 1..=count {
             events.push(index, vec![Event { at: Timestamp::from_nanos(index), ..event(index) }]);
         }
         assert_eq!(events.since(EventCursor::after(0), 1), Err(EventsGone { evicted_index: 5 }));
         assert_eq!(indexes(&events, 5, 1), [6]);
-        assert_eq!(events.forgotten_until(), Timestamp::from_nanos(5));
+        assert_eq!(events.evicted_until(), Timestamp::from_nanos(5));
         events.restart(count, Timestamp::from_nanos(count));
-        assert_eq!(events.forgotten_until(), Timestamp::from_nanos(count));
+        assert_eq!(events.evicted_until(), Timestamp::from_nanos(count));
     }
 }

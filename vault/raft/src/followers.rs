@@ -32,7 +32,7 @@ impl Followers {
     /// Records the followers' positions. Call it regularly.
     pub(crate) fn observe(&self, status: &RaftStatus) {
         let mut followers = self.0.lock();
-        followers.retain(|raft_id, _| status.of_raft_id(*raft_id).is_some());
+        followers.retain(|raft_id, _| status.member_by_raft_id(*raft_id).is_some());
         for member in &status.members {
             let follower = followers.entry(member.raft_id).or_default();
             let is_current = member.matched >= Some(status.last_index);

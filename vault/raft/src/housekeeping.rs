@@ -50,7 +50,7 @@ pub(super) struct Housekeeping {
 }
 
 /// Returns the snapshot interval, in log bytes, for a state of this size.
-fn snapshot_every(state_bytes: u64) -> u64 {
+fn snapshot_interval_bytes(state_bytes: u64) -> u64 {
     state_bytes.clamp(SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_BYTES_MAX)
 }
 
@@ -92,7 +92,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         ticks.tick().await;
         log.write_committed().await;
         let appended = log.appended_bytes();
-        let interval_bytes = snapshot_every(views.borrow().state.memory_bytes());
+        let interval_bytes = snapshot_interval_bytes(views.borrow().state.memory_bytes());
         let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
         let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
         let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
@@ -132,7 +132,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         let purge_index = if is_long {
             max_purge
         } else {
-            max_purge.min(log.before_last(KEEP_BYTES).unwrap_or(0))
+            max_purge.min(log.index_before_tail(KEEP_BYTES).unwrap_or(0))
         };
         // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and
         // must not be given a lower index in the meantime.

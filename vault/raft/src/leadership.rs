@@ -57,7 +57,7 @@ pub(super) async fn step_down_on_disk_hang(
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
         }
-        while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
+        while matches!(*disk.borrow(), DiskState::Hangs { .. }) && is_current_leader(&raft) {
             let candidates = candidates(&raft, &followers, &[]);
             let next = successor(&candidates);
             if next
@@ -100,7 +100,7 @@ pub(super) fn candidates(
 
 /// Transfers leadership to `next`, and returns whether another manager is now the leader.
 pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candidate>) -> bool {
-    if !leads(raft) {
+    if !is_current_leader(raft) {
         return true;
     }
     let Some(next) = next else { return false };
@@ -119,6 +119,6 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candida
     timeout(TRANSFER_TIMEOUT, transferred).await.is_ok()
 }
 
-fn leads(raft: &Raft<Types, Machine>) -> bool {
+fn is_current_leader(raft: &Raft<Types, Machine>) -> bool {
     raft.server_metrics().borrow_watched().state == ServerState::Leader
 }

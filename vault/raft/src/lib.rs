@@ -27,13 +27,13 @@ pub const LOG_TARGET: &str = "openraft";
 
 pub use adopt::{IncompleteError, ViewReader, adopt};
 pub use codec::CodecError;
-pub use codec::audit::{report_from as audit_report_from, report_to as audit_report_to};
+pub use codec::audit::{decode_report as audit_report_from, encode_report as audit_report_to};
 pub use consensus::{Consensus, ConsensusOptions, ProposeError};
 pub use deadline::with_call_deadline;
 pub use digests::Digests;
 pub use machine::{RestoreError, View};
 pub use members::{MemberChange, MemberChangeError, MemberStatus, RaftStatus};
-pub use network::{RpcHandler, data_keys_from, data_keys_to};
+pub use network::{RpcHandler, decode_data_keys, encode_data_keys};
 pub use reads::Freshness;
 pub use recover::{SalvagedState, Store};
 pub use start::StartError;

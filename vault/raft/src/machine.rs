@@ -166,7 +166,7 @@ impl Machine {
             snapshot =
                 Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, view: None }));
         }
-        let events = Events::after(view.state.index(), view.state.clock());
+        let events = Events::starting_after(view.state.index(), view.state.clock());
         let stamps = Arc::<Stamps>::default();
         view.report_time(&stamps);
         Ok(Self {
@@ -183,10 +183,10 @@ impl Machine {
     pub(super) fn apply_one(&self, entry: Entry, effects: &mut ApplyEffects) -> Option<Outcome> {
         let mut outcome = None;
         self.published.send_if_modified(|view| {
-            let before = view.watched();
+            let before = view.watched_values();
             outcome = view.apply(entry, effects);
             view.report_time(&self.stamps);
-            view.watched() != before
+            view.watched_values() != before
         });
         outcome
     }
@@ -213,7 +213,7 @@ impl Machine {
         self.published.send_if_modified(|published| {
             std::mem::swap(published, &mut view);
             published.report_time(&self.stamps);
-            published.watched() != view.watched()
+            published.watched_values() != view.watched_values()
         });
         Ok(outcome)
     }
@@ -240,7 +240,7 @@ pub(super) struct ApplyEffects {
 }
 
 impl ApplyEffects {
-    pub(super) fn audited(self) -> Vec<coffer_audit::Record> {
+    pub(super) fn into_audit_records(self) -> Vec<coffer_audit::Record> {
         self.audited
     }
 }
@@ -261,7 +261,7 @@ impl View {
     }
 
     /// Runs slow work on a blocking thread, so that it does not delay Raft.
-    pub async fn on_other_thread<T: Send + 'static>(
+    pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&State) -> T + Send + 'static,
     ) -> T {
@@ -288,7 +288,7 @@ impl View {
 
     /// Returns the values whose changes wake watchers: the workload, delivery and catalog indexes,
     /// the data key epochs, the unlock key version, and the pending actions.
-    fn watched(&self) -> ([u64; 3], [Epoch; 3], u32, PendingActions) {
+    fn watched_values(&self) -> ([u64; 3], [Epoch; 3], u32, PendingActions) {
         let state = &self.state;
         let epochs = [state.requested_epoch(), state.epoch(), state.oldest_epoch()];
         let indexes = [state.workload_index(), state.delivery_index(), state.catalog_index()];
@@ -309,7 +309,7 @@ impl View {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
                 let command = Arc::unwrap_or_clone(proposal.0);
-                Some(self.command(id.index(), command, effects))
+                Some(self.apply_command(id.index(), command, effects))
             }
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership);
@@ -319,7 +319,12 @@ impl View {
     }
 
     /// Applies a command, and produces an audit record if a client requested it.
-    fn command(&mut self, index: u64, command: Command, effects: &mut ApplyEffects) -> Outcome {
+    fn apply_command(
+        &mut self,
+        index: u64,
+        command: Command,
+        effects: &mut ApplyEffects,
+    ) -> Outcome {
         let timestamp = command.at;
         let request = command.request;
         let actor = command.actor.clone();
@@ -412,7 +417,7 @@ impl RaftStateMachine<Types> for Machine {
                 if proposal.0.action.compares_states());
             let outcome = self.apply_any(entry, &mut effects).await?;
             if compares_states {
-                self.digests.begin(self.published.borrow().clone());
+                self.digests.request_digest(self.published.borrow().clone());
             }
             responses.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
@@ -503,7 +508,7 @@ pub(super) fn write_view(view: &View, context: &SnapshotContext) -> io::Result<S
     let name = write_snapshot(
         view,
         Arc::clone(&context.folder),
-        ring.in_use(view.state.key_in_use()),
+        ring.sealing_key(view.state.key_in_use()),
         context.cluster,
     )?;
     for old in context.folder.names()? {
@@ -537,8 +542,8 @@ pub(super) fn push_records(
         last: view.applied.as_ref().map(stored_id),
         term_starts: view.term_starts.iter().map(stored_id).collect(),
         membership_at: view.membership.log_id().as_ref().map(stored_id),
-        membership: Some(codec::membership_to(view.membership.membership())),
-        ..codec::start_of(&view.state)
+        membership: Some(codec::encode_membership(view.membership.membership())),
+        ..codec::snapshot_start_record(&view.state)
     };
     // Reuse one buffer, because allocating for each large value costs more than copying the value.
     let mut encoded = Vec::new();
@@ -550,7 +555,7 @@ pub(super) fn push_records(
     };
     push(Record::Start(start))?;
     let mut count = 0;
-    let records = codec::records_of(&view.state);
+    let records = codec::snapshot_records(&view.state);
     #[cfg(debug_assertions)]
     let records: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
         Box::new(without_newest(records.collect()).into_iter())
@@ -587,7 +592,7 @@ pub(crate) fn read_view(
     let mut restorer = ViewRestorer::default();
     let mut decode_error = None;
     let result = read_records(name, reader, ring, cluster, |record| {
-        restorer.take(record).map_err(|source| decode_error = Some(source)).ok()
+        restorer.add_record(record).map_err(|source| decode_error = Some(source)).ok()
     });
     if let Some(source) = decode_error {
         return Err(RestoreError::Record { name: name.to_owned(), source });
@@ -611,8 +616,8 @@ pub(super) struct ViewRestorer {
 
 impl ViewRestorer {
     /// Decodes and restores the next record.
-    pub(super) fn take(&mut self, record: &[u8]) -> Result<(), CodecError> {
-        self.record(codec::record_of(record)?)
+    pub(super) fn add_record(&mut self, record: &[u8]) -> Result<(), CodecError> {
+        self.restore_record(codec::decode_record(record)?)
     }
 
     /// Returns the view, or the actual and expected record counts if they differ.
@@ -626,14 +631,14 @@ impl ViewRestorer {
         Ok(View { state: state.finish(), applied, term_starts: term_starts.into(), membership })
     }
 
-    fn record(&mut self, record: Record) -> Result<(), CodecError> {
+    fn restore_record(&mut self, record: Record) -> Result<(), CodecError> {
         match record {
             Record::Start(start) => {
-                self.applied = start.last.map(|id| log_id(position_of(id)));
+                self.applied = start.last.map(|id| log_id(decode_position(id)));
                 self.term_starts =
-                    start.term_starts.iter().map(|id| log_id(position_of(*id))).collect();
-                let membership_id = start.membership_at.map(|id| log_id(position_of(id)));
-                let membership = codec::membership_from(start.membership.clone())?;
+                    start.term_starts.iter().map(|id| log_id(decode_position(*id))).collect();
+                let membership_id = start.membership_at.map(|id| log_id(decode_position(id)));
+                let membership = codec::decode_membership(start.membership.clone())?;
                 self.membership = StoredMembership::new(membership_id, membership);
                 codec::restore(Record::Start(start), &mut self.state)
             }
@@ -654,6 +659,6 @@ fn stored_id(id: &LogId) -> stored::LogId {
     stored::LogId { term, node, index }
 }
 
-fn position_of(id: stored::LogId) -> Position {
+fn decode_position(id: stored::LogId) -> Position {
     Position { term: id.term, node: id.node, index: id.index }
 }

@@ -100,11 +100,11 @@ impl RaftStatus {
 
     /// Returns the leader's entry in the membership.
     pub fn leader_member(&self) -> Option<&MemberStatus> {
-        self.of_raft_id(self.leader?)
+        self.member_by_raft_id(self.leader?)
     }
 
     /// Looks up a member by Raft ID.
-    pub fn of_raft_id(&self, raft_id: u64) -> Option<&MemberStatus> {
+    pub fn member_by_raft_id(&self, raft_id: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.raft_id == raft_id)
     }
 
@@ -116,11 +116,11 @@ impl RaftStatus {
 
     /// Returns whether this manager is a voter in the newest membership.
     pub fn is_voter(&self, raft_id: u64) -> bool {
-        self.of_raft_id(raft_id).is_some_and(|member| member.is_voter)
+        self.member_by_raft_id(raft_id).is_some_and(|member| member.is_voter)
     }
 
     /// Looks up a member by node ID.
-    pub fn of_node(&self, node_id: &str) -> Option<&MemberStatus> {
+    pub fn member_by_node_id(&self, node_id: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node_id == node_id)
     }
 }

@@ -11,4 +11,4 @@ pub(super) use client::{ForwardError, Network, Peers};
 pub(super) use envelope::Envelope;
 pub(super) use last_event::LastEventTime;
 pub use server::RpcHandler;
-pub use wire::{data_keys_from, data_keys_to};
+pub use wire::{decode_data_keys, encode_data_keys};

@@ -42,9 +42,9 @@ pub enum Freshness {
 }
 
 /// A handle to the task that batches read-index requests.
-pub(super) struct Reads(mpsc::Sender<ReadWaiter>);
+pub(super) struct ReadBatcher(mpsc::Sender<ReadWaiter>);
 
-impl Reads {
+impl ReadBatcher {
     pub(super) fn start(raft: Raft<Types, Machine>, peers: Peers) -> Self {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         tokio::spawn(serve_reads(raft, peers, receiver));

@@ -16,7 +16,7 @@ use coffer_os::entropy;
 use coffer_storage::dir::Dir;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, WriterHooks};
-use coffer_storage::watch::Pulse;
+use coffer_storage::watch::DiskActivity;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
@@ -57,7 +57,7 @@ impl Store {
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            pulse: Pulse::default(),
+            pulse: DiskActivity::default(),
         };
         let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
@@ -73,7 +73,7 @@ impl Store {
                 machine.apply_one(entry, &mut effects);
             }
         }
-        audit.record_applied(effects.audited());
+        audit.record_applied(effects.into_audit_records());
         let vote = log.read_vote().await.map_err(StartError::Salvage)?;
         let view = machine.views().borrow().clone();
         let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
@@ -144,7 +144,7 @@ impl SalvagedState {
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            pulse: Pulse::default(),
+            pulse: DiskActivity::default(),
         };
         let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;

@@ -2,10 +2,12 @@
 
 use std::io;
 
-use coffer_storage::log::{self, LogError, LogKey, LogReader, Renewal, TornTail, WriterHooks};
+use coffer_storage::log::{
+    self, KeySwitchHandle, LogError, LogKey, LogReader, TornTail, WriterHooks,
+};
 
 use super::machine::RestoreError;
-use super::store::{EntryError, LogStore, entry_from};
+use super::store::{EntryError, LogStore, decode_entry};
 
 /// An error from starting consensus.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +31,7 @@ pub enum StartError {
 /// Handles for inspecting and rotating the disk keys that encrypt the log.
 pub(super) struct LogKeys {
     pub reader: LogReader,
-    pub renewal: Renewal,
+    pub renewal: KeySwitchHandle,
 }
 
 /// The result of opening the log.
@@ -56,7 +58,7 @@ pub(super) fn open_log(
     let mut visit = |position: log::Position, bytes: &[u8]| {
         if applied.is_none_or(|applied| position.index > applied) {
             unapplied_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            decode_error = decode_error.take().or_else(|| entry_from(position, bytes).err());
+            decode_error = decode_error.take().or_else(|| decode_entry(position, bytes).err());
         }
     };
     let opened = log::open_with(location, key, options, hooks, &mut visit);

@@ -14,7 +14,7 @@ use coffer_core::planted::{self, Bug};
 use coffer_core::time::Timestamp;
 use coffer_os::simulation;
 use coffer_storage::log::{self, LogReader, LogWriter, Record, Recovered, Submission};
-use coffer_storage::watch::Pulse;
+use coffer_storage::watch::DiskActivity;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -66,7 +66,7 @@ struct Cache {
     first: Option<u64>,
     last: Option<LogId>,
     /// The newest entries, with no gaps.
-    entries: VecDeque<Cached>,
+    entries: VecDeque<CachedEntry>,
     /// The encoded size of the cached entries, and its limit.
     bytes: usize,
     bytes_max: usize,
@@ -74,7 +74,7 @@ struct Cache {
     appends: u64,
 }
 
-struct Cached {
+struct CachedEntry {
     entry: Entry,
     /// The encoded size of the entry.
     bytes: usize,
@@ -94,7 +94,7 @@ impl LogStore {
         bytes_max: usize,
     ) -> Result<Self, EntryError> {
         let mut cache = Cache {
-            vote: recovered.vote.map(vote_from),
+            vote: recovered.vote.map(decode_vote),
             committed: recovered.committed.map(log_id),
             purged: recovered.purged.map(log_id),
             first: recovered.first,
@@ -107,8 +107,8 @@ impl LogStore {
             cache.vote = None;
         }
         for (position, bytes) in recovered.entries {
-            let entry = entry_from(position, &bytes)?;
-            cache.push(Cached { entry, bytes: bytes.len(), append: 0 });
+            let entry = decode_entry(position, &bytes)?;
+            cache.push(CachedEntry { entry, bytes: bytes.len(), append: 0 });
         }
         let reader = writer.reader();
         let cache = Mutex::new(cache);
@@ -120,7 +120,7 @@ impl LogStore {
     /// Sets a vote from the last applied entry if none is stored. This happens when a snapshot was
     /// written outside Raft, such as by a restore, and ensures that the next term is higher than
     /// the term of the snapshot's last entry.
-    pub(super) fn vote_at_least(&self, applied: &LogId) {
+    pub(super) fn set_vote_if_missing(&self, applied: &LogId) {
         let log::Position { term, node, .. } = position(applied);
         self.0.cache.lock().vote.get_or_insert_with(|| Vote::new(term, node));
     }
@@ -141,7 +141,7 @@ impl LogStore {
     }
 
     /// Returns the timestamp of the command with this ID, if it is cached.
-    pub(super) fn stamp_of(&self, id: LogId) -> Option<Timestamp> {
+    pub(super) fn command_timestamp(&self, id: LogId) -> Option<Timestamp> {
         let cache = self.0.cache.lock();
         let offset = id.index().checked_sub(cache.entries.front()?.entry.log_id.index())?;
         let cached = cache.entries.get(usize::try_from(offset).ok()?)?;
@@ -178,12 +178,12 @@ impl LogStore {
 
     /// Returns the index of the entry just before the last `bytes` bytes of the log, or `None` if
     /// the log is shorter.
-    pub(super) fn before_last(&self, bytes: u64) -> Option<u64> {
-        self.0.reader.before_last(bytes)
+    pub(super) fn index_before_tail(&self, bytes: u64) -> Option<u64> {
+        self.0.reader.index_before_tail(bytes)
     }
 
     /// Returns the handle that shows whether the log writer is waiting on the disk.
-    pub(super) fn pulse(&self) -> Pulse {
+    pub(super) fn pulse(&self) -> DiskActivity {
         self.0.writer.pulse()
     }
 
@@ -199,7 +199,7 @@ impl LogStore {
         let read_entries = move || {
             let records = reader.read(disk_range, bytes_max)?;
             let decode = |(position, bytes): (_, Vec<u8>)| {
-                entry_from(position, &bytes).map_err(io::Error::other)
+                decode_entry(position, &bytes).map_err(io::Error::other)
             };
             records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()
         };
@@ -266,7 +266,7 @@ impl RaftLogStorage<Types> for LogStore {
             // The receiver is gone only if the process is exiting.
             sender.send(result).ok();
         };
-        let records = vec![Record::Vote(vote_to(vote))];
+        let records = vec![Record::Vote(encode_vote(vote))];
         self.0.writer.submit(Submission { records, done: Some(Box::new(on_flush)) });
         #[cfg(debug_assertions)]
         if planted::on(Bug::VoteSentBeforePersisted) {
@@ -309,7 +309,7 @@ impl RaftLogStorage<Types> for LogStore {
             let bytes = payload.len();
             self.0.appended.fetch_add(as_u64(bytes), Ordering::Relaxed);
             records.push(Record::Entry(position(&entry.log_id), payload));
-            cache.append(Cached { entry, bytes, append });
+            cache.append(CachedEntry { entry, bytes, append });
         }
         cache.trim(self.0.flushed.load(Ordering::Relaxed));
         drop(cache);
@@ -352,14 +352,14 @@ impl RaftLogStorage<Types> for LogStore {
 
 impl Cache {
     /// Appends the next log entry.
-    fn append(&mut self, cached: Cached) {
+    fn append(&mut self, cached: CachedEntry) {
         let id = cached.entry.log_id;
         self.first = self.first.or_else(|| Some(id.index()));
         self.last = Some(id);
         self.push(cached);
     }
 
-    fn push(&mut self, cached: Cached) {
+    fn push(&mut self, cached: CachedEntry) {
         self.bytes += cached.bytes;
         self.entries.push_back(cached);
     }
@@ -401,17 +401,17 @@ impl Cache {
 }
 
 /// Decodes an entry read from disk.
-pub(super) fn entry_from(position: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
+pub(super) fn decode_entry(position: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
     let payload =
         decode_payload(bytes).map_err(|source| EntryError { index: position.index, source })?;
     Ok(Entry::new(log_id(position), payload))
 }
 
-fn vote_to(vote: &Vote) -> log::Vote {
+fn encode_vote(vote: &Vote) -> log::Vote {
     log::Vote { term: vote.leader_id.term, node: vote.leader_id.node_id, committed: vote.committed }
 }
 
-fn vote_from(vote: log::Vote) -> Vote {
+fn decode_vote(vote: log::Vote) -> Vote {
     let log::Vote { term, node, committed } = vote;
     if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) }
 }

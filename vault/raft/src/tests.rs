@@ -62,7 +62,7 @@ fn stores(dir: &TestDir) -> io::Result<(LogStore, Machine)> {
     let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path())?);
     let key = LogKey {
         context: b"suite".to_vec(),
-        disk_key: Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?),
+        disk_key: Arc::new(DiskKey::generate(entropy::fill).map_err(io::Error::other)?),
     };
     let options =
         log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, keep_bytes: 4 << 10 };
@@ -71,8 +71,8 @@ fn stores(dir: &TestDir) -> io::Result<(LogStore, Machine)> {
     let location = log::LogLocation { dir: home.subdir("log")?, mark };
     let opened = log::open(location, key, options, Box::new(entropy::random), fault);
     let (recovered, writer) = opened.map_err(io::Error::other)?;
-    let ring = Keyring::first(|key| key.fill(1)).map_err(io::Error::other)?;
-    let disk_key = Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?);
+    let ring = Keyring::with_first_key(|key| key.fill(1)).map_err(io::Error::other)?;
+    let disk_key = Arc::new(DiskKey::generate(entropy::fill).map_err(io::Error::other)?);
     let context = SnapshotContext {
         folder: home.subdir("snapshots")?,
         audit: Audit::none(),
@@ -124,7 +124,7 @@ async fn reused_log_id_is_recognized_by_its_timestamp() {
     let other_term = log_id(Position { term: 2, node: 1, index: 0 });
     for (id, stamp_ns, expected) in [(id, 0, false), (id, 7, true), (other_term, 7, false)] {
         let previous = Some((id, Timestamp::from_nanos(stamp_ns)));
-        let leader = LeaderLog { previous, ..LeaderLog::of_ids(Vote::new(2, 1), &[]) };
+        let leader = LeaderLog { previous, ..LeaderLog::from_ids(Vote::new(2, 1), &[]) };
         assert_eq!(leader.reuses_ids(&log), expected, "{id} {stamp_ns}");
     }
 }
@@ -200,13 +200,13 @@ fn member(n: u8) -> ListedManager {
 }
 
 async fn consensus(dir: &TestDir) -> Consensus {
-    consensus_of(dir, 1).await
+    consensus_with_id(dir, 1).await
 }
 
-async fn consensus_of(dir: &TestDir, raft_id: u64) -> Consensus {
+async fn consensus_with_id(dir: &TestDir, raft_id: u64) -> Consensus {
     let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path()).unwrap());
-    let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
-    let ring = Keyring::first(|key| key.fill(1)).unwrap();
+    let disk_key = Arc::new(DiskKey::generate(|key| key.fill(9)).unwrap());
+    let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
     let started = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id,
@@ -239,7 +239,7 @@ fn concurrent_proposals_succeed_until_raft_stops() {
         let dir = coffer_testkit::temp_dir();
         let consensus = Arc::new(consensus(&dir).await);
         consensus.bootstrap(member(1)).await.unwrap();
-        consensus.lead().await.unwrap();
+        consensus.wait_until_leader().await.unwrap();
         let propose = |_| {
             let consensus = Arc::clone(&consensus);
             let use_epoch = command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
@@ -274,7 +274,7 @@ fn snapshot_request_during_a_running_snapshot_is_honored() {
         let dir = coffer_testkit::temp_dir();
         let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
-        consensus.lead().await.unwrap();
+        consensus.wait_until_leader().await.unwrap();
         let (release, gate) = std::sync::mpsc::channel::<()>();
         let blocker = tokio::task::spawn_blocking(move || gate.recv());
         let mut older = pin!(consensus.snapshot_now());
@@ -303,7 +303,7 @@ fn single_voter_never_loses_quorum() {
         let dir = coffer_testkit::temp_dir();
         let consensus = consensus(&dir).await;
         consensus.bootstrap(member(1)).await.unwrap();
-        consensus.lead().await.unwrap();
+        consensus.wait_until_leader().await.unwrap();
         for has_learner in [false, true] {
             if has_learner {
                 // Add a manager that disappears before it becomes a voter.
@@ -327,11 +327,11 @@ async fn new_manager_with_partial_log_starts_no_election() {
     let dir = coffer_testkit::temp_dir();
     let founder = consensus(&dir).await;
     founder.bootstrap(member(1)).await.unwrap();
-    founder.lead().await.unwrap();
+    founder.wait_until_leader().await.unwrap();
     founder.stop().await;
     drop(founder);
-    let learner = consensus_of(&dir, 2).await;
-    learner.lead_if_alone().await.unwrap();
+    let learner = consensus_with_id(&dir, 2).await;
+    learner.wait_until_leader_if_alone().await.unwrap();
     assert!(!learner.raft_status().is_leader);
     learner.stop().await;
 }
@@ -354,24 +354,24 @@ fn restored_state_starts_with_one_new_manager() {
         let restore_dir = coffer_testkit::temp_dir();
         let before = consensus(&dir).await;
         before.bootstrap(member(1)).await.unwrap();
-        before.lead().await.unwrap();
-        let create_action =
+        before.wait_until_leader().await.unwrap();
+        let create_command =
             command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
-        before.propose(create_action).await.unwrap();
+        before.propose(create_command).await.unwrap();
         let view = before.read().await.unwrap();
         let term = before.raft_status().term;
         before.stop().await;
 
         let raft_id = view.applied_index() + 1;
         let mut reader = ViewReader::default();
-        view.push_records(|record| reader.take(record).map_err(io::Error::other)).unwrap();
+        view.push_records(|record| reader.add_record(record).map_err(io::Error::other)).unwrap();
         let adopted = adopt(reader.finish().unwrap(), ListedManager { raft_id, ..member(2) });
         let home = RealDir::open(restore_dir.path()).unwrap();
-        let ring = Keyring::first(|key| key.fill(1)).unwrap();
+        let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
         let cluster = ClusterId::from_entropy([1; 17]);
         adopted.write_snapshot(home.subdir("snapshots").unwrap(), ring.newest(), cluster).unwrap();
-        let after = consensus_of(&restore_dir, raft_id).await;
-        after.lead().await.unwrap();
+        let after = consensus_with_id(&restore_dir, raft_id).await;
+        after.wait_until_leader().await.unwrap();
         let members = after.raft_status().members;
         assert_eq!(members.len(), 1);
         assert_eq!(

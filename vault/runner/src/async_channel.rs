@@ -16,7 +16,7 @@ use super::error::IntoErrno;
 pub(super) struct AsyncChannel(UnixStream);
 
 impl AsyncChannel {
-    pub(super) fn of(socket: OwnedFd) -> Result<Self, Errno> {
+    pub(super) fn from_fd(socket: OwnedFd) -> Result<Self, Errno> {
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true).map_err(IntoErrno::into_errno)?;
         UnixStream::from_std(socket).map(Self).map_err(IntoErrno::into_errno)

@@ -67,7 +67,7 @@ impl Confiner {
         let machine = rustix::system::sysinfo();
         let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
         let pids = ["pid_max", "threads-max"]
-            .map(|file| hierarchy::number(&Path::new("/proc/sys/kernel").join(file)));
+            .map(|file| hierarchy::read_number(&Path::new("/proc/sys/kernel").join(file)));
         let lowest_limit = |controller, max: u64| {
             hierarchies
                 .iter()
@@ -93,7 +93,7 @@ impl Confiner {
 
     /// Returns a copy that also prevents tasks from binding `ports`.
     #[must_use]
-    pub fn reserving(&self, ports: &[u16]) -> Self {
+    pub fn with_reserved_ports(&self, ports: &[u16]) -> Self {
         let mut confiner = self.clone();
         confiner.reserved_ports.extend(ports);
         confiner
@@ -115,7 +115,7 @@ impl Confiner {
             );
         }
         let missing = Controller::ALL.into_iter().filter(|controller| !self.has(*controller));
-        let missing: Vec<_> = missing.map(Controller::word).collect();
+        let missing: Vec<_> = missing.map(Controller::kernel_name).collect();
         if !missing.is_empty() {
             tracing::warn!(
                 hint = "run cofferd as its systemd service, which sets Delegate=yes, or with: systemd-run [--user] --scope -p Delegate=yes cofferd",
@@ -157,7 +157,7 @@ impl Confiner {
             (Controller::Cpu, limits.nano_cpus),
         ] {
             if limit > 0 && !self.has(controller) {
-                return Err(LimitError(controller.word()));
+                return Err(LimitError(controller.kernel_name()));
             }
         }
         // Add one for our init process in the task's PID namespace.
@@ -174,8 +174,8 @@ impl Confiner {
                 .chain(settings(hierarchy, shared_limits))
                 .collect(),
             task_settings: settings(hierarchy, task_limits),
-            closed_ports: hierarchy.closable(ports),
-            reserved_ports: hierarchy.closable(&self.reserved_ports),
+            closed_ports: hierarchy.blockable_ports(ports),
+            reserved_ports: hierarchy.blockable_ports(&self.reserved_ports),
         };
         Ok(Confinement {
             has_seccomp: self.has_seccomp,

@@ -78,7 +78,7 @@ impl Container {
         registry: Option<String>,
         mounts: TaskMounts,
     ) -> Result<Self, LaunchError> {
-        let plan = Plan::of(engine, spec, mounts.configs.is_some())?;
+        let plan = Plan::from_spec(engine, spec, mounts.configs.is_some())?;
         let plan = plan.encode(&registry.unwrap_or_default());
         let started = driver::start(Some(CONTAINER), &plan, mounts);
         let mut helper = started.map_err(LaunchError::Helper)?;
@@ -104,7 +104,7 @@ impl Container {
     }
 
     /// Returns the image's health check in the engine's format, if it should be used.
-    pub fn check(&self) -> &Value {
+    pub fn health_check(&self) -> &Value {
         &self.check
     }
 
@@ -113,7 +113,7 @@ impl Container {
         let Self { mut helper, .. } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
         match next_report(&mut helper, CONTAINER_START_MAX).await? {
-            Report::Ready { init_pid } => RunningTask::of(helper, init_pid),
+            Report::Ready { init_pid } => RunningTask::from_helper(helper, init_pid),
             other => Err(unexpected(other)),
         }
     }

@@ -172,7 +172,7 @@ impl TaskEnd {
         }
     }
 
-    fn of(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
+    fn from_message(message: Option<wire::TaskEnd>) -> Result<Self, DecodeError> {
         let wire::TaskEnd { end, is_out_of_memory, is_at_own_limit } =
             message.ok_or(DecodeError)?;
         match end.ok_or(DecodeError)? {
@@ -233,12 +233,12 @@ impl Report {
                 let errno = std::io::Error::from_raw_os_error(errno);
                 Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, errno))
             }
-            Some(WireReport::Ended(end)) => Self::Ended(TaskEnd::of(Some(end))?),
+            Some(WireReport::Ended(end)) => Self::Ended(TaskEnd::from_message(Some(end))?),
             Some(WireReport::Probed(wire::Probed { number, end })) => {
-                Self::Probed { number, end: TaskEnd::of(end)? }
+                Self::Probed { number, end: TaskEnd::from_message(end)? }
             }
             Some(WireReport::Notified(wire::Probed { number, end })) => {
-                Self::Notified { number, end: TaskEnd::of(end)? }
+                Self::Notified { number, end: TaskEnd::from_message(end)? }
             }
             Some(WireReport::Created(wire::ContainerCreated { container, warnings, check })) => {
                 Self::Created { container, warnings, check }

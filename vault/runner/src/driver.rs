@@ -58,7 +58,7 @@ pub(super) fn start(
     channel::send(&socket, &begin, &descriptors, Wait::No)?;
     drop((description, mounts));
     let socket_copy = socket.try_clone().map_err(IntoErrno::into_errno)?;
-    let socket = AsyncChannel::of(socket)?;
+    let socket = AsyncChannel::from_fd(socket)?;
     let mut child = spawn(role, helper_socket).map_err(IntoErrno::into_errno)?;
     let stdout = child.stdout.take().expect("stdout was configured as a pipe");
     let stderr = child.stderr.take().expect("stderr was configured as a pipe");
@@ -89,7 +89,7 @@ pub(super) struct HelperChannels {
 /// Adopts a helper that another process started. The helper's current parent is responsible for
 /// reaping it.
 pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
-    let socket = AsyncChannel::of(socket)?;
+    let socket = AsyncChannel::from_fd(socket)?;
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
     let (outcome_sender, outcomes) = watch::channel(Outcomes::default());
     let reports = (mpsc::channel(1).0, outcome_sender);
@@ -158,7 +158,7 @@ impl Driver {
                 },
                 message = self.socket.receive() => match message.map_err(read_error)? {
                     None => return Err("helper process exited before its task".to_owned()),
-                    Some(message) => if let Some(end) = self.take(&message)? {
+                    Some(message) => if let Some(end) = self.handle_report(&message)? {
                         return Ok(end);
                     },
                 },
@@ -166,7 +166,7 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, message: &Message) -> Result<Option<TaskEnd>, String> {
+    fn handle_report(&mut self, message: &Message) -> Result<Option<TaskEnd>, String> {
         match Report::decode(&message.bytes) {
             Ok(Report::Ended(end)) => Ok(Some(end)),
             Ok(Report::Probed { number, end }) => {

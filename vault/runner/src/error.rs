@@ -12,7 +12,7 @@ use super::spec::SpecError;
 pub enum LaunchError {
     #[error(transparent)]
     Spec(#[from] SpecError),
-    #[error("exec: {command:?}: {}", missing(.command))]
+    #[error("exec: {command:?}: {}", not_found_message(.command))]
     CommandNotFound { command: String },
     #[error("exec: {command:?}: not an executable file, or not accessible to the task")]
     CommandNotExecutable { command: String },
@@ -75,7 +75,7 @@ impl From<GroupError> for Failure {
     }
 }
 
-fn missing(command: &str) -> &'static str {
+fn not_found_message(command: &str) -> &'static str {
     if command.contains('/') {
         "no such file, or its interpreter is missing"
     } else {

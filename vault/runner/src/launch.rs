@@ -41,36 +41,38 @@ pub(super) const SELF: &str = "/proc/self/exe";
 pub fn main() -> ExitCode {
     let role = std::env::args_os().nth(2);
     match role.as_deref() {
-        None => named(c"cofferd-launch", outer::run),
-        Some(role) if role == OsStr::new(INIT) => named(c"cofferd-init", init::run),
-        Some(role) if role == OsStr::new(CONTAINER) => named(c"cofferd-docker", container::run),
+        None => run_with_process_name(c"cofferd-launch", outer::run),
+        Some(role) if role == OsStr::new(INIT) => run_with_process_name(c"cofferd-init", init::run),
+        Some(role) if role == OsStr::new(CONTAINER) => {
+            run_with_process_name(c"cofferd-docker", container::run)
+        }
         Some(_) => ExitCode::from(2),
     }
 }
 
 /// Sets the process name and runs `role`. Otherwise the process would be named `exe`, after the
 /// `/proc/self/exe` link that started it.
-fn named(name: &CStr, role: fn() -> ExitCode) -> ExitCode {
+fn run_with_process_name(name: &CStr, role: fn() -> ExitCode) -> ExitCode {
     rustix::thread::set_name(name).ok();
     role()
 }
 
 /// Returns standard input, which is the socket to the parent process.
-fn upstream() -> Stdin {
+fn parent_socket() -> Stdin {
     std::io::stdin()
 }
 
 fn report(report: &Report, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure> {
-    channel::send(upstream(), &report.encode(), descriptors, Wait::Yes)
+    channel::send(parent_socket(), &report.encode(), descriptors, Wait::Yes)
         .at(LaunchStep::Message, "sending a report")
 }
 
 /// Receives the next message, or `None` if the peer is gone.
-fn next(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, Failure> {
+fn receive_next(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, Failure> {
     channel::receive(socket, wait).at(LaunchStep::Message, "receiving")
 }
 
-fn request(message: &Message) -> Result<Request, Failure> {
+fn decode_request(message: &Message) -> Result<Request, Failure> {
     Request::decode(&message.bytes)
         .map_err(|_| Failure::new(LaunchStep::Message, "request", Errno::BADMSG))
 }

@@ -43,13 +43,13 @@ pub struct OutputRing {
     /// Lets the tests check that every byte is either kept or dropped.
     #[cfg(test)]
     dropped_bytes: usize,
-    stdout: Pending,
-    stderr: Pending,
+    stdout: PendingLine,
+    stderr: PendingLine,
 }
 
 /// An incomplete line that is waiting for its newline.
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingLine {
     bytes: Vec<u8>,
     at_nanos: u64,
 }
@@ -65,8 +65,8 @@ impl OutputRing {
             next_position: 0,
             #[cfg(test)]
             dropped_bytes: 0,
-            stdout: Pending::default(),
-            stderr: Pending::default(),
+            stdout: PendingLine::default(),
+            stderr: PendingLine::default(),
         }
     }
 
@@ -76,7 +76,7 @@ impl OutputRing {
             match part.split_last() {
                 Some((b'\n', line)) => {
                     self.extend(stream, at_nanos, line);
-                    self.complete(stream, at_nanos, false);
+                    self.finish_line(stream, at_nanos, false);
                 }
                 _ => self.extend(stream, at_nanos, part),
             }
@@ -87,7 +87,7 @@ impl OutputRing {
     pub fn finish(&mut self, stream: Stream) {
         let at_nanos = self.pending(stream).at_nanos;
         if !self.pending(stream).bytes.is_empty() {
-            self.complete(stream, at_nanos, false);
+            self.finish_line(stream, at_nanos, false);
         }
     }
 
@@ -113,7 +113,7 @@ impl OutputRing {
         self.kept_bytes
     }
 
-    fn pending(&mut self, stream: Stream) -> &mut Pending {
+    fn pending(&mut self, stream: Stream) -> &mut PendingLine {
         match stream {
             Stream::Stdout => &mut self.stdout,
             Stream::Stderr => &mut self.stderr,
@@ -125,7 +125,7 @@ impl OutputRing {
         while !bytes.is_empty() {
             let capacity = self.limits.line_bytes_max - self.pending(stream).bytes.len();
             if capacity == 0 {
-                self.complete(stream, at_nanos, true);
+                self.finish_line(stream, at_nanos, true);
                 continue;
             }
             let (chunk, rest) = bytes.split_at(capacity.min(bytes.len()));
@@ -138,7 +138,7 @@ impl OutputRing {
         }
     }
 
-    fn complete(&mut self, stream: Stream, at_nanos: u64, is_partial: bool) {
+    fn finish_line(&mut self, stream: Stream, at_nanos: u64, is_partial: bool) {
         let pending = std::mem::take(self.pending(stream));
         let at_nanos = if pending.bytes.is_empty() { at_nanos } else { pending.at_nanos };
         let position = self.next_position;

@@ -126,16 +126,19 @@ pub(super) fn program() -> Vec<sock_filter> {
     program.extend(when(libc::BPF_JGT, NEWEST_CALL, &[refuse(libc::ENOSYS)]));
     // `clone3` passes its flags in memory, which a filter cannot read. On `ENOSYS`, the C library
     // falls back to `clone`.
-    program.extend(on(libc::SYS_clone3, &[refuse(libc::ENOSYS)]));
-    program.extend(REFUSED.iter().flat_map(|call| on(*call, &[refuse(libc::EPERM)])));
+    program.extend(when_equal(libc::SYS_clone3, &[refuse(libc::ENOSYS)]));
+    program.extend(REFUSED.iter().flat_map(|call| when_equal(*call, &[refuse(libc::EPERM)])));
 
     let load_first = || vec![load(FIRST_ARGUMENT)];
     let namespaces = when(libc::BPF_JSET, NEW_NAMESPACES, &[refuse(libc::EPERM)]);
-    program.extend(on(libc::SYS_clone, &[load_first(), namespaces, vec![allow()]].concat()));
+    program
+        .extend(when_equal(libc::SYS_clone, &[load_first(), namespaces, vec![allow()]].concat()));
 
-    let personalities =
-        PERSONALITIES.into_iter().flat_map(|personality| on(personality, &[allow()])).collect();
-    program.extend(on(
+    let personalities = PERSONALITIES
+        .into_iter()
+        .flat_map(|personality| when_equal(personality, &[allow()]))
+        .collect();
+    program.extend(when_equal(
         libc::SYS_personality,
         &[load_first(), personalities, vec![refuse(libc::EPERM)]].concat(),
     ));
@@ -143,10 +146,12 @@ pub(super) fn program() -> Vec<sock_filter> {
     let mut socket = vec![load(THIRD_ARGUMENT)];
     socket.extend(when(libc::BPF_JGT, PROTOCOL_MAX, &[refuse(libc::EPROTONOSUPPORT)]));
     socket.push(load(FIRST_ARGUMENT));
-    socket.extend(FAMILIES.into_iter().flat_map(|family| on(family, &[allow()])));
+    socket.extend(FAMILIES.into_iter().flat_map(|family| when_equal(family, &[allow()])));
     socket.push(refuse(libc::EAFNOSUPPORT));
     program.extend(
-        [libc::SYS_socket, libc::SYS_socketpair].into_iter().flat_map(|call| on(call, &socket)),
+        [libc::SYS_socket, libc::SYS_socketpair]
+            .into_iter()
+            .flat_map(|call| when_equal(call, &socket)),
     );
     program.push(allow());
     program
@@ -171,7 +176,7 @@ fn refuse(errno: c_int) -> sock_filter {
 }
 
 /// Runs `body` if the loaded value equals `value`.
-fn on(value: impl Into<i64>, body: &[sock_filter]) -> Vec<sock_filter> {
+fn when_equal(value: impl Into<i64>, body: &[sock_filter]) -> Vec<sock_filter> {
     when(libc::BPF_JEQ, value, body)
 }
 

@@ -95,7 +95,7 @@ impl CheckedSpec {
         if let Some(index) = arguments.into_iter().position(|argument| argument.contains('\0')) {
             return Err(SpecError::NulInCommand(index));
         }
-        if let Some(index) = spec.env.iter().position(|entry| variable(entry).is_none()) {
+        if let Some(index) = spec.env.iter().position(|entry| parse_variable(entry).is_none()) {
             return Err(SpecError::BadEnvironment(index));
         }
         if let Some(index) = spec.variables.iter().position(|variable| !is_valid_variable(variable))
@@ -103,9 +103,10 @@ impl CheckedSpec {
             return Err(SpecError::BadVariable(index));
         }
         // Mounting over the root directory would not hide anything.
-        let is_hideable = |path: &&PathBuf| is_plain(path) && path.file_name().is_some();
+        let is_hideable =
+            |path: &&PathBuf| is_valid_absolute_path(path) && path.file_name().is_some();
         let unhideable = spec.hide.iter().find(|path| !is_hideable(path));
-        let bad_workdir = Some(&spec.workdir).filter(|path| !is_plain(path));
+        let bad_workdir = Some(&spec.workdir).filter(|path| !is_valid_absolute_path(path));
         if let Some(path) = unhideable.or(bad_workdir) {
             return Err(SpecError::BadPath(path.clone()));
         }
@@ -126,13 +127,13 @@ impl CheckedSpec {
     }
 
     /// Returns the health check's program and arguments, if there is one.
-    pub(super) fn test(&self) -> Option<(&str, &[String])> {
+    pub(super) fn health_check_command(&self) -> Option<(&str, &[String])> {
         let (program, arguments) = self.0.test.split_first()?;
         Some((program, arguments))
     }
 
     pub(super) fn env(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.env.iter().filter_map(|entry| variable(entry))
+        self.0.env.iter().filter_map(|entry| parse_variable(entry))
     }
 
     pub(super) fn secret_variables(&self) -> &[SecretVariable] {
@@ -151,7 +152,7 @@ impl CheckedSpec {
         self.0.hostname.as_deref()
     }
 
-    pub(super) fn hide(&self) -> &[PathBuf] {
+    pub(super) fn hidden_paths(&self) -> &[PathBuf] {
         &self.0.hide
     }
 
@@ -180,7 +181,7 @@ impl CheckedSpec {
     }
 }
 
-fn variable(entry: &str) -> Option<(&str, &str)> {
+fn parse_variable(entry: &str) -> Option<(&str, &str)> {
     entry.split_once('=').filter(|(name, _)| !name.is_empty() && !entry.contains('\0'))
 }
 
@@ -189,7 +190,7 @@ fn is_valid_variable(SecretVariable { name, secret: _, file }: &SecretVariable) 
     is_file && !file.contains('\0') && !name.is_empty() && !name.contains(['=', '\0'])
 }
 
-fn is_plain(path: &Path) -> bool {
+fn is_valid_absolute_path(path: &Path) -> bool {
     path.is_absolute() && !path.as_os_str().as_bytes().contains(&0)
 }
 
@@ -229,11 +230,11 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         hostname: spec.hostname.clone(),
         variables: spec.variables.iter().map(variable).collect(),
         has_seccomp: spec.confinement.has_seccomp,
-        groups: spec.confinement.groups.iter().cloned().map(group_to).collect(),
+        groups: spec.confinement.groups.iter().cloned().map(encode_group).collect(),
     })
 }
 
-fn group_to(group: Group) -> wire::ControlGroup {
+fn encode_group(group: Group) -> wire::ControlGroup {
     let setting = |Setting { file, value }| wire::GroupSetting { file, value };
     wire::ControlGroup {
         path: group.path.into_os_string().into_encoded_bytes(),
@@ -245,7 +246,7 @@ fn group_to(group: Group) -> wire::ControlGroup {
     }
 }
 
-fn group_from(message: wire::ControlGroup) -> Result<Group, DecodeError> {
+fn decode_group(message: wire::ControlGroup) -> Result<Group, DecodeError> {
     let setting = |wire::GroupSetting { file, value }| Setting { file, value };
     let to_ports = |numbers: Vec<u32>| {
         numbers.into_iter().map(u16::try_from).collect::<Result<_, _>>().map_err(|_| DecodeError)
@@ -281,7 +282,7 @@ fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
         variables: message.variables.into_iter().map(variable).collect(),
         confinement: Confinement {
             has_seccomp: message.has_seccomp,
-            groups: message.groups.into_iter().map(group_from).collect::<Result<_, _>>()?,
+            groups: message.groups.into_iter().map(decode_group).collect::<Result<_, _>>()?,
         },
     })
 }

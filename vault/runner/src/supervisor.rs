@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::channel::{self, Wait};
 use messages::{SupervisorMessage, receive_message, send_message};
-use pulse::Pulse;
+use pulse::LivenessProbe;
 
 /// The subcommand that runs the supervisor.
 pub const NAME: &str = "supervisor";
@@ -79,7 +79,7 @@ struct Supervisor {
     /// The time at which to stop waiting for a daemon and unblock readers.
     deadline: Option<Instant>,
     /// The probe that checks that the secrets file system is being served.
-    pulse: Option<Pulse>,
+    pulse: Option<LivenessProbe>,
 }
 
 impl Supervisor {
@@ -177,24 +177,24 @@ impl Supervisor {
             if status.is_some() || needs_successor {
                 // Process the daemon's final messages.
                 std::iter::from_fn(|| receive_message(socket.as_fd(), Wait::No).ok()?)
-                    .for_each(|received| self.take(received));
+                    .for_each(|received| self.handle_message(received));
                 return Ok(status);
             }
-            let restart_timeout = until(self.deadline);
+            let restart_timeout = wait_for_deadline(self.deadline);
             // Skip hang detection while no daemon is serving, because the deadline covers that
             // case.
             let pulse = self.pulse.as_ref().filter(|_| self.deadline.is_none());
-            let hang_timeout = until(pulse.map(Pulse::silent_at));
+            let hang_timeout = wait_for_deadline(pulse.map(LivenessProbe::hang_deadline));
             tokio::select! {
-                received = listen(&socket), if is_open => match received {
-                    Ok(Some(received)) => self.take(received),
+                received = next_message(&socket), if is_open => match received {
+                    Ok(Some(received)) => self.handle_message(received),
                     Ok(None) => (is_open, next_check) = (false, Instant::now() + EXIT_GRACE),
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
                 _ = self.child.recv() => {}
-                _ = self.terminate.recv() => self.end(daemon),
-                _ = self.interrupt.recv() => self.end(daemon),
+                _ = self.terminate.recv() => self.stop_daemon(daemon),
+                _ = self.interrupt.recv() => self.stop_daemon(daemon),
                 _ = self.hangup.recv() => {
                     tracing::info!("restarting the daemon; tasks keep running");
                     self.is_replaced = true;
@@ -207,15 +207,15 @@ impl Supervisor {
                     // disk, so check twice.
                     let is_stuck = is_stuck(daemon) && (!is_open || replace(&mut was_stuck, true));
                     if is_stuck && !will_restart {
-                        self.free_readers();
+                        self.unblock_readers();
                     }
                     needs_successor = is_stuck && will_restart;
                     next_check = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
                 }
                 () = restart_timeout => self.give_up(daemon),
-                () = hang_timeout => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
+                () = hang_timeout => if self.pulse.as_ref().is_some_and(LivenessProbe::is_hung) {
                     tracing::error!("the daemon is hung; restarting it while tasks keep running");
-                    self.pulse.iter().for_each(Pulse::reset);
+                    self.pulse.iter().for_each(LivenessProbe::reset);
                     self.set_restart_deadline();
                     kill_process(daemon, Signal::KILL).ok();
                 }
@@ -223,11 +223,14 @@ impl Supervisor {
         }
     }
 
-    fn take(&mut self, messages::ReceivedMessage { message, files }: messages::ReceivedMessage) {
+    fn handle_message(
+        &mut self,
+        messages::ReceivedMessage { message, files }: messages::ReceivedMessage,
+    ) {
         match message {
             SupervisorMessage::Keep { key, note } => {
                 if key == FILES {
-                    self.pulse = files.get(1).and_then(Pulse::start);
+                    self.pulse = files.get(1).and_then(LivenessProbe::start);
                 }
                 self.entries.insert(key, Arc::new(Entry { note, files }));
             }
@@ -239,7 +242,7 @@ impl Supervisor {
             }
             SupervisorMessage::Serving => {
                 (self.has_served, self.deadline) = (true, None);
-                self.pulse.iter().for_each(Pulse::reset);
+                self.pulse.iter().for_each(LivenessProbe::reset);
             }
             SupervisorMessage::All => {}
         }
@@ -253,14 +256,14 @@ impl Supervisor {
         }
     }
 
-    fn end(&mut self, daemon: Pid) {
+    fn stop_daemon(&mut self, daemon: Pid) {
         self.is_stopping = true;
         // Ignore errors, because the daemon may already have exited.
         kill_process(daemon, Signal::TERM).ok();
     }
 
     /// Makes current and future reads of secrets fail instead of blocking.
-    fn free_readers(&self) {
+    fn unblock_readers(&self) {
         let abort_handle = self.entries.get(FILES).and_then(|entry| entry.files.last());
         if let Some(abort_handle) = abort_handle {
             rustix::io::write(abort_handle, b"1").ok();
@@ -271,7 +274,7 @@ impl Supervisor {
     fn give_up(&mut self, daemon: Pid) {
         self.deadline = None;
         tracing::error!("timed out waiting for the daemon: unblocking readers and stopping tasks");
-        self.free_readers();
+        self.unblock_readers();
         self.entries.clear();
         // Kill the daemon, because it may already have adopted the resources that were just
         // released.
@@ -279,7 +282,7 @@ impl Supervisor {
     }
 }
 
-async fn until(deadline: Option<Instant>) {
+async fn wait_for_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
@@ -290,7 +293,7 @@ fn next_pause(delay: Duration) -> Duration {
     if delay.is_zero() { Duration::from_millis(100) } else { (delay * 2).min(RESTART_DELAY_MAX) }
 }
 
-async fn listen(socket: &UnixStream) -> io::Result<Option<messages::ReceivedMessage>> {
+async fn next_message(socket: &UnixStream) -> io::Result<Option<messages::ReceivedMessage>> {
     let try_receive = || receive_message(socket.as_fd(), Wait::No).map_err(io::Error::from);
     socket.async_io(Interest::READABLE, try_receive).await
 }

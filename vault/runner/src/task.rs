@@ -81,7 +81,7 @@ impl PreparedTask {
         let Self { mut helper, init_pid } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
         match next_report(&mut helper, HANDSHAKE_MAX).await? {
-            Report::Started => RunningTask::of(helper, init_pid),
+            Report::Started => RunningTask::from_helper(helper, init_pid),
             other => Err(unexpected(other)),
         }
     }
@@ -143,15 +143,15 @@ pub struct TaskDescriptors {
     pub namespace: OwnedFd,
 }
 
-fn output_of(stdout: OwnedFd, stderr: OwnedFd) -> io::Result<TaskOutput> {
+fn open_task_output(stdout: OwnedFd, stderr: OwnedFd) -> io::Result<TaskOutput> {
     let reader = pipe::Receiver::from_owned_fd;
     Ok(TaskOutput { stdout: reader(stdout)?, stderr: reader(stderr)? })
 }
 
 impl RunningTask {
-    pub(super) fn of(helper: Helper, init_pid: u32) -> Result<Self, LaunchError> {
+    pub(super) fn from_helper(helper: Helper, init_pid: u32) -> Result<Self, LaunchError> {
         let Helper { requests, exit, outcomes, stdout, stderr, socket, reports: _ } = helper;
-        let output = output_of(stdout.into(), stderr.into());
+        let output = open_task_output(stdout.into(), stderr.into());
         let output = output.map_err(|error| LaunchError::Helper(error.into_errno()))?;
         let output = Some(output);
         let socket = Some(socket);
@@ -160,7 +160,8 @@ impl RunningTask {
 
     /// Adopts a task that another process started.
     pub fn adopt(descriptors: &TaskDescriptors, init_pid: u32) -> io::Result<Self> {
-        let output = output_of(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
+        let output =
+            open_task_output(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
         let HelperChannels { requests, exit, outcomes } =
             driver::adopt(descriptors.socket.try_clone()?)?;
         Ok(Self { requests, exit, outcomes, init_pid, output: Some(output), socket: None })
@@ -273,7 +274,7 @@ impl Prober {
     pub async fn probe(&mut self, time_limit: Duration) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
         self.send_request(Request::Probe { number: self.number }).await?;
-        self.outcome(time_limit, Request::EndProbe, |latest| latest.check).await
+        self.wait_for_outcome(time_limit, Request::EndProbe, |latest| latest.check).await
     }
 
     /// Notifies the program, and waits for the outcome. A health check may run at the same time.
@@ -284,11 +285,11 @@ impl Prober {
     ) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
         self.send_request(Request::Notify { number: self.number, notification }).await?;
-        self.outcome(time_limit, Request::EndNotify, |latest| latest.notification).await
+        self.wait_for_outcome(time_limit, Request::EndNotify, |latest| latest.notification).await
     }
 
     /// Waits for the outcome of the latest request, and sends `kill` if it times out.
-    async fn outcome(
+    async fn wait_for_outcome(
         &mut self,
         time_limit: Duration,
         kill: Request,

@@ -7,8 +7,8 @@ use coffer_proto::spec;
 use serde_json::Value;
 
 use crate::fields::omit_empty;
-use crate::message_error::{MessageError, word};
-use crate::request_json::{JsonObject, RequestJsonError, bad};
+use crate::message_error::{MessageError, decode_keyword};
+use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 
 const FIELDS: &[&str] = &[
     "Profile",
@@ -53,14 +53,17 @@ pub(crate) fn from_message(
         target: grant.target,
         dns: grant.dns,
         addresses: addresses.collect::<Result<_, _>>()?,
-        usage: grant.usage.map(|number| word("a certificate's use", number)).transpose()?,
+        usage: grant
+            .usage
+            .map(|number| decode_keyword("a certificate's use", number))
+            .transpose()?,
         ttl_secs: grant.ttl_secs,
-        key_type: word("a certificate's key type", grant.key_type)?,
-        per: word("a certificate's scope", grant.per)?,
+        key_type: decode_keyword("a certificate's key type", grant.key_type)?,
+        per: decode_keyword("a certificate's scope", grant.per)?,
         uid: grant.uid,
         gid: grant.gid,
         key_mode: grant.key_mode,
-        signal: grant.signal.map(crate::message::signal).transpose()?,
+        signal: grant.signal.map(crate::message::decode_signal).transpose()?,
         exec: grant.exec,
     })
 }
@@ -96,34 +99,36 @@ pub(crate) fn read(
 }
 
 fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
-    json.only(FIELDS)?;
+    json.reject_unknown_fields(FIELDS)?;
     let default = CertificateGrant::new(&json.text("Target")?);
     let addresses = json.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
     let mode = json.number("Mode")?.map(u32::try_from).transpose();
-    let profile = field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
+    let profile = parse_field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
     Ok(CertificateGrant {
         profile: profile.unwrap_or(default.profile),
         target: default.target,
         dns: json.texts("DNS")?,
-        addresses: addresses.collect::<Result<_, _>>().map_err(bad)?,
-        usage: field(json, "Use", Usage::parse)?,
+        addresses: addresses.collect::<Result<_, _>>().map_err(invalid_request)?,
+        usage: parse_field(json, "Use", Usage::parse)?,
         ttl_secs: json.number("TTLSeconds")?,
-        key_type: field(json, "Key", KeyType::parse)?.unwrap_or_default(),
-        per: field(json, "Per", Per::parse_word)?.unwrap_or_default(),
-        uid: field(json, "UID", |text| text.parse().ok())?,
-        gid: field(json, "GID", |text| text.parse().ok())?,
-        key_mode: mode.map_err(|_| bad("invalid file mode"))?.unwrap_or(default.key_mode),
-        signal: field(json, "Signal", |text| Signal::parse(text).ok())?,
-        exec: field(json, "Exec", |text| Some(text.to_owned()))?,
+        key_type: parse_field(json, "Key", KeyType::parse)?.unwrap_or_default(),
+        per: parse_field(json, "Per", Per::parse_word)?.unwrap_or_default(),
+        uid: parse_field(json, "UID", |text| text.parse().ok())?,
+        gid: parse_field(json, "GID", |text| text.parse().ok())?,
+        key_mode: mode
+            .map_err(|_| invalid_request("invalid file mode"))?
+            .unwrap_or(default.key_mode),
+        signal: parse_field(json, "Signal", |text| Signal::parse(text).ok())?,
+        exec: parse_field(json, "Exec", |text| Some(text.to_owned()))?,
     })
 }
 
-fn field<T>(
+fn parse_field<T>(
     json: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Option<T>,
 ) -> Result<Option<T>, RequestJsonError> {
-    crate::docker::parsed(json, name, |text| {
+    crate::docker::parse_field(json, name, |text| {
         parse(text).ok_or_else(|| format!("invalid {name} in Certificates"))
     })
 }

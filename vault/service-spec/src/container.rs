@@ -11,8 +11,8 @@ use coffer_proto::spec;
 use serde_json::{Map, Value, json};
 
 use crate::fields::{null_if_zero, omit_empty};
-use crate::message_error::{MessageError, word};
-use crate::request_json::{JsonObject, RequestJsonError, bad};
+use crate::message_error::{MessageError, decode_keyword};
+use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 
 /// Converts container options to a message. Returns `None` if no option is set.
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
@@ -67,7 +67,7 @@ pub(super) fn from_message(
     Ok(ContainerOptions {
         labels: Labels::parse(message.labels)?,
         mounts: message.mounts.into_iter().map(mount_from_message).collect::<Result<_, _>>()?,
-        network: word("a network", message.network)?,
+        network: decode_keyword("a network", message.network)?,
         ports: message.ports.iter().map(port_from_message).collect::<Result<_, _>>()?,
         limits: Limits {
             nano_cpus: message.limit_nano_cpus,
@@ -109,12 +109,12 @@ fn ulimit_from_message(ulimit: spec::Ulimit) -> Ulimit {
 }
 
 /// Encodes the status of a task's container, for the log and the API.
-pub fn container_to(container: &ContainerStatus) -> spec::ContainerStatus {
+pub fn encode_container(container: &ContainerStatus) -> spec::ContainerStatus {
     let ports = container.ports.iter().copied().map(port_message).collect();
     spec::ContainerStatus { id: container.id.clone(), ports }
 }
 
-pub fn container_from(container: spec::ContainerStatus) -> Result<ContainerStatus, MessageError> {
+pub fn decode_container(container: spec::ContainerStatus) -> Result<ContainerStatus, MessageError> {
     let ports = container.ports.iter().map(port_from_message).collect::<Result<_, _>>()?;
     Ok(ContainerStatus { id: container.id, ports })
 }
@@ -132,7 +132,7 @@ pub fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
     let number = |number: u32| {
         u16::try_from(number).map_err(|_| MessageError::Range { field: "a port number" })
     };
-    let protocol = word("a port's protocol", port.protocol)?;
+    let protocol = decode_keyword("a port's protocol", port.protocol)?;
     let target = number(port.target)?;
     let published = number(port.published)?;
     Ok(Port { protocol, target, published, is_mesh: port.is_mesh })
@@ -202,11 +202,11 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
         ("Labels", null_if_empty(json!(labels.as_map()))),
         ("Mounts", mounts.iter().map(mount).collect()),
         ("Groups", json!(privileges.groups)),
-        ("Hosts", dns.hosts.iter().map(|host| host_to(host)).collect()),
+        ("Hosts", dns.hosts.iter().map(|host| format_hosts_line(host)).collect()),
         ("DNSConfig", dns_config),
-        ("TTY", if_set(options.has_tty)),
-        ("OpenStdin", if_set(options.is_stdin_open)),
-        ("ReadOnly", if_set(options.is_read_only)),
+        ("TTY", null_if_false(options.has_tty)),
+        ("OpenStdin", null_if_false(options.is_stdin_open)),
+        ("ReadOnly", null_if_false(options.is_read_only)),
         ("Init", json!(options.init)),
         ("Sysctls", null_if_empty(json!(sysctls))),
         ("CapabilityAdd", json!(privileges.added)),
@@ -224,27 +224,27 @@ pub(super) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, RequestJsonError> {
     let dns = container.object("DNSConfig")?;
-    dns.only(&["Nameservers", "Search", "Options"])?;
+    dns.reject_unknown_fields(&["Nameservers", "Search", "Options"])?;
     let resources = task.object("Resources")?;
-    resources.only(&["Limits", "Reservations"])?;
+    resources.reject_unknown_fields(&["Limits", "Reservations"])?;
     let limits = resources.object("Limits")?;
     let reserved = resources.object("Reservations")?;
-    limits.only(&["NanoCPUs", "MemoryBytes", "Pids"])?;
-    reserved.only(&["NanoCPUs", "MemoryBytes"])?;
+    limits.reject_unknown_fields(&["NanoCPUs", "MemoryBytes", "Pids"])?;
+    reserved.reject_unknown_fields(&["NanoCPUs", "MemoryBytes"])?;
     let amount = |json: JsonObject<'_>, name: &str| {
         Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0))
     };
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
     let ulimit = |ulimit: JsonObject<'_>| {
-        let soft = ulimit.signed("Soft")?;
-        let hard = ulimit.signed("Hard")?;
+        let soft = ulimit.signed_number("Soft")?;
+        let hard = ulimit.signed_number("Hard")?;
         Ok::<_, RequestJsonError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
     };
     let (network, networks) = read_networks(task, service)?;
     let log = task.object("LogDriver")?;
-    log.only(&["Name", "Options"])?;
+    log.reject_unknown_fields(&["Name", "Options"])?;
     Ok(ContainerOptions {
-        labels: labels(container, "Labels")?,
+        labels: read_labels(container, "Labels")?,
         mounts: mounts.collect::<Result<_, _>>()?,
         network,
         networks,
@@ -264,7 +264,11 @@ pub(super) fn read(
             groups: container.texts("Groups")?,
         },
         dns: DnsConfig {
-            hosts: container.texts("Hosts")?.iter().flat_map(|line| hosts_from(line)).collect(),
+            hosts: container
+                .texts("Hosts")?
+                .iter()
+                .flat_map(|line| parse_hosts_line(line))
+                .collect(),
             servers: dns.texts("Nameservers")?,
             search: dns.texts("Search")?,
             options: dns.texts("Options")?,
@@ -274,21 +278,21 @@ pub(super) fn read(
         is_read_only: container.flag("ReadOnly")?,
         init: container.has("Init").then(|| container.flag("Init")).transpose()?,
         has_no_health_check: has_no_health_check(container.object("Healthcheck")?, warnings)?,
-        oom_score_adj: i16::try_from(container.signed("OomScoreAdj")?)
-            .map_err(|_| bad("invalid OomScoreAdj"))?,
+        oom_score_adj: i16::try_from(container.signed_number("OomScoreAdj")?)
+            .map_err(|_| invalid_request("invalid OomScoreAdj"))?,
         log: LogDriver { name: log.text("Name")?, options: log.labels("Options")? },
         has_tty: container.flag("TTY")?,
         is_stdin_open: container.flag("OpenStdin")?,
     })
 }
 
-fn labels(json: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError> {
-    Labels::parse(json.labels(name)?).map_err(bad)
+fn read_labels(json: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError> {
+    Labels::parse(json.labels(name)?).map_err(invalid_request)
 }
 
 /// Parses a hosts file line: an address followed by names. A line without a name is kept, so that
 /// later validation rejects it.
-fn hosts_from(line: &str) -> Vec<String> {
+fn parse_hosts_line(line: &str) -> Vec<String> {
     let mut words = line.split_whitespace();
     let address = words.next().unwrap_or_default();
     let first = words.next().unwrap_or_default();
@@ -301,16 +305,23 @@ fn has_no_health_check(
     check: JsonObject<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<bool, RequestJsonError> {
-    check.only(&["Test", "Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"])?;
+    check.reject_unknown_fields(&[
+        "Test",
+        "Interval",
+        "Timeout",
+        "Retries",
+        "StartPeriod",
+        "StartInterval",
+    ])?;
     let test = check.texts("Test")?;
-    if test.is_empty() && check.only(&[]).is_err() {
+    if test.is_empty() && check.reject_unknown_fields(&[]).is_err() {
         let text = "Healthcheck has no Test, so the image's check keeps its own timing; specify the test to change it";
         warnings.push(text.to_owned());
     }
     Ok(test == ["NONE"])
 }
 
-fn host_to(host: &str) -> String {
+fn format_hosts_line(host: &str) -> String {
     let (name, address) = host.split_once(':').unwrap_or((host, ""));
     format!("{address} {name}")
 }
@@ -326,16 +337,17 @@ fn read_networks(
         if task_networks.is_empty() { service.objects("Networks")? } else { task_networks };
     let mut attachments = Vec::new();
     for network in &networks {
-        network.only(&["Target", "Aliases"])?;
+        network.reject_unknown_fields(&["Target", "Aliases"])?;
         let name = network.text("Target")?;
         match Network::predefined(&name) {
             Some(predefined) if networks.len() == 1 => return Ok((predefined, attachments)),
             Some(_) => {
-                return Err(bad(format!("network {name} cannot be combined with other networks")));
+                return Err(invalid_request(format!(
+                    "network {name} cannot be combined with other networks"
+                )));
             }
-            None => {
-                attachments.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?)
-            }
+            None => attachments
+                .push(Attachment::parse(name, network.texts("Aliases")?).map_err(invalid_request)?),
         }
     }
     Ok((Network::default(), attachments))
@@ -345,17 +357,23 @@ fn read_ports(
     endpoint: JsonObject<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Port>, RequestJsonError> {
-    endpoint.only(&["Mode", "Ports"])?;
+    endpoint.reject_unknown_fields(&["Mode", "Ports"])?;
     match endpoint.text("Mode")?.to_lowercase().as_str() {
         "" | "vip" => {}
         "dnsrr" => warnings.push(
             "endpoint mode dnsrr is shown as vip: in both modes, a name resolves to the containers on the same node"
                 .to_owned(),
         ),
-        other => return Err(bad(format!("invalid resolution mode: {other:?}"))),
+        other => return Err(invalid_request(format!("invalid resolution mode: {other:?}"))),
     }
     let port = |port: JsonObject<'_>| {
-        port.only(&["Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode"])?;
+        port.reject_unknown_fields(&[
+            "Name",
+            "Protocol",
+            "TargetPort",
+            "PublishedPort",
+            "PublishMode",
+        ])?;
         let number = |name: &str| {
             let number = port.number(name)?.unwrap_or(0);
             u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
@@ -365,7 +383,7 @@ fn read_ports(
         let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
             "" | "ingress" => true,
             "host" => false,
-            other => return Err(bad(format!("invalid PublishMode: {other:?}"))),
+            other => return Err(invalid_request(format!("invalid PublishMode: {other:?}"))),
         };
         if !port.text("Name")?.is_empty() {
             warnings.push(format!("port {published}: the Name field is ignored"));
@@ -378,7 +396,8 @@ fn read_ports(
         }
         let protocol = match port.text("Protocol")?.as_str() {
             "" => Protocol::Tcp,
-            word => Protocol::parse_word(word).ok_or_else(|| bad("invalid port protocol"))?,
+            word => Protocol::parse_word(word)
+                .ok_or_else(|| invalid_request("invalid port protocol"))?,
         };
         Ok(Port { protocol, target, published, is_mesh })
     };
@@ -388,26 +407,28 @@ fn read_ports(
 fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
     let allow_only = |extra: &[&str]| {
-        json.only(&[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat())
+        json.reject_unknown_fields(
+            &[&["Type", "Target", "ReadOnly", "Consistency"], extra].concat(),
+        )
     };
     let source = json.text("Source")?;
     let source = match json.text("Type")?.as_str() {
         "bind" => {
             allow_only(&["Source", "BindOptions"])?;
             let options = json.object("BindOptions")?;
-            options.only(&["Propagation"])?;
+            options.reject_unknown_fields(&["Propagation"])?;
             Source::Bind { path: source, propagation: options.text("Propagation")? }
         }
         "volume" | "" => {
             allow_only(&["Source", "VolumeOptions"])?;
             let options = json.object("VolumeOptions")?;
-            options.only(&["NoCopy", "Labels", "DriverConfig"])?;
+            options.reject_unknown_fields(&["NoCopy", "Labels", "DriverConfig"])?;
             let driver = options.object("DriverConfig")?;
-            driver.only(&["Name", "Options"])?;
+            driver.reject_unknown_fields(&["Name", "Options"])?;
             Source::Volume(Volume {
                 name: source,
                 skips_copy: options.flag("NoCopy")?,
-                labels: labels(options, "Labels")?,
+                labels: read_labels(options, "Labels")?,
                 driver: driver.text("Name")?,
                 options: driver.labels("Options")?,
             })
@@ -415,9 +436,9 @@ fn read_mount(json: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
         "tmpfs" => {
             allow_only(&["TmpfsOptions"])?;
             let options = json.object("TmpfsOptions")?;
-            options.only(&["SizeBytes", "Mode"])?;
+            options.reject_unknown_fields(&["SizeBytes", "Mode"])?;
             let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));
-            let mode = mode.map_err(|_| bad("invalid tmpfs mode"))?;
+            let mode = mode.map_err(|_| invalid_request("invalid tmpfs mode"))?;
             Source::Tmpfs { bytes: options.number("SizeBytes")?.unwrap_or(0), mode }
         }
         // Matches Swarm's error message.
@@ -431,7 +452,7 @@ fn null_if_empty(members: Value) -> Value {
     if members.as_object().is_some_and(Map::is_empty) { Value::Null } else { members }
 }
 
-fn if_set(flag: bool) -> Value {
+fn null_if_false(flag: bool) -> Value {
     Some(true).filter(|_| flag).into()
 }
 
@@ -453,7 +474,7 @@ pub fn mount(mount: &Mount) -> Value {
                 ("Options", null_if_empty(json!(options))),
             ]);
             let options = omit_empty(vec![
-                ("NoCopy", if_set(*skips_copy)),
+                ("NoCopy", null_if_false(*skips_copy)),
                 ("Labels", null_if_empty(json!(labels.as_map()))),
                 ("DriverConfig", null_if_empty(driver)),
             ]);
@@ -471,7 +492,7 @@ pub fn mount(mount: &Mount) -> Value {
         ("Type", kind.into()),
         ("Source", source.into()),
         ("Target", mount.target.as_str().into()),
-        ("ReadOnly", if_set(mount.is_read_only)),
+        ("ReadOnly", null_if_false(mount.is_read_only)),
         options,
     ])
 }

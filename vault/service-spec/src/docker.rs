@@ -19,12 +19,12 @@ use serde_json::{Value, json};
 
 pub use crate::container::{mount, port, ulimit};
 use crate::fields::{null_if_zero, omit_empty};
-use crate::request_json::{JsonObject, RequestJsonError, bad};
+use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 use crate::service::Service;
 use crate::{certificate, container};
 
 /// Formats nanoseconds since the Unix epoch as Go does.
-fn time(nanos: i64) -> String {
+fn format_time(nanos: i64) -> String {
     Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
 }
 
@@ -33,7 +33,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     let tasks = with_tasks.then(|| {
         json!({
             "RunningTasks": service.running_tasks,
-            "DesiredTasks": service.tasks_at_once(),
+            "DesiredTasks": service.concurrent_tasks(),
             "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
@@ -46,13 +46,13 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     };
     let update = service.update.as_ref().filter(|update| !is_stale(update));
     let job = service.job.map(|job| {
-        json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": time(service.updated_at) })
+        json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": format_time(service.updated_at) })
     });
     omit_empty(vec![
         ("ID", service.id.as_str().into()),
         ("Version", json!({ "Index": service.version_index })),
-        ("CreatedAt", time(service.created_at).into()),
-        ("UpdatedAt", time(service.updated_at).into()),
+        ("CreatedAt", format_time(service.created_at).into()),
+        ("UpdatedAt", format_time(service.updated_at).into()),
         ("Spec", spec(&service.spec)),
         ("PreviousSpec", service.previous.as_deref().map_or(Value::Null, spec)),
         ("Endpoint", endpoint(&service.spec)),
@@ -117,7 +117,7 @@ pub fn spec(spec: &ServiceSpec) -> Value {
 /// Builds the service's `TaskTemplate`.
 pub fn task(spec: &ServiceSpec) -> Value {
     let task = spec.task.as_ref();
-    let LaunchSettings { image, entrypoint, user, options } = task.start();
+    let LaunchSettings { image, entrypoint, user, options } = task.launch_settings();
     let health = match &task.health {
         Some(check) => health(check),
         None if options.has_no_health_check => json!({ "Test": ["NONE"] }),
@@ -211,7 +211,7 @@ fn health(check: &Health) -> Value {
 
 /// Formats a file's UID or GID. Docker's JSON requires an owner, so 0 is shown if the file defaults
 /// to the task's user.
-fn shown_owner(id: Option<u32>) -> String {
+fn format_owner(id: Option<u32>) -> String {
     id.unwrap_or(0).to_string()
 }
 
@@ -219,8 +219,8 @@ fn grant(grant: &Grant) -> Value {
     let class = if grant.class.is_secret() { "Secret" } else { "Config" };
     let file = json!({
         "Name": grant.target.as_str(),
-        "UID": shown_owner(grant.uid),
-        "GID": shown_owner(grant.gid),
+        "UID": format_owner(grant.uid),
+        "GID": format_owner(grant.gid),
         "Mode": grant.mode,
     });
     let is_current = grant.version == VersionRef::Label(VersionLabel::current());
@@ -267,7 +267,7 @@ pub fn read(
     json: JsonObject<'_>,
     before: Option<&ServiceSpec>,
 ) -> Result<ParsedSpec, RequestJsonError> {
-    json.only(&[
+    json.reject_unknown_fields(&[
         "Name",
         "Labels",
         "TaskTemplate",
@@ -278,7 +278,7 @@ pub fn read(
         "EndpointSpec",
     ])?;
     let template = json.object("TaskTemplate")?;
-    template.only(&[
+    template.reject_unknown_fields(&[
         "ContainerSpec",
         "RestartPolicy",
         "Placement",
@@ -302,7 +302,7 @@ pub fn read(
         options,
         ..LaunchSettings::default()
     };
-    warnings.extend(start.drop_streams_of_command().map(str::to_owned));
+    warnings.extend(start.drop_stream_options().map(str::to_owned));
     let entrypoint = container_spec.texts("Command")?;
     let arguments = container_spec.texts("Args")?;
     let entrypoint = if start.image.is_empty() {
@@ -313,12 +313,12 @@ pub fn read(
         task.command = arguments;
         entrypoint
     };
-    task.set_start(LaunchSettings { entrypoint, ..start }).map_err(bad)?;
+    task.set_launch_settings(LaunchSettings { entrypoint, ..start }).map_err(invalid_request)?;
     task.forced = template.number("ForceUpdate")?.unwrap_or(0);
     let (mode, replicas, max_concurrent) = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
-        name: ServiceName::parse(&json.text("Name")?).map_err(bad)?,
-        labels: Labels::parse(json.labels("Labels")?).map_err(bad)?,
+        name: ServiceName::parse(&json.text("Name")?).map_err(invalid_request)?,
+        labels: Labels::parse(json.labels("Labels")?).map_err(invalid_request)?,
         task: Arc::new(task),
         replicas,
         mode,
@@ -334,10 +334,10 @@ pub fn read(
 /// Parses the mode, the number of replicas, and how many may run concurrently.
 fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
-    json.only(&MODES)?;
+    json.reject_unknown_fields(&MODES)?;
     if MODES.into_iter().filter(|mode| json.has(mode)).count() > 1 {
         // Matches Swarm's error message.
-        return Err(bad("must specify only one service mode"));
+        return Err(invalid_request("must specify only one service mode"));
     }
     if json.has("Global") || json.has("GlobalJob") {
         return Ok((Mode::from_flags(true, json.has("GlobalJob")), 0, 0));
@@ -347,11 +347,11 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
         return Ok((Mode::Replicated, replicas.unwrap_or(1), 0));
     }
     let job = json.object("ReplicatedJob")?;
-    job.only(&["MaxConcurrent", "TotalCompletions"])?;
+    job.reject_unknown_fields(&["MaxConcurrent", "TotalCompletions"])?;
     let max_concurrent = job.number("MaxConcurrent")?.unwrap_or(1);
     let total = job.number("TotalCompletions")?.unwrap_or(max_concurrent);
     if max_concurrent == 0 && total > 0 {
-        return Err(bad("a job with MaxConcurrent 0 would never run"));
+        return Err(invalid_request("a job with MaxConcurrent 0 would never run"));
     }
     Ok((Mode::ReplicatedJob, total, max_concurrent))
 }
@@ -378,13 +378,13 @@ const CONTAINER_FIELDS: &[&str] = &[
 ];
 
 /// Parses a string field. Returns `None` if it is empty or absent.
-pub(crate) fn parsed<T, E: std::fmt::Display>(
+pub(crate) fn parse_field<T, E: std::fmt::Display>(
     json: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Option<T>, RequestJsonError> {
     let text = json.text(name)?;
-    if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(bad) }
+    if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(invalid_request) }
 }
 
 /// Parses a task spec, except for the image and command.
@@ -392,16 +392,16 @@ fn read_task(
     json: JsonObject<'_>,
     before: Option<&TaskSpec>,
 ) -> Result<TaskSpec, RequestJsonError> {
-    json.only(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
+    json.reject_unknown_fields(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
     let empty = TaskSpec::default();
     let default = Stop::default();
     let before = before.unwrap_or(&empty);
     let mut task = TaskSpec {
         env: json.texts("Env")?,
-        workdir: parsed(json, "Dir", Workdir::parse)?.unwrap_or_default(),
-        hostname: parsed(json, "Hostname", Hostname::parse)?,
+        workdir: parse_field(json, "Dir", Workdir::parse)?.unwrap_or_default(),
+        hostname: parse_field(json, "Hostname", Hostname::parse)?,
         stop: Stop {
-            signal: parsed(json, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
+            signal: parse_field(json, "StopSignal", Signal::parse)?.unwrap_or(default.signal),
             grace_ns: json.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
         },
         certificates: certificate::read(json, &before.certificates)?,
@@ -431,8 +431,8 @@ fn read_follow(json: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJs
         word => SecretUpdate::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
     };
-    let signal = parsed(json, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
-    Follow::new(update, signal).map_err(bad)
+    let signal = parse_field(json, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
+    Follow::new(update, signal).map_err(invalid_request)
 }
 
 /// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
@@ -443,7 +443,9 @@ fn read_health(json: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError>
         None | Some("NONE") => return Ok(None),
         Some("CMD") => drop(test.remove(0)),
         Some("CMD-SHELL") => drop(test.splice(..1, SHELL.map(str::to_owned))),
-        Some(_) => return Err(bad("a health check's test must begin with CMD or CMD-SHELL")),
+        Some(_) => {
+            return Err(invalid_request("a health check's test must begin with CMD or CMD-SHELL"));
+        }
     }
     let number_or = |name: &str, default: u64| {
         Ok::<_, RequestJsonError>(
@@ -471,7 +473,7 @@ fn read_grant(
     let prefix = if class.is_secret() { "Secret" } else { "Config" };
     let [id, name, version, env, field] =
         ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{prefix}{part}"));
-    json.only(&["File", &id, &name, &version, &env, &field])?;
+    json.reject_unknown_fields(&["File", &id, &name, &version, &env, &field])?;
     let file = json.object("File")?;
     let version = json.text(&version)?;
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
@@ -482,16 +484,17 @@ fn read_grant(
         target: &target,
         uid: &uid,
         gid: &gid,
-        mode: mode.map_err(|_| bad("invalid file mode"))?,
+        mode: mode.map_err(|_| invalid_request("invalid file mode"))?,
         version: &version,
     };
-    let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file).map_err(bad)?;
+    let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file)
+        .map_err(invalid_request)?;
     // A client that changes only a file's owner or mode must not widen it to the whole object.
     let file = before
         .iter()
         .find(|existing| existing.object == grant.object && existing.target == grant.target);
-    let field = parsed(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
-    let grant = Grant { variable: parsed(json, &env, VariableName::parse)?, field, ..grant };
+    let field = parse_field(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
+    let grant = Grant { variable: parse_field(json, &env, VariableName::parse)?, field, ..grant };
     let is_same = |existing: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
         let uid = owner(existing.uid);
@@ -524,20 +527,21 @@ fn read_restart(json: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError>
 }
 
 fn read_placement(json: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
-    json.only(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
+    json.reject_unknown_fields(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
     let spread = |preference: JsonObject<'_>| {
         Ok(format!("{SPREAD}{}", preference.object("Spread")?.text("SpreadDescriptor")?))
     };
     let preferences = json.objects("Preferences")?.into_iter().map(spread);
     let preferences: Vec<_> = preferences.collect::<Result<_, RequestJsonError>>()?;
-    let placement = Placement::parse(&json.texts("Constraints")?, &preferences).map_err(bad)?;
+    let placement =
+        Placement::parse(&json.texts("Constraints")?, &preferences).map_err(invalid_request)?;
     let platform = |platform: JsonObject<'_>| {
         Ok(Platform { os: platform.text("OS")?, architecture: platform.text("Architecture")? })
     };
     let platforms = json.objects("Platforms")?.into_iter().map(platform);
     let placement = placement
         .with_platforms(platforms.collect::<Result<_, RequestJsonError>>()?)
-        .map_err(bad)?;
+        .map_err(invalid_request)?;
     Ok(Placement { max_per_node: json.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 
@@ -566,8 +570,9 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
         parallelism: json.number("Parallelism")?.unwrap_or(default.parallelism),
         delay_ns: json.number("Delay")?.unwrap_or(0),
         monitor_ns: json.number("Monitor")?.filter(|ns| *ns != 0).unwrap_or(default.monitor_ns),
-        failures_permille: permille
-            .ok_or_else(|| bad("update-maxfailureratio cannot be less than 0 or bigger than 1"))?,
+        failures_permille: permille.ok_or_else(|| {
+            invalid_request("update-maxfailureratio cannot be less than 0 or bigger than 1")
+        })?,
         on_failure,
         order,
     })

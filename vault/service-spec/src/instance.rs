@@ -39,7 +39,7 @@ pub fn from_message(message: spec::InstanceSpec) -> Result<InstanceSpec, Instanc
         port: message.port.try_into().map_err(|_| Field("Port", "a number from 0 to 65535"))?,
         tags: message.tags.into(),
         meta: Labels::parse(message.meta).map_err(|_| InstanceError::TooLarge)?,
-        checks: message.checks.into_iter().map(check_from).collect::<Result<_, _>>()?,
+        checks: message.checks.into_iter().map(decode_check).collect::<Result<_, _>>()?,
     };
     instance.bounded()
 }
@@ -48,7 +48,7 @@ pub fn parse_status(text: &str) -> Result<Health, InstanceError> {
     Health::parse(text).ok_or(Field("check status", "passing, warning or critical"))
 }
 
-fn check_from(check: spec::InstanceCheck) -> Result<CheckSpec, InstanceError> {
+fn decode_check(check: spec::InstanceCheck) -> Result<CheckSpec, InstanceError> {
     let probe = match check.kind.as_str() {
         "ttl" => None,
         "http" => Some(Probe::parse_http(&check.target)?),

@@ -16,15 +16,15 @@ use coffer_core::time::Timestamp;
 use coffer_proto::{bound, spec};
 use prost::Message;
 
-pub use crate::container::{container_from, container_to, port_from_message, port_message};
+pub use crate::container::{decode_container, encode_container, port_from_message, port_message};
 pub use crate::message_error::MessageError;
-use crate::message_error::word;
+use crate::message_error::decode_keyword;
 use crate::{certificate, container};
 
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
 const PROGRESS: [Progress; 3] = [Progress::Running, Progress::Paused, Progress::Done];
 
-fn number_of<T: PartialEq>(variants: &[T], value: &T) -> u32 {
+fn variant_to_number<T: PartialEq>(variants: &[T], value: &T) -> u32 {
     let index = variants.iter().position(|variant| variant == value);
     index.and_then(|index| u32::try_from(index).ok()).unwrap_or(u32::MAX)
 }
@@ -43,7 +43,7 @@ fn non_default<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
     Some(*value).filter(|value| *value != T::default())
 }
 
-pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
+pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
     let ServiceSpec { name, labels, task, replicas, mode, placement, .. } = spec;
     let ServiceSpec { restart, update, rollback, .. } = spec;
     let platforms = placement.platforms.iter().cloned();
@@ -60,15 +60,15 @@ pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
         platforms: platforms
             .map(|Platform { os, architecture }| spec::Platform { os, architecture })
             .collect(),
-        restart: non_default(restart).map(restart_to),
-        update: non_default(update).map(rules_to),
-        rollback: non_default(rollback).map(rules_to),
-        ..task_to(task)
+        restart: non_default(restart).map(encode_restart),
+        update: non_default(update).map(encode_rules),
+        rollback: non_default(rollback).map(encode_rules),
+        ..encode_task(task)
     }
 }
 
 /// Decodes a spec without validating it. Use `ServiceSpec::checked` for that.
-pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
+pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
     let platforms = spec.platforms.iter().cloned();
     let platforms =
         platforms.map(|spec::Platform { os, architecture }| Platform { os, architecture });
@@ -83,31 +83,31 @@ pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
             ..Placement::parse(&spec.constraints, &spec.preferences)?
                 .with_platforms(platforms.collect())?
         },
-        restart: spec.restart.map(restart_from).transpose()?.unwrap_or_default(),
-        update: spec.update.map(rules_from).transpose()?.unwrap_or_default(),
-        rollback: spec.rollback.map(rules_from).transpose()?.unwrap_or_default(),
-        task: Arc::new(task_from(spec)?),
+        restart: spec.restart.map(decode_restart).transpose()?.unwrap_or_default(),
+        update: spec.update.map(decode_rules).transpose()?.unwrap_or_default(),
+        rollback: spec.rollback.map(decode_rules).transpose()?.unwrap_or_default(),
+        task: Arc::new(decode_task(spec)?),
     })
 }
 
 /// Encodes a task spec for the node that runs it.
-pub fn task_bytes(task: &TaskSpec) -> Vec<u8> {
-    task_to(task).encode_to_vec()
+pub fn encode_task_bytes(task: &TaskSpec) -> Vec<u8> {
+    encode_task(task).encode_to_vec()
 }
 
-pub fn task_of_bytes(bytes: &[u8]) -> Result<TaskSpec, MessageError> {
-    task_from(bound::decode_stored(bytes)?)
+pub fn decode_task_bytes(bytes: &[u8]) -> Result<TaskSpec, MessageError> {
+    decode_task(bound::decode_stored(bytes)?)
 }
 
 /// Builds a service spec message with only the task fields set.
-pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
+pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
     let TaskSpec { command, env, workdir, user, hostname, grants, stop, follow, .. } = task;
     let TaskSpec { image, health, delivery, forced, limits, .. } = task;
     let workdir = if workdir.is_root() { "" } else { workdir.as_str() };
     spec::ServiceSpec {
         command: command.clone(),
         env: env.clone(),
-        grants: grants.iter().map(grant_to).collect(),
+        grants: grants.iter().map(encode_grant).collect(),
         certificates: task.certificates.iter().map(certificate::to_message).collect(),
         workdir: workdir.to_owned(),
         user: user.map(|RunAs { uid, gid }| spec::RunAs { uid, gid }),
@@ -120,7 +120,7 @@ pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
             how: follow.update().number(),
             signal: follow.signal().map_or(0, |signal| signal.number().into()),
         }),
-        health: health.as_ref().map(health_to),
+        health: health.as_ref().map(encode_health),
         delivery: delivery.number(),
         forced: *forced,
         limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
@@ -128,15 +128,15 @@ pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
             memory_bytes,
             pids,
         }),
-        image: image.as_ref().map(image_to).map(Box::new),
+        image: image.as_ref().map(encode_image).map(Box::new),
         ..spec::ServiceSpec::default()
     }
 }
 
-pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
+pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let workdir = Some(spec.workdir).filter(|path| !path.is_empty());
     let hostname = Some(spec.hostname).filter(|name| !name.is_empty());
-    let grants = spec.grants.into_iter().map(grant_from);
+    let grants = spec.grants.into_iter().map(decode_grant);
     let certificates = spec.certificates.into_iter().map(certificate::from_message);
     let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
     Ok(TaskSpec {
@@ -147,17 +147,17 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         hostname: hostname.map(|name| Hostname::parse(&name)).transpose()?,
         grants: grants.collect::<Result<_, _>>()?,
         certificates: certificates.collect::<Result<_, _>>()?,
-        stop: spec.stop.map(stop_from).transpose()?.unwrap_or_default(),
-        follow: spec.follow.map(follow_from).transpose()?.unwrap_or_default(),
-        health: spec.health.map(health_from),
-        delivery: word("the secret delivery mode", spec.delivery)?,
+        stop: spec.stop.map(decode_stop).transpose()?.unwrap_or_default(),
+        follow: spec.follow.map(decode_follow).transpose()?.unwrap_or_default(),
+        health: spec.health.map(decode_health),
+        delivery: decode_keyword("the secret delivery mode", spec.delivery)?,
         forced: spec.forced,
         limits: Limits { nano_cpus, memory_bytes, pids },
-        image: spec.image.map(|image| image_from(*image)).transpose()?,
+        image: spec.image.map(|image| decode_image(*image)).transpose()?,
     })
 }
 
-fn image_to(image: &Image) -> spec::Image {
+fn encode_image(image: &Image) -> spec::Image {
     let Image { reference, entrypoint, user, options } = image;
     let reference = reference.to_string();
     let user = user.as_str().to_owned();
@@ -165,7 +165,7 @@ fn image_to(image: &Image) -> spec::Image {
     spec::Image { reference, entrypoint: entrypoint.clone(), user, options }
 }
 
-fn image_from(image: spec::Image) -> Result<Image, MessageError> {
+fn decode_image(image: spec::Image) -> Result<Image, MessageError> {
     let spec::Image { reference, entrypoint, user, options } = image;
     let reference = ImageRef::parse(&reference)?;
     let user = ImageUser::parse(&user)?;
@@ -173,7 +173,7 @@ fn image_from(image: spec::Image) -> Result<Image, MessageError> {
     Ok(Image { reference, entrypoint, user, options })
 }
 
-pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
+pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {
     spec::Grant {
         secret: grant.object.to_string(),
         class: u32::from(!grant.class.is_secret()),
@@ -189,7 +189,7 @@ pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
     }
 }
 
-pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
+pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
     let variable = Some(grant.variable).filter(|name| !name.is_empty());
     Ok(Grant {
         class: variant_from_number(
@@ -210,7 +210,7 @@ pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
     })
 }
 
-fn health_to(health: &Health) -> spec::Health {
+fn encode_health(health: &Health) -> spec::Health {
     let Health { test, interval_ns, timeout_ns, retries, start_period_ns, start_interval_ns } =
         health;
     spec::Health {
@@ -223,7 +223,7 @@ fn health_to(health: &Health) -> spec::Health {
     }
 }
 
-fn health_from(health: spec::Health) -> Health {
+fn decode_health(health: spec::Health) -> Health {
     let spec::Health { test, interval, timeout, retries, start_period, start_interval } = health;
     Health {
         test,
@@ -235,33 +235,33 @@ fn health_from(health: spec::Health) -> Health {
     }
 }
 
-pub(crate) fn signal(number: u32) -> Result<Signal, MessageError> {
+pub(crate) fn decode_signal(number: u32) -> Result<Signal, MessageError> {
     Signal::from_number(number).map_err(|_| MessageError::Range { field: "a signal" })
 }
 
-fn stop_from(stop: spec::Stop) -> Result<Stop, MessageError> {
-    Ok(Stop { signal: signal(stop.signal)?, grace_ns: stop.grace })
+fn decode_stop(stop: spec::Stop) -> Result<Stop, MessageError> {
+    Ok(Stop { signal: decode_signal(stop.signal)?, grace_ns: stop.grace })
 }
 
-fn follow_from(follow: spec::Follow) -> Result<Follow, MessageError> {
+fn decode_follow(follow: spec::Follow) -> Result<Follow, MessageError> {
     let reload_signal =
-        Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
-    Ok(Follow::new(word("the secret update policy", follow.how)?, reload_signal)?)
+        Some(follow.signal).filter(|number| *number != 0).map(decode_signal).transpose()?;
+    Ok(Follow::new(decode_keyword("the secret update policy", follow.how)?, reload_signal)?)
 }
 
-fn restart_to(policy: RestartPolicy) -> spec::Restart {
+fn encode_restart(policy: RestartPolicy) -> spec::Restart {
     let RestartPolicy { condition, delay_ns, attempts_max, window_ns } = policy;
     let condition = condition.number();
     spec::Restart { condition, delay: delay_ns, attempts_max, window: window_ns }
 }
 
-fn restart_from(restart: spec::Restart) -> Result<RestartPolicy, MessageError> {
+fn decode_restart(restart: spec::Restart) -> Result<RestartPolicy, MessageError> {
     let spec::Restart { condition, delay, attempts_max, window } = restart;
-    let condition = word("the restart condition", condition)?;
+    let condition = decode_keyword("the restart condition", condition)?;
     Ok(RestartPolicy { condition, delay_ns: delay, attempts_max, window_ns: window })
 }
 
-fn rules_to(rules: UpdateRules) -> spec::UpdateRules {
+fn encode_rules(rules: UpdateRules) -> spec::UpdateRules {
     let UpdateRules { parallelism, delay_ns, monitor_ns, failures_permille, on_failure, order } =
         rules;
     spec::UpdateRules {
@@ -274,29 +274,29 @@ fn rules_to(rules: UpdateRules) -> spec::UpdateRules {
     }
 }
 
-fn rules_from(rules: spec::UpdateRules) -> Result<UpdateRules, MessageError> {
+fn decode_rules(rules: spec::UpdateRules) -> Result<UpdateRules, MessageError> {
     Ok(UpdateRules {
         parallelism: rules.parallelism,
         delay_ns: rules.delay,
         monitor_ns: rules.monitor,
         failures_permille: rules.failures_permille,
-        on_failure: word("the failure action", rules.on_failure)?,
+        on_failure: decode_keyword("the failure action", rules.on_failure)?,
         order: if rules.start_first { Order::StartFirst } else { Order::StopFirst },
     })
 }
 
-pub fn status_to(update: &Update) -> spec::UpdateStatus {
+pub fn encode_status(update: &Update) -> spec::UpdateStatus {
     spec::UpdateStatus {
         since: update.since,
-        cause: number_of(&CAUSES, &update.cause),
-        progress: number_of(&PROGRESS, &update.progress),
+        cause: variant_to_number(&CAUSES, &update.cause),
+        progress: variant_to_number(&PROGRESS, &update.progress),
         started_at: update.started_at.nanos(),
         ended_at: update.ended_at.map(Timestamp::nanos),
         message: update.message.clone(),
     }
 }
 
-pub fn status_from(status: spec::UpdateStatus) -> Result<Update, MessageError> {
+pub fn decode_status(status: spec::UpdateStatus) -> Result<Update, MessageError> {
     Ok(Update {
         since: status.since,
         cause: variant_from_number(&CAUSES, "the update cause", status.cause)?,

@@ -43,6 +43,9 @@ pub enum MessageError {
     Variable(#[from] VariableNameError),
 }
 
-pub(crate) fn word<T: Keyword>(field: &'static str, number: u32) -> Result<T, MessageError> {
+pub(crate) fn decode_keyword<T: Keyword>(
+    field: &'static str,
+    number: u32,
+) -> Result<T, MessageError> {
     T::from_number(number).ok_or(MessageError::Range { field })
 }

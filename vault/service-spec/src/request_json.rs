@@ -15,7 +15,7 @@ pub enum RequestJsonError {
     Unsupported(String),
 }
 
-pub(crate) fn bad(error: impl std::fmt::Display) -> RequestJsonError {
+pub(crate) fn invalid_request(error: impl std::fmt::Display) -> RequestJsonError {
     RequestJsonError::Bad(error.to_string())
 }
 
@@ -43,7 +43,7 @@ fn is_zero_value(value: &Value) -> bool {
 static EMPTY_OBJECT: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
 
 impl<'a> JsonObject<'a> {
-    pub fn of(value: &'a Value) -> Result<Self, RequestJsonError> {
+    pub fn from_value(value: &'a Value) -> Result<Self, RequestJsonError> {
         let fields = match value {
             Value::Object(fields) => fields,
             Value::Null => &EMPTY_OBJECT,
@@ -83,7 +83,7 @@ impl<'a> JsonObject<'a> {
         value.as_u64().map(Some).ok_or_else(|| self.invalid_type(name, "a non-negative integer"))
     }
 
-    pub fn signed(&self, name: &str) -> Result<i64, RequestJsonError> {
+    pub fn signed_number(&self, name: &str) -> Result<i64, RequestJsonError> {
         let Some(value) = self.field(name) else { return Ok(0) };
         value.as_i64().ok_or_else(|| self.invalid_type(name, "a number"))
     }
@@ -143,7 +143,7 @@ impl<'a> JsonObject<'a> {
     }
 
     /// Rejects any field that is not in `allowed`, unless it has a zero value.
-    pub fn only(&self, allowed: &[&str]) -> Result<(), RequestJsonError> {
+    pub fn reject_unknown_fields(&self, allowed: &[&str]) -> Result<(), RequestJsonError> {
         let is_allowed = |name: &str| allowed.iter().any(|field| field.eq_ignore_ascii_case(name));
         let mut unknown = self.fields.iter().filter(|(name, _)| !is_allowed(name));
         match unknown.find(|(_, value)| !is_zero_value(value)) {
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn names_are_case_insensitive_and_null_is_absent() {
         let value = json!({ "name": "x", "Count": null, "Labels": { "a": "b" } });
-        let json = JsonObject::of(&value).unwrap();
+        let json = JsonObject::from_value(&value).unwrap();
         assert_eq!(json.text("Name"), Ok("x".to_owned()));
         assert_eq!(json.number("Count"), Ok(None));
         assert_eq!(json.labels("Labels").unwrap()["a"], "b");
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn type_error_names_the_field() {
         let value = json!({ "Spec": { "Name": 1 } });
-        let spec = JsonObject::of(&value).unwrap().object("Spec").unwrap();
+        let spec = JsonObject::from_value(&value).unwrap().object("Spec").unwrap();
         let refused = spec.text("Name").unwrap_err();
         assert_eq!(refused.to_string(), "invalid JSON: Spec.Name must be a string");
     }
@@ -180,9 +180,15 @@ mod tests {
     fn unknown_fields_are_rejected_unless_empty() {
         let empty =
             json!({ "Name": "x", "Mounts": [], "Limits": { "NanoCPUs": 0 }, "Init": false });
-        assert_eq!(JsonObject::of(&empty).unwrap().only(&["Name"]), Ok(()));
+        assert_eq!(
+            JsonObject::from_value(&empty).unwrap().reject_unknown_fields(&["Name"]),
+            Ok(())
+        );
         let with_mounts = json!({ "Name": "x", "Mounts": [{ "Target": "/x" }] });
-        let refused = JsonObject::of(&with_mounts).unwrap().only(&["Name"]).unwrap_err();
+        let refused = JsonObject::from_value(&with_mounts)
+            .unwrap()
+            .reject_unknown_fields(&["Name"])
+            .unwrap_err();
         assert_eq!(refused.to_string(), "Mounts is not supported by this swarm");
     }
 }

@@ -26,7 +26,7 @@ pub struct Service {
 
 impl Service {
     /// Returns the desired number of concurrent tasks, as Docker counts it.
-    pub fn tasks_at_once(&self) -> u64 {
+    pub fn concurrent_tasks(&self) -> u64 {
         match self.job {
             None => self.desired_tasks,
             Some(job) if self.spec.is_global() => self.desired_tasks.saturating_sub(job.completed),
@@ -45,9 +45,9 @@ impl TryFrom<v1::Service> for Service {
             version_index: service.version_index,
             created_at: service.created_at,
             updated_at: service.updated_at,
-            spec: message::spec_from(spec)?,
-            previous: service.previous.map(message::spec_from).transpose()?.map(Box::new),
-            update: service.update.map(message::status_from).transpose()?,
+            spec: message::decode_spec(spec)?,
+            previous: service.previous.map(message::decode_spec).transpose()?.map(Box::new),
+            update: service.update.map(message::decode_status).transpose()?,
             running_tasks: service.running_tasks,
             desired_tasks: service.desired_tasks,
             blocker: service.blocker,

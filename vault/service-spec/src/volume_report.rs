@@ -17,19 +17,19 @@ const REACTIONS: [OnRotation; 3] = [OnRotation::Nothing, OnRotation::Signal, OnR
 
 /// Encodes a volume report that a worker sends to the leader.
 pub fn encode_volume_report(report: &VolumeReport) -> Vec<u8> {
-    report_to(report).encode_to_vec()
+    encode_report(report).encode_to_vec()
 }
 
 /// Decodes a volume report received from a worker.
 pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, MessageError> {
-    report_from(bound::decode_stored(bytes)?)
+    decode_report(bound::decode_stored(bytes)?)
 }
 
-pub fn report_to(report: &VolumeReport) -> stored::VolumeReport {
+pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
     let consumer_to = |consumer: &Consumer| stored::Consumer {
         is_unit: consumer.kind == HolderKind::Unit,
         name: consumer.name.clone(),
-        held: held_to(&consumer.held),
+        held: encode_held(&consumer.held),
         on_rotation: (0..)
             .zip(REACTIONS)
             .find(|(_, reaction)| *reaction == consumer.on_rotation)
@@ -37,7 +37,7 @@ pub fn report_to(report: &VolumeReport) -> stored::VolumeReport {
     };
     let volume_to = |usage: &VolumeUse| stored::VolumeUse {
         volume: usage.volume.clone(),
-        shown: held_to(&usage.shown),
+        shown: encode_held(&usage.shown),
         consumers: usage.consumers.iter().map(consumer_to).collect(),
         restart: match &usage.restart {
             Restart::Idle => None,
@@ -55,17 +55,17 @@ pub fn report_to(report: &VolumeReport) -> stored::VolumeReport {
     }
 }
 
-pub fn report_from(report: stored::VolumeReport) -> Result<VolumeReport, MessageError> {
+pub fn decode_report(report: stored::VolumeReport) -> Result<VolumeReport, MessageError> {
     Ok(VolumeReport {
         serves_docker: report.serves_docker,
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot,
-        volumes: report.volumes.into_iter().map(use_from).collect::<Result<_, _>>()?,
+        volumes: report.volumes.into_iter().map(decode_use).collect::<Result<_, _>>()?,
     })
 }
 
-pub fn held_to(versions: &[HeldVersion]) -> Vec<stored::Held> {
+pub fn encode_held(versions: &[HeldVersion]) -> Vec<stored::Held> {
     let to_message = |version: &HeldVersion| stored::Held {
         object: version.object.to_string(),
         version: version.version,
@@ -74,7 +74,7 @@ pub fn held_to(versions: &[HeldVersion]) -> Vec<stored::Held> {
     versions.iter().map(to_message).collect()
 }
 
-pub fn held_from(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, MessageError> {
+pub fn decode_held(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, MessageError> {
     let from_message = |message: stored::Held| {
         let stored::Held { object, version, is_standby } = message;
         Ok(HeldVersion { object: ObjectId::parse(&object)?, version, is_standby })
@@ -82,11 +82,11 @@ pub fn held_from(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, Messag
     versions.into_iter().map(from_message).collect()
 }
 
-fn use_from(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
+fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     Ok(VolumeUse {
         volume: usage.volume,
-        shown: held_from(usage.shown)?,
-        consumers: usage.consumers.into_iter().map(consumer_from).collect::<Result<_, _>>()?,
+        shown: decode_held(usage.shown)?,
+        consumers: usage.consumers.into_iter().map(decode_consumer).collect::<Result<_, _>>()?,
         restart: match usage.restart {
             None => Restart::Idle,
             Some(StoredRestart::Wanted(_)) => Restart::Wanted,
@@ -96,12 +96,12 @@ fn use_from(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     })
 }
 
-fn consumer_from(consumer: stored::Consumer) -> Result<Consumer, MessageError> {
+fn decode_consumer(consumer: stored::Consumer) -> Result<Consumer, MessageError> {
     let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == consumer.on_rotation);
     Ok(Consumer {
         kind: if consumer.is_unit { HolderKind::Unit } else { HolderKind::Container },
         name: consumer.name,
-        held: held_from(consumer.held)?,
+        held: decode_held(consumer.held)?,
         on_rotation: on_rotation.ok_or(MessageError::Range { field: "on_rotation" })?.1,
     })
 }

@@ -58,7 +58,7 @@ pub trait StoredFile: Send + Sync {
     /// Flushes the written data to disk.
     fn flush(&self) -> io::Result<()>;
     /// Flushes a file that will not be read soon, and drops it from the page cache.
-    fn flush_and_forget(&self) -> io::Result<()> {
+    fn flush_and_drop_cache(&self) -> io::Result<()> {
         self.flush()
     }
     /// Frees the disk space after `offset`. The file keeps its length, and that range reads as
@@ -132,7 +132,7 @@ impl RealDir {
 }
 
 impl RealDir {
-    fn to_read(&self, name: &str) -> io::Result<fs::File> {
+    fn open_for_reading(&self, name: &str) -> io::Result<fs::File> {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         Ok(rustix::fs::openat(&self.descriptor, name, flags, Mode::empty())?.into())
     }
@@ -153,16 +153,16 @@ impl Dir for RealDir {
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        io::Read::read_to_end(&mut self.to_read(name)?, &mut bytes)?;
+        io::Read::read_to_end(&mut self.open_for_reading(name)?, &mut bytes)?;
         Ok(bytes)
     }
 
     fn length(&self, name: &str) -> io::Result<u64> {
-        Ok(self.to_read(name)?.metadata()?.len())
+        Ok(self.open_for_reading(name)?.metadata()?.len())
     }
 
     fn read_at(&self, name: &str, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let file = self.to_read(name)?;
+        let file = self.open_for_reading(name)?;
         let mut count = 0;
         while count < buffer.len() {
             let position = offset + u64::try_from(count).expect("sizes fit in 64 bits");
@@ -228,7 +228,7 @@ impl StoredFile for RealFile {
         self.0.sync_data()
     }
 
-    fn flush_and_forget(&self) -> io::Result<()> {
+    fn flush_and_drop_cache(&self) -> io::Result<()> {
         self.0.sync_data()?;
         // This is only advisory. If it fails, the pages stay cached a little longer.
         rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed).ok();

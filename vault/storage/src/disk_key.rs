@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 use super::seal::{FileError, array};
 
 /// A cluster's unlock key and its version.
-pub struct Locked {
+pub struct OpenedUnlockKey {
     pub key: UnlockKey,
     pub version: u32,
 }
@@ -81,7 +81,7 @@ pub type Fill<'a> = Option<&'a dyn Fn(&mut [u8])>;
 /// A source of random nonces.
 pub type Nonces<'a> = &'a mut dyn FnMut() -> [u8; 24];
 
-fn exposed(key: &Guarded) -> &[u8; KEY_BYTES] {
+fn expose_key(key: &Guarded) -> &[u8; KEY_BYTES] {
     key.expose().try_into().expect("a disk key is 32 bytes long")
 }
 
@@ -104,27 +104,27 @@ impl Lock {
 
 impl DiskKey {
     /// Creates a key from random bytes that `fill` writes in place.
-    pub fn filled(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
-        Ok(Self::of(Generations::new(fill)?, None))
+    pub fn generate(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
+        Ok(Self::from_generations(Generations::new(fill)?, None))
     }
 
-    /// Like `filled`, but the key is sealed under an unlock key from the start.
-    pub fn locked(
+    /// Like `generate`, but the key is sealed under an unlock key from the start.
+    pub fn generate_locked(
         fill: impl FnOnce(&mut [u8]),
         unlock_key: &UnlockKey,
         version: u32,
     ) -> Result<Self, GuardError> {
-        Ok(Self::of(Generations::new(fill)?, Some(Lock::new(unlock_key, version)?)))
+        Ok(Self::from_generations(Generations::new(fill)?, Some(Lock::new(unlock_key, version)?)))
     }
 
-    fn of(keys: Generations, lock: Option<Lock>) -> Self {
+    fn from_generations(keys: Generations, lock: Option<Lock>) -> Self {
         Self { keys, first_kept: AtomicUsize::new(0), lock: Mutex::new(lock) }
     }
 
     /// Returns the newest key's bytes.
     pub fn expose(&self) -> &[u8; KEY_BYTES] {
         let newest = self.keys.iter().last().expect("there is always at least one key");
-        exposed(&newest.key)
+        expose_key(&newest.key)
     }
 
     /// Returns all keys, newest first, with their generation numbers, which are local to this
@@ -132,14 +132,14 @@ impl DiskKey {
     pub fn all(&self) -> Vec<(usize, &[u8; KEY_BYTES])> {
         let generations = self.keys.iter().enumerate();
         let mut keys: Vec<_> =
-            generations.map(|(number, generation)| (number, exposed(&generation.key))).collect();
+            generations.map(|(number, generation)| (number, expose_key(&generation.key))).collect();
         keys.reverse();
         keys
     }
 
     /// Returns the key of the given generation.
     pub fn generation(&self, number: usize) -> Option<&[u8; KEY_BYTES]> {
-        self.keys.iter().nth(number).map(|generation| exposed(&generation.key))
+        self.keys.iter().nth(number).map(|generation| expose_key(&generation.key))
     }
 
     /// Returns the newest generation number.
@@ -148,7 +148,7 @@ impl DiskKey {
     }
 
     /// Returns the oldest generation stored in the file.
-    pub fn first_kept(&self) -> usize {
+    pub fn oldest_stored(&self) -> usize {
         self.first_kept.load(Ordering::Relaxed)
     }
 
@@ -163,10 +163,10 @@ impl DiskKey {
     }
 
     /// Returns a copy of the unlock key that the file is sealed under.
-    pub fn unlock_key(&self) -> Option<Locked> {
+    pub fn unlock_key(&self) -> Option<OpenedUnlockKey> {
         let lock = self.lock.lock();
         let Lock { key, version } = lock.as_ref()?;
-        Some(Locked { key: UnlockKey::new(exposed(key)), version: *version })
+        Some(OpenedUnlockKey { key: UnlockKey::new(expose_key(key)), version: *version })
     }
 
     /// Returns the version of the unlock key that the file is sealed under.
@@ -176,39 +176,39 @@ impl DiskKey {
 
     /// Encodes the file's current contents.
     pub fn to_file(&self, nonces: Nonces<'_>) -> Zeroizing<Vec<u8>> {
-        self.file(None, self.first_kept(), self.lock.lock().as_ref(), nonces)
+        self.encode_file(None, self.oldest_stored(), self.lock.lock().as_ref(), nonces)
     }
 
     /// Prepares a change that sets, replaces or removes the unlock key. The change also adds a disk
     /// key if `fill_next` is set and the file has a free slot.
-    pub fn change(
+    pub fn prepare_change(
         &self,
         unlock_key: Option<(&UnlockKey, u32)>,
         fill_next: Fill<'_>,
         nonces: Nonces<'_>,
     ) -> Result<DiskKeyChange, GuardError> {
         let lock = unlock_key.map(|(key, version)| Lock::new(key, version)).transpose()?;
-        let first_kept = self.first_kept();
+        let first_kept = self.oldest_stored();
         let has_free_slot = self.newest() + 1 - first_kept < usize::from(DISK_KEYS_MAX);
         let next = fill_next.filter(|_| has_free_slot).map(Generations::new).transpose()?;
-        let file = self.file(next.as_ref(), first_kept, lock.as_ref(), nonces);
+        let file = self.encode_file(next.as_ref(), first_kept, lock.as_ref(), nonces);
         Ok(DiskKeyChange { file, next: next.map(Box::new), first_kept, lock })
     }
 
     /// Prepares to remove the generations before `first` from the file.
-    pub fn without_before(
+    pub fn prepare_removal_before(
         &self,
         first: usize,
         nonces: Nonces<'_>,
     ) -> Result<DiskKeyChange, GuardError> {
-        let first_kept = first.clamp(self.first_kept(), self.newest());
+        let first_kept = first.clamp(self.oldest_stored(), self.newest());
         let lock = self.lock.lock();
         let copy_lock = |lock: &Lock| {
             let fill = |bytes: &mut [u8]| bytes.copy_from_slice(lock.key.expose());
             Guarded::filled(KEY_BYTES, fill).map(|key| Lock { key, version: lock.version })
         };
         let lock_copy = lock.as_ref().map(copy_lock).transpose()?;
-        let file = self.file(None, first_kept, lock.as_ref(), nonces);
+        let file = self.encode_file(None, first_kept, lock.as_ref(), nonces);
         Ok(DiskKeyChange { file, next: None, first_kept, lock: lock_copy })
     }
 
@@ -222,7 +222,7 @@ impl DiskKey {
         *self.lock.lock() = change.lock;
     }
 
-    fn file(
+    fn encode_file(
         &self,
         next: Option<&Generations>,
         first_kept: usize,
@@ -237,7 +237,7 @@ impl DiskKey {
         let count = u16::try_from(keys.len()).expect("there are at most 64 keys");
         file.extend_from_slice(&count.to_le_bytes());
         for generation in keys {
-            add_slot(&mut file, exposed(&generation.key), lock, nonces);
+            add_slot(&mut file, expose_key(&generation.key), lock, nonces);
         }
         let digest = digest::digest(&digest::SHA256, &file);
         file.extend_from_slice(digest.as_ref());
@@ -252,7 +252,7 @@ impl DiskKey {
         }
         let keys = slots.chunks_exact(SLOT_BYTES);
         let keys = keys.map(|slot| Generations::new(|key| key.copy_from_slice(&slot[32..64])));
-        Self::linked(keys.map(|key| key.map_err(DiskKeyError::from)), None)
+        Self::link_generations(keys.map(|key| key.map_err(DiskKeyError::from)), None)
     }
 
     /// Parses a file whose keys are sealed under an unlock key. The error does not reveal which
@@ -269,7 +269,7 @@ impl DiskKey {
                 Generations::new(|key| is_decrypted = open_slot(slot, unlock_key.expose(), key))?;
             if is_decrypted { Ok(key) } else { Err(DiskKeyError::WrongKey) }
         });
-        Self::linked(keys, Some(Lock::new(unlock_key, version)?))
+        Self::link_generations(keys, Some(Lock::new(unlock_key, version)?))
     }
 
     /// Returns the version of a file's unlock key, or `None` if its keys are in plaintext.
@@ -279,7 +279,7 @@ impl DiskKey {
         Ok(is_locked.then(|| u32::from_le_bytes(array(slots, 4))))
     }
 
-    fn linked(
+    fn link_generations(
         keys: impl Iterator<Item = Result<Generations, DiskKeyError>>,
         lock: Option<Lock>,
     ) -> Result<Self, DiskKeyError> {
@@ -289,7 +289,7 @@ impl DiskKey {
             ..generation
         });
         let empty_error = FileError::Length { file: NAME, offset: 10 };
-        Ok(Self::of(linked.ok_or(empty_error)?, lock))
+        Ok(Self::from_generations(linked.ok_or(empty_error)?, lock))
     }
 }
 
@@ -349,7 +349,7 @@ fn add_slot(
     let Some(lock) = lock else { return };
     let (head, body) = file[start..].split_at_mut(SLOT_HEAD + 24);
     let (buffer, tag_bytes) = body.split_at_mut(KEY_BYTES);
-    let tag = encrypt(exposed(&lock.key), nonce, &associated(head), buffer);
+    let tag = encrypt(expose_key(&lock.key), nonce, &associated_data(head), buffer);
     wipe_stack();
     tag_bytes.copy_from_slice(&tag);
 }
@@ -359,7 +359,7 @@ fn open_slot(slot: &[u8], unlock_key: &[u8; KEY_BYTES], key: &mut [u8]) -> bool 
     key.copy_from_slice(&slot[32..64]);
     let nonce = array(slot, SLOT_HEAD);
     let tag = array::<16>(slot, 64);
-    let is_decrypted = decrypt(unlock_key, nonce, &associated(slot), Tag::from(tag), key);
+    let is_decrypted = decrypt(unlock_key, nonce, &associated_data(slot), Tag::from(tag), key);
     wipe_stack();
     if !is_decrypted {
         key.fill(0);
@@ -369,7 +369,7 @@ fn open_slot(slot: &[u8], unlock_key: &[u8; KEY_BYTES], key: &mut [u8]) -> bool 
 
 /// Returns a slot's associated data. It needs no cluster or node ID, because the files that hold
 /// those IDs cannot be opened with another node's disk key.
-fn associated(slot: &[u8]) -> Vec<u8> {
+fn associated_data(slot: &[u8]) -> Vec<u8> {
     [b"coffer disk key v1\0".as_slice(), &slot[..SLOT_HEAD]].concat()
 }
 
@@ -412,7 +412,7 @@ pub enum DiskKeyError {
 }
 
 /// Decrypts a file with the newest disk key, falling back to older keys.
-pub fn with_any<T, E>(
+pub fn try_each_key<T, E>(
     disk_key: &DiskKey,
     open: impl Fn(&[u8; 32]) -> Result<T, E>,
 ) -> Result<T, E> {

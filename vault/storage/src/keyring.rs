@@ -30,7 +30,7 @@ const LEAD_MAX: u32 = 16 << u16::BITS;
 const DIGEST_LABEL: &[u8] = b"coffer data key";
 
 /// Returns a digest that uniquely identifies a data key.
-pub fn digest_of(key: DataKey<'_>) -> KeyDigest {
+pub fn key_digest(key: DataKey<'_>) -> KeyDigest {
     let digest = mac(key);
     wipe_stack();
     digest
@@ -65,7 +65,7 @@ pub enum KeyringError {
 
 impl Keyring {
     /// Creates a keyring with one key, whose random bytes `fill` writes in place.
-    pub fn first(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
+    pub fn with_first_key(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         Ok(Self { keys: vec![(Epoch(1), Arc::new(Guarded::filled(KEY_BYTES, fill)?))] })
     }
 
@@ -99,7 +99,7 @@ impl Keyring {
 
     /// Returns a copy without the keys before `epoch`. The newest key is always kept.
     #[must_use]
-    pub fn without_before(&self, epoch: Epoch) -> Self {
+    pub fn without_epochs_before(&self, epoch: Epoch) -> Self {
         let epoch = epoch.min(self.newest().epoch);
         let remaining = self.keys.iter().filter(|(key_epoch, _)| *key_epoch >= epoch);
         Self { keys: remaining.map(|(key_epoch, key)| (*key_epoch, Arc::clone(key))).collect() }
@@ -113,19 +113,19 @@ impl Keyring {
     /// Returns the key to seal with while `epoch` is in use. Newer keys are ignored, because too
     /// few managers may have them. If the right key has not arrived yet, returns an older one, and
     /// values sealed with it are rejected.
-    pub fn in_use(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> DataKey<'_> {
+    pub fn sealing_key(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> DataKey<'_> {
         let is_usable = |key_epoch: Epoch| key_epoch != epoch || self.has((epoch, digest));
         let entry =
             self.keys.iter().rfind(|(key_epoch, _)| *key_epoch <= epoch && is_usable(*key_epoch));
         let first = || self.keys.first().expect("a keyring is never empty");
         let (key_epoch, key) = entry.unwrap_or_else(first);
         let epoch = if is_usable(*key_epoch) { *key_epoch } else { INVALID_EPOCH };
-        DataKey { epoch, bytes: exposed(key) }
+        DataKey { epoch, bytes: expose_key(key) }
     }
 
     /// Returns whether the keyring has a key for the epoch that matches the digest.
     pub fn has(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> bool {
-        let actual = self.key(epoch).map(digest_of);
+        let actual = self.key(epoch).map(key_digest);
         actual.is_some_and(|actual| digest.is_none_or(|expected| expected == actual))
     }
 
@@ -141,13 +141,13 @@ impl Keyring {
     /// Returns the key with the highest epoch. That key is not necessarily active, now or later.
     pub fn newest(&self) -> DataKey<'_> {
         let (epoch, key) = self.keys.last().expect("a keyring is never empty");
-        DataKey { epoch: *epoch, bytes: exposed(key) }
+        DataKey { epoch: *epoch, bytes: expose_key(key) }
     }
 
     /// Returns the key for an epoch, if it has not been destroyed.
     pub fn key(&self, epoch: Epoch) -> Option<DataKey<'_>> {
         let (epoch, key) = self.keys.iter().find(|(key_epoch, _)| *key_epoch == epoch)?;
-        Some(DataKey { epoch: *epoch, bytes: exposed(key) })
+        Some(DataKey { epoch: *epoch, bytes: expose_key(key) })
     }
 
     /// Encodes and seals the keyring file. The nonce must be random.
@@ -195,7 +195,7 @@ impl Keyring {
     }
 }
 
-fn exposed(key: &Guarded) -> &[u8; KEY_BYTES] {
+fn expose_key(key: &Guarded) -> &[u8; KEY_BYTES] {
     key.expose().try_into().expect("data keys are 32 bytes long")
 }
 
@@ -210,13 +210,13 @@ mod tests {
     // Covers case 33 in docs/attacks.md.
     #[test]
     fn epochs_are_appended_and_dropped_oldest_first() {
-        let ring = Keyring::first(|key| key.fill(1)).unwrap();
+        let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
         let ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
         assert_eq!(ring.newest().bytes, &[2; 32]);
         assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(2)]);
-        let ring = ring.without_before(Epoch(2));
+        let ring = ring.without_epochs_before(Epoch(2));
         assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(2)]);
-        let ring = ring.without_before(Epoch(9));
+        let ring = ring.without_epochs_before(Epoch(9));
         assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(2)], "the newest key is always kept");
     }
 
@@ -245,18 +245,21 @@ mod tests {
 
     #[test]
     fn key_is_not_used_before_its_epoch() {
-        let first = Keyring::first(|key| key.fill(1)).unwrap();
+        let first = Keyring::with_first_key(|key| key.fill(1)).unwrap();
         let ring = first.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         for (in_use, expected) in [(1, 1), (5, 1), (6, 6), (7, 6)] {
-            assert_eq!(ring.in_use((Epoch(in_use), None)).epoch, Epoch(expected), "{in_use}");
+            assert_eq!(ring.sealing_key((Epoch(in_use), None)).epoch, Epoch(expected), "{in_use}");
         }
-        assert_eq!(ring.without_before(Epoch(6)).in_use((Epoch(1), None)).epoch, Epoch(6));
+        assert_eq!(
+            ring.without_epochs_before(Epoch(6)).sealing_key((Epoch(1), None)).epoch,
+            Epoch(6)
+        );
     }
 
     // Covers case 27 in docs/attacks.md.
     #[test]
     fn keyring_round_trips_and_rejects_corruption() {
-        let ring = Keyring::first(|key| key.fill(5)).unwrap();
+        let ring = Keyring::with_first_key(|key| key.fill(5)).unwrap();
         let file = ring.to_file(&[1; 32], b"here", [2; 24]);
         coffer_testkit::assert_golden("keyring", &file);
         let parsed = Keyring::parse(&[1; 32], b"here", &file).ok().unwrap();
@@ -273,20 +276,23 @@ mod tests {
 
     #[test]
     fn key_with_wrong_digest_is_unused_until_replaced() {
-        let ring = Keyring::first(|key| key.fill(1)).unwrap();
+        let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
         let ring = ring.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         let other = ring.with_replaced(Epoch(6), &[3; KEY_BYTES]).unwrap();
-        let digest = |ring: &Keyring| ring.key(Epoch(6)).map(digest_of);
+        let digest = |ring: &Keyring| ring.key(Epoch(6)).map(key_digest);
         let active_key = (Epoch(6), digest(&ring));
         assert!(ring.has(active_key) && ring.has((Epoch(6), None)) && !other.has(active_key));
-        assert_eq!(ring.in_use(active_key).epoch, Epoch(6));
+        assert_eq!(ring.sealing_key(active_key).epoch, Epoch(6));
         // With the wrong key, sealing falls back to an older epoch, which the cluster rejects.
-        assert_eq!(other.in_use(active_key).epoch, Epoch(1));
-        assert_eq!(other.without_before(Epoch(6)).in_use(active_key).epoch, INVALID_EPOCH);
+        assert_eq!(other.sealing_key(active_key).epoch, Epoch(1));
+        assert_eq!(
+            other.without_epochs_before(Epoch(6)).sealing_key(active_key).epoch,
+            INVALID_EPOCH
+        );
         let repaired = other.with_replaced(Epoch(6), &[2; KEY_BYTES]).unwrap();
-        assert_eq!(repaired.in_use(active_key).epoch, Epoch(6));
+        assert_eq!(repaired.sealing_key(active_key).epoch, Epoch(6));
         assert_eq!(repaired.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);
         let same_key = DataKey { epoch: Epoch(7), bytes: &[2; KEY_BYTES] };
-        assert_ne!(Some(digest_of(same_key)), digest(&ring), "the digest covers the epoch");
+        assert_ne!(Some(key_digest(same_key)), digest(&ring), "the digest covers the epoch");
     }
 }

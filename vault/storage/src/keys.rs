@@ -62,14 +62,14 @@ impl Keys {
         let skip = if has_peers { u16::from_le_bytes(entropy::random()) } else { 0 };
         let epoch = self.ring().next_epoch(in_use, skip).ok_or(KeyChangeError::Exhausted)?;
         let ring = self.ring().with_key(epoch, entropy::fill)?;
-        let digest = keyring::digest_of(ring.key(epoch).expect("it was just added"));
+        let digest = keyring::key_digest(ring.key(epoch).expect("it was just added"));
         self.persist(ring)?;
         Ok((epoch, digest))
     }
 
     /// Returns copies of all keys, to send to another manager.
     pub fn export(&self) -> ExportedKeys {
-        let keys = self.copies();
+        let keys = self.copy_keys();
         wipe_stack();
         keys
     }
@@ -77,7 +77,7 @@ impl Keys {
     /// Copies the keys. This function must not be inlined, because each copy passes through the
     /// stack and `wipe_stack` cannot wipe its caller's own frame.
     #[inline(never)]
-    fn copies(&self) -> ExportedKeys {
+    fn copy_keys(&self) -> ExportedKeys {
         let ring = self.ring();
         let keys = ring.epochs().filter_map(|epoch| ring.key(epoch));
         keys.map(|key| (key.epoch, Zeroizing::new(*key.bytes))).collect()
@@ -92,7 +92,7 @@ impl Keys {
     ) -> Result<bool, KeyChangeError> {
         let _changing = self.changing.lock();
         let matches_digest = |bytes: &&Zeroizing<[u8; KEY_BYTES]>| {
-            digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
+            digest.is_none_or(|digest| keyring::key_digest(DataKey { epoch, bytes }) == digest)
         };
         let Some(key) = keys.get(&epoch).filter(matches_digest) else { return Ok(false) };
         self.persist(self.ring().with_replaced(epoch, key)?)?;
@@ -118,7 +118,7 @@ impl Keys {
     /// Destroys the keys before `epoch`. No value may still be sealed under them.
     pub fn drop_before(&self, epoch: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
-        let ring = self.ring().without_before(epoch);
+        let ring = self.ring().without_epochs_before(epoch);
         self.persist(ring)
     }
 
@@ -153,12 +153,12 @@ mod tests {
     fn other_leaders_key_replaces_conflicting_local_key() {
         let home = coffer_testkit::temp_dir();
         let dir = RealDir::open(home.path()).unwrap();
-        let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
-        let ring = Keyring::first(|key| key.fill(1)).unwrap();
+        let disk_key = Arc::new(DiskKey::generate(|key| key.fill(9)).unwrap());
+        let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
         let local_ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
         let keys = Keys::new(local_ring, Arc::new(dir), Arc::clone(&disk_key), Vec::new());
         let peer_ring = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
-        let active_key = (Epoch(2), Some(keyring::digest_of(peer_ring.newest())));
+        let active_key = (Epoch(2), Some(keyring::key_digest(peer_ring.newest())));
         let exported = |bytes: [u8; 2]| -> ExportedKeys {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()

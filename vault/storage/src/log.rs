@@ -20,12 +20,12 @@ pub use index::LogReader;
 pub use mark::MarkFile;
 pub use record::{OpeningRecord, Position, Record, Vote};
 pub use recover::{Recovered, TornTail};
-pub use writer::{Fault, LogWriter, Renewal, Submission};
+pub use writer::{Fault, KeySwitchHandle, LogWriter, Submission};
 
 use std::sync::Arc;
 
 use super::dir::Dir;
-use super::watch::Pulse;
+use super::watch::DiskActivity;
 
 /// The log's size settings.
 #[derive(Clone, Copy, Debug)]
@@ -79,7 +79,7 @@ pub fn open(
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     fault: Box<dyn FnOnce(Fault) + Send>,
 ) -> Result<(Recovered, LogWriter), LogError> {
-    let pulse = Pulse::default();
+    let pulse = DiskActivity::default();
     open_with(location.into(), key, options, WriterHooks { entropy, fault, pulse }, &mut |_, _| {})
 }
 
@@ -88,7 +88,7 @@ pub struct WriterHooks {
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     /// Shows when the writer is waiting for the disk.
-    pub pulse: Pulse,
+    pub pulse: DiskActivity,
 }
 
 /// Like `open`, but passes each entry to `visit` as it is read, so that the entries do not all have

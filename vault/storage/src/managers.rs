@@ -34,11 +34,11 @@ pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
     let count = u16::try_from(list.len()).expect("there are at most 64 managers");
     body.extend_from_slice(&count.to_le_bytes());
     for manager in list {
-        put(body, manager);
+        put_manager(body, manager);
     }
 }
 
-fn put(body: &mut Vec<u8>, manager: &ListedManager) {
+fn put_manager(body: &mut Vec<u8>, manager: &ListedManager) {
     let to_u8 =
         |length: usize| u8::try_from(length).expect("address lengths and key counts fit in a byte");
     body.extend_from_slice(manager.id.as_str().as_bytes());
@@ -57,7 +57,7 @@ pub fn parse(
 ) -> Result<TrustedManagers, FileError> {
     let body = open_file(NAME, FORM, disk_key, context, file)?;
     let mut rest = body.as_slice();
-    let lists = (list(&mut rest), list(&mut rest));
+    let lists = (read_list(&mut rest), read_list(&mut rest));
     match lists {
         (Some(managers), Some(electors)) if rest.is_empty() => {
             Ok(TrustedManagers { managers, electors })
@@ -73,21 +73,21 @@ fn take<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     Some(bytes)
 }
 
-fn number(rest: &mut &[u8]) -> Option<usize> {
+fn read_number(rest: &mut &[u8]) -> Option<usize> {
     take(rest, 1)?.first().copied().map(usize::from)
 }
 
-pub(super) fn list(rest: &mut &[u8]) -> Option<Vec<ListedManager>> {
+pub(super) fn read_list(rest: &mut &[u8]) -> Option<Vec<ListedManager>> {
     let count = u16::from_le_bytes(take(rest, 2)?.try_into().ok()?);
-    (0..count).map(|_| manager(rest)).collect()
+    (0..count).map(|_| read_manager(rest)).collect()
 }
 
-fn manager(rest: &mut &[u8]) -> Option<ListedManager> {
+fn read_manager(rest: &mut &[u8]) -> Option<ListedManager> {
     let id = NodeId::parse(std::str::from_utf8(take(rest, ID_BYTES)?).ok()?).ok()?;
     let raft_id = u64::from_le_bytes(take(rest, 8)?.try_into().ok()?);
-    let length = number(rest)?;
+    let length = read_number(rest)?;
     let addr = String::from_utf8(take(rest, length)?.to_vec()).ok()?;
-    let count = number(rest)?;
+    let count = read_number(rest)?;
     let keys = take(rest, count.checked_mul(KEY_DIGEST_BYTES)?)?.chunks(KEY_DIGEST_BYTES);
     let keys = keys.map(|key| Some(KeyPin(key.try_into().ok()?))).collect::<Option<_>>()?;
     Some(ListedManager { id, raft_id, addr, keys })

@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 use coffer_os::simulation;
 
 /// A rate limiter for a writer, in bytes per second.
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     bytes_per_second: u64,
     since: Instant,
     written: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self { bytes_per_second, since: Instant::now(), written: 0 }
     }
 
     /// Accounts for `bytes` and sleeps if the writer is too fast. Idle time does not build up
     /// credit.
-    pub(super) fn wait_for(&mut self, bytes: u64) {
+    pub(super) fn throttle(&mut self, bytes: u64) {
         if simulation::simulation().is_some() {
             // Sleeping would block the simulation's only thread.
             return;
@@ -38,10 +38,10 @@ mod tests {
 
     #[test]
     fn writer_is_throttled_to_its_rate() {
-        let mut pace = Pace::new(1_000_000);
+        let mut pace = RateLimiter::new(1_000_000);
         let start = Instant::now();
         for _ in 0..5 {
-            pace.wait_for(10_000);
+            pace.throttle(10_000);
         }
         assert!(start.elapsed() >= Duration::from_millis(50));
     }

@@ -108,7 +108,7 @@ impl PeerKeys {
             current: PeerKey::parse(current).ok()?,
             next: (!next.is_empty()).then(|| PeerKey::parse(next)).transpose().ok()?,
             rollovers: rollovers::parse(rollover_bytes),
-            joined: MemberList { index, members: managers::list(&mut members)? },
+            joined: MemberList { index, members: managers::read_list(&mut members)? },
         })
     }
 }
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!((pins(&parsed), &parsed.joined), (pins(&keys), &keys.joined));
         let [old, new] = [first, parsed.current.pin()].map(|pin| KeyDigest::from_bytes(pin.0));
         let names = (cluster.as_str(), node.as_str());
-        assert!(coffer_pki::rollover::follow(&[old], &parsed.rollovers, names, new));
+        assert!(coffer_pki::rollover::is_key_trusted(&[old], &parsed.rollovers, names, new));
         assert!(PeerKeys::parse(&[1; 32], b"another node", &file).is_err());
         for offset in 0..file.len() {
             let mut altered = file.clone();

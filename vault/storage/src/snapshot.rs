@@ -18,7 +18,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 
 use super::dir::{Dir, StoredFile};
 use super::keyring::Keyring;
-use super::pace::Pace;
+use super::pace::RateLimiter;
 use super::seal::array;
 
 const MAGIC: &[u8; 8] = b"COFFSNP1";
@@ -61,12 +61,12 @@ pub enum SnapshotError {
     },
 }
 
-struct Sealing {
+struct SnapshotCipher {
     key: LessSafeKey,
     head: [u8; HEAD_BYTES],
 }
 
-impl Sealing {
+impl SnapshotCipher {
     fn new(key: DataKey<'_>, cluster: ClusterId, head: [u8; HEAD_BYTES]) -> Self {
         let prk = Salt::new(HKDF_SHA256, &head[16..]).extract(key.bytes);
         let cluster = cluster.object();
@@ -82,7 +82,7 @@ impl Sealing {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    fn associated(&self, piece: u64, piece_head: &[u8]) -> Aad<Vec<u8>> {
+    fn associated_data(&self, piece: u64, piece_head: &[u8]) -> Aad<Vec<u8>> {
         Aad::from([&self.head, piece.to_le_bytes().as_slice(), piece_head].concat())
     }
 }
@@ -92,13 +92,13 @@ pub struct SnapshotWriter {
     dir: Arc<dyn Dir>,
     name: String,
     file: Arc<dyn StoredFile>,
-    sealing: Sealing,
+    sealing: SnapshotCipher,
     offset: u64,
     piece: u64,
     buffer: Vec<u8>,
     /// The offset up to which the file has been flushed.
     flushed: u64,
-    pace: Pace,
+    pace: RateLimiter,
 }
 
 impl SnapshotWriter {
@@ -122,10 +122,10 @@ impl SnapshotWriter {
         head[12..16].copy_from_slice(&key.epoch.0.to_le_bytes());
         head[16..].copy_from_slice(&salt);
         file.write_at(0, &head)?;
-        let sealing = Sealing::new(key, cluster, head);
+        let sealing = SnapshotCipher::new(key, cluster, head);
         let offset = as_u64(HEAD_BYTES);
         let name = name.to_owned();
-        let pace = Pace::new(BYTES_PER_SECOND);
+        let pace = RateLimiter::new(BYTES_PER_SECOND);
         let piece = 0;
         let buffer = Vec::new();
         let flushed = 0;
@@ -152,8 +152,8 @@ impl SnapshotWriter {
         self.buffer[..4].copy_from_slice(&length.to_le_bytes());
         self.buffer[4] = u8::from(is_last);
         let (head, body) = self.buffer.split_at_mut(PIECE_HEAD);
-        let aad = self.sealing.associated(self.piece, head);
-        let nonce = Sealing::nonce(self.piece);
+        let aad = self.sealing.associated_data(self.piece, head);
+        let nonce = SnapshotCipher::nonce(self.piece);
         let tag = self.sealing.key.seal_in_place_separate_tag(nonce, aad, body);
         let tag = tag.map_err(|_| io::Error::other("a snapshot chunk is too large to encrypt"))?;
         self.buffer.extend_from_slice(tag.as_ref());
@@ -161,10 +161,10 @@ impl SnapshotWriter {
         self.offset += as_u64(self.buffer.len());
         self.piece += 1;
         if self.offset - self.flushed >= FLUSH_BYTES {
-            self.file.flush_and_forget()?;
+            self.file.flush_and_drop_cache()?;
             self.flushed = self.offset;
         }
-        self.pace.wait_for(as_u64(self.buffer.len()));
+        self.pace.throttle(as_u64(self.buffer.len()));
         self.start_piece();
         Ok(())
     }
@@ -172,7 +172,7 @@ impl SnapshotWriter {
     /// Writes the last piece, flushes the file, and renames it into place.
     pub fn finish(mut self) -> io::Result<()> {
         self.write_piece(true)?;
-        self.file.flush_and_forget()?;
+        self.file.flush_and_drop_cache()?;
         self.dir.rename(&format!("{}.new", self.name), &self.name)?;
         self.dir.flush()
     }
@@ -191,7 +191,7 @@ pub fn read_records(
     let io_error =
         |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
     let mut head = Vec::new();
-    let is_complete = source.take(HEAD_BYTES, &mut head).map_err(io_error(0))?;
+    let is_complete = source.read_into(HEAD_BYTES, &mut head).map_err(io_error(0))?;
     if !is_complete || head[..8] != *MAGIC {
         return Err(SnapshotError::NotASnapshot { file: file() });
     }
@@ -203,7 +203,7 @@ pub fn read_records(
     let epoch = u32::from_le_bytes(array(&head, 12));
     let key = keyring.key(Epoch(epoch));
     let key = key.ok_or_else(|| SnapshotError::Epoch { file: file(), epoch })?;
-    let sealing = Sealing::new(key, cluster, head);
+    let sealing = SnapshotCipher::new(key, cluster, head);
     let mut body = Vec::new();
     for piece in 0.. {
         let offset = source.offset;
@@ -218,7 +218,7 @@ pub fn read_records(
     }
     let offset = source.offset;
     let mut rest = Vec::new();
-    if source.take(1, &mut rest).map_err(io_error(offset))? {
+    if source.read_into(1, &mut rest).map_err(io_error(offset))? {
         return Err(SnapshotError::Damaged { file: file(), offset });
     }
     Ok(())
@@ -233,7 +233,7 @@ struct Source<R> {
 impl<R: Read> Source<R> {
     /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
     /// bytes that exist.
-    fn take(&mut self, count: usize, buffer: &mut Vec<u8>) -> io::Result<bool> {
+    fn read_into(&mut self, count: usize, buffer: &mut Vec<u8>) -> io::Result<bool> {
         buffer.clear();
         let n = self.bytes.by_ref().take(as_u64(count)).read_to_end(buffer)?;
         self.offset += as_u64(n);
@@ -243,12 +243,12 @@ impl<R: Read> Source<R> {
 
 /// Decrypts a piece into `body`. Returns whether it is the last piece, or `None` if it is invalid.
 fn open_piece(
-    sealing: &Sealing,
+    sealing: &SnapshotCipher,
     piece: u64,
     source: &mut Source<impl Read>,
     body: &mut Vec<u8>,
 ) -> io::Result<Option<bool>> {
-    if !source.take(PIECE_HEAD, body)? {
+    if !source.read_into(PIECE_HEAD, body)? {
         return Ok(None);
     }
     let head: [u8; PIECE_HEAD] = array(body, 0);
@@ -256,11 +256,11 @@ fn open_piece(
     let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else {
         return Ok(None);
     };
-    if !source.take(sealed_len, body)? {
+    if !source.read_into(sealed_len, body)? {
         return Ok(None);
     }
-    let aad = sealing.associated(piece, &head);
-    if sealing.key.open_in_place(Sealing::nonce(piece), aad, body).is_err() {
+    let aad = sealing.associated_data(piece, &head);
+    if sealing.key.open_in_place(SnapshotCipher::nonce(piece), aad, body).is_err() {
         return Ok(None);
     }
     body.truncate(sealed_len - TAG);
@@ -292,14 +292,14 @@ mod tests {
     use crate::dir::RealDir;
 
     fn keyring() -> Keyring {
-        Keyring::first(|key| key.fill(3)).unwrap()
+        Keyring::with_first_key(|key| key.fill(3)).unwrap()
     }
 
     fn cluster(n: u8) -> ClusterId {
         ClusterId::from_entropy([n; 17])
     }
 
-    fn file_of(records: &[Vec<u8>]) -> Vec<u8> {
+    fn encode_snapshot(records: &[Vec<u8>]) -> Vec<u8> {
         let temp = coffer_testkit::temp_dir();
         let dir: Arc<dyn Dir> = Arc::new(RealDir::open(temp.path()).unwrap());
         let ring = keyring();
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn records_round_trip_across_pieces() {
         let records: Vec<_> = (0..5_u8).map(|n| vec![n; 50_000]).collect();
-        let bytes = file_of(&records);
+        let bytes = encode_snapshot(&records);
         assert_eq!(read(&bytes, cluster(1)).unwrap(), records);
         assert!(read(&bytes, cluster(2)).is_err(), "another cluster cannot open the snapshot");
     }
@@ -334,7 +334,7 @@ mod tests {
     // Covers case 27 in docs/attacks.md.
     #[test]
     fn flipped_missing_or_added_byte_is_rejected() {
-        let bytes = file_of(&[b"one".to_vec(), b"two".to_vec()]);
+        let bytes = encode_snapshot(&[b"one".to_vec(), b"two".to_vec()]);
         coffer_testkit::assert_golden("snapshot", &bytes);
         for offset in 0..bytes.len() {
             let mut altered = bytes.clone();
@@ -350,7 +350,7 @@ mod tests {
     // Covers case 28 in docs/attacks.md.
     #[test]
     fn reordered_pieces_are_rejected() {
-        let bytes = file_of(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());
+        let bytes = encode_snapshot(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());
         let piece_len = PIECE_HEAD + 4 + 140_000 + TAG;
         let first = HEAD_BYTES;
         let second = HEAD_BYTES + piece_len;

@@ -22,32 +22,32 @@ const CHECKS_PER_TIMEOUT: u32 = 4;
 /// A record of whether a writer has a disk operation in progress, and since when. Clones share
 /// state.
 #[derive(Clone)]
-pub struct Pulse(Arc<PulseState>);
+pub struct DiskActivity(Arc<DiskActivityState>);
 
-struct PulseState {
+struct DiskActivityState {
     origin: Instant,
     /// The start of the current operation in nanoseconds since `origin`, plus one. Zero when idle.
     since: AtomicU64,
     flushes: Histogram,
 }
 
-impl Default for Pulse {
+impl Default for DiskActivity {
     fn default() -> Self {
         let origin = Instant::now();
         let since = AtomicU64::new(0);
-        Self(Arc::new(PulseState { origin, since, flushes: Histogram::default() }))
+        Self(Arc::new(DiskActivityState { origin, since, flushes: Histogram::default() }))
     }
 }
 
 /// A guard that marks a disk operation as in progress.
-pub struct Busy<'a>(&'a Pulse);
+pub struct BusyGuard<'a>(&'a DiskActivity);
 
-impl Pulse {
+impl DiskActivity {
     /// Marks the start of a disk operation.
-    pub fn begin(&self) -> Busy<'_> {
+    pub fn begin(&self) -> BusyGuard<'_> {
         let since = u64::try_from(self.0.origin.elapsed().as_nanos()).unwrap_or(u64::MAX - 1);
         self.0.since.store(since + 1, Ordering::Relaxed);
-        Busy(self)
+        BusyGuard(self)
     }
 
     /// Returns the histogram of flush durations.
@@ -56,13 +56,13 @@ impl Pulse {
     }
 
     /// Returns the start time of the operation in progress, if any.
-    fn since(&self) -> Option<Instant> {
+    fn busy_since(&self) -> Option<Instant> {
         let since = self.0.since.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.0.origin + Duration::from_nanos(since))
     }
 }
 
-impl Drop for Busy<'_> {
+impl Drop for BusyGuard<'_> {
     fn drop(&mut self) {
         self.0.0.since.store(0, Ordering::Relaxed);
     }
@@ -96,7 +96,7 @@ impl Default for DiskTimeouts {
 /// A handle to the monitor thread. Dropping it stops the thread.
 pub struct DiskWatch {
     state: watch::Receiver<DiskState>,
-    writers: Vec<(&'static str, Pulse)>,
+    writers: Vec<(&'static str, DiskActivity)>,
     hangs_after: Duration,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -106,7 +106,7 @@ impl DiskWatch {
     /// Starts monitoring the writers, each labeled with the name of its log. `on_lost` is called at
     /// most once, when an operation exceeds the `lost_after` timeout.
     pub fn start(
-        writers: Vec<(&'static str, Pulse)>,
+        writers: Vec<(&'static str, DiskActivity)>,
         timeouts: DiskTimeouts,
         on_lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
     ) -> std::io::Result<Self> {
@@ -133,7 +133,7 @@ impl DiskWatch {
     /// Returns the current state. This can be newer than `states`, which is only updated
     /// periodically.
     pub fn state(&self) -> DiskState {
-        let since = self.writers.iter().filter_map(|(_, pulse)| pulse.since()).min();
+        let since = self.writers.iter().filter_map(|(_, pulse)| pulse.busy_since()).min();
         match since.filter(|since| since.elapsed() >= self.hangs_after) {
             Some(since) => DiskState::Hangs { since },
             None => DiskState::Responsive,
@@ -141,7 +141,7 @@ impl DiskWatch {
     }
 
     /// Returns the monitored writers and their labels.
-    pub fn writers(&self) -> &[(&'static str, Pulse)] {
+    pub fn writers(&self) -> &[(&'static str, DiskActivity)] {
         &self.writers
     }
 
@@ -171,7 +171,7 @@ async fn watch_simulated(mut monitor: Monitor, interval: Duration, stopped: Rece
 }
 
 struct Monitor {
-    writers: Vec<(&'static str, Pulse)>,
+    writers: Vec<(&'static str, DiskActivity)>,
     timeouts: DiskTimeouts,
     state_sender: watch::Sender<DiskState>,
     lost: Option<Box<dyn FnOnce(&'static str, Duration) + Send>>,
@@ -179,7 +179,8 @@ struct Monitor {
 
 impl Monitor {
     fn check(&mut self) {
-        let busy = self.writers.iter().filter_map(|(name, pulse)| Some((pulse.since()?, *name)));
+        let busy =
+            self.writers.iter().filter_map(|(name, pulse)| Some((pulse.busy_since()?, *name)));
         let Some((since, name)) = busy.min() else { return self.mark_responsive() };
         let elapsed = since.elapsed();
         if elapsed < self.timeouts.hangs_after {

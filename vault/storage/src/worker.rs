@@ -29,12 +29,12 @@ impl WorkerAddresses {
     /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         let mut body = Vec::new();
-        put(&mut body, &self.local_addr);
+        put_string(&mut body, &self.local_addr);
         let count = u16::try_from(self.managers.len()).expect("there are at most 64 managers");
         body.extend_from_slice(&count.to_le_bytes());
         for manager in &self.managers {
-            put(&mut body, &manager.node_id);
-            put(&mut body, &manager.addr);
+            put_string(&mut body, &manager.node_id);
+            put_string(&mut body, &manager.addr);
         }
         seal_file(FORM, disk_key, nonce, context, &body)
     }
@@ -46,12 +46,12 @@ impl WorkerAddresses {
     }
 
     fn read(body: &[u8]) -> Option<Self> {
-        let (local_addr, rest) = text(body)?;
+        let (local_addr, rest) = read_string(body)?;
         let (count, mut rest) = rest.split_first_chunk::<2>()?;
         let mut managers = Vec::new();
         for _ in 0..u16::from_le_bytes(*count) {
-            let (node_id, tail) = text(rest)?;
-            let (addr, tail) = text(tail)?;
+            let (node_id, tail) = read_string(rest)?;
+            let (addr, tail) = read_string(tail)?;
             managers.push(Peer { node_id, addr });
             rest = tail;
         }
@@ -59,13 +59,13 @@ impl WorkerAddresses {
     }
 }
 
-fn put(body: &mut Vec<u8>, text: &str) {
+fn put_string(body: &mut Vec<u8>, text: &str) {
     let length = u16::try_from(text.len()).expect("IDs and addresses are short");
     body.extend_from_slice(&length.to_le_bytes());
     body.extend_from_slice(text.as_bytes());
 }
 
-fn text(body: &[u8]) -> Option<(String, &[u8])> {
+fn read_string(body: &[u8]) -> Option<(String, &[u8])> {
     let (length, rest) = body.split_first_chunk::<2>()?;
     let (text, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
     Some((String::from_utf8(text.to_vec()).ok()?, rest))

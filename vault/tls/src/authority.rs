@@ -18,7 +18,10 @@ const ALPN: &[u8] = b"http/1.1";
 
 /// Builds a client that trusts certificates issued by `root` for the server's name. It presents
 /// this node's certificate, if there is one yet.
-pub fn to_authority(root: &str, tls: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn authority_client_config(
+    root: &str,
+    tls: Option<&Tls>,
+) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
     for root in certificates(root)? {
         roots.add(root).map_err(|_| TlsError::Roots)?;
@@ -27,7 +30,7 @@ pub fn to_authority(root: &str, tls: Option<&Tls>) -> Result<Arc<ClientConfig>, 
 }
 
 /// Builds a client that trusts `ca`, or the system's roots by default. It presents no certificate.
-pub fn to_issuer(ca: Option<&str>) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn issuer_client_config(ca: Option<&str>) -> Result<Arc<ClientConfig>, TlsError> {
     let system_roots = || SYSTEM_BUNDLES.into_iter().find_map(|file| fs::read(file).ok());
     let pem = ca.map(|ca| ca.as_bytes().to_vec()).or_else(system_roots).unwrap_or_default();
     let mut roots = RootCertStore::empty();

@@ -25,7 +25,7 @@ use super::cork::Corked;
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connection after its handshake.
-pub(super) type Connected = Corked<TlsStream<Wire>>;
+pub(super) type TlsConnection = Corked<TlsStream<Wire>>;
 
 /// The time of the last failed connection attempt, used for backoff. Every call on a broken
 /// connection redials, and a leader calls every manager on each read, so a manager that is down
@@ -69,7 +69,7 @@ fn connector(
     config: Arc<ClientConfig>,
     addr: &str,
     name: &'static str,
-) -> tower::util::BoxService<tonic::transport::Uri, TokioIo<Connected>, io::Error> {
+) -> tower::util::BoxService<tonic::transport::Uri, TokioIo<TlsConnection>, io::Error> {
     let addr = addr.to_owned();
     tower::util::BoxService::new(tower::service_fn(move |_| {
         let config = Arc::clone(&config);
@@ -116,10 +116,10 @@ pub struct PresentedChain {
 }
 
 impl PresentedChain {
-    fn of(stream: &Connected) -> io::Result<Self> {
+    fn from_stream(stream: &TlsConnection) -> io::Result<Self> {
         let chain = stream.get_ref().get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let leaf = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
-        Ok(Self { claim: Claim::of(leaf).map_err(io::Error::other)?, chain })
+        Ok(Self { claim: Claim::from_der(leaf).map_err(io::Error::other)?, chain })
     }
 }
 
@@ -131,12 +131,12 @@ pub async fn dial_with_chain(
     name: &str,
 ) -> io::Result<(Channel, PresentedChain)> {
     let stream = connect(config, addr.to_owned(), name.to_owned()).await?;
-    let chain = PresentedChain::of(&stream)?;
+    let chain = PresentedChain::from_stream(&stream)?;
     Ok((single_channel(stream).await?, chain))
 }
 
 /// Returns a channel that never reconnects, because another connection may reach another node.
-pub(super) async fn single_channel(stream: Connected) -> io::Result<Channel> {
+pub(super) async fn single_channel(stream: TlsConnection) -> io::Result<Channel> {
     let slot = Arc::new(Mutex::new(Some(TokioIo::new(stream))));
     let connector = tower::service_fn(move |_| {
         let stream = slot.lock().take();
@@ -149,7 +149,7 @@ pub(super) async fn connect(
     config: Arc<ClientConfig>,
     addr: String,
     name: String,
-) -> io::Result<Connected> {
+) -> io::Result<TlsConnection> {
     let timeout_error = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
     let addr: SocketAddr = addr.parse().map_err(io::Error::other)?;
     let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(addr));

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
 use super::Tls;
-use super::dial::{Connected, DialBackoff, connect, endpoint, single_channel};
+use super::dial::{DialBackoff, TlsConnection, connect, endpoint, single_channel};
 use super::peer_link::{PEER_LINK, proven_key};
 use super::revocable::Revocable;
 
@@ -116,7 +116,7 @@ impl Dialer {
         }
         connections.retain(|(node, key, is_revoked)| {
             let Some(is_revoked) = is_revoked.upgrade() else { return false };
-            let is_accepted = peers.accepted(*key).is_some();
+            let is_accepted = peers.member_for_key(*key).is_some();
             if !is_accepted {
                 is_revoked.store(true, Ordering::Release);
                 channels.retain(|(other, _), _| other != node);
@@ -126,8 +126,8 @@ impl Dialer {
     }
 
     /// Returns the node ID and Raft ID of the peer that may use this key.
-    pub fn peer_with(&self, key: KeyPin) -> Option<(NodeId, u64)> {
-        self.directory.lock().peers.accepted(key).map(|peer| (peer.id, peer.raft_id))
+    pub fn peer_by_key(&self, key: KeyPin) -> Option<(NodeId, u64)> {
+        self.directory.lock().peers.member_for_key(key).map(|peer| (peer.id, peer.raft_id))
     }
 
     pub fn is_reported_removed(&self, raft_id: u64) -> bool {
@@ -218,7 +218,7 @@ async fn connect_peer(
     client: Option<Arc<ClientConfig>>,
     directory: Weak<Mutex<Directory>>,
     node_id: String,
-) -> io::Result<TokioIo<Revocable<Connected>>> {
+) -> io::Result<TokioIo<Revocable<TlsConnection>>> {
     let refused = |text| io::Error::new(io::ErrorKind::ConnectionRefused, text);
     let directory = directory.upgrade().ok_or(io::ErrorKind::NotConnected)?;
     let addr = directory.lock().address_of(&node_id);
@@ -227,7 +227,7 @@ async fn connect_peer(
     let connecting = tokio::spawn(handshake(client, addr));
     let (stream, key) = connecting.await.map_err(io::Error::other).flatten()?;
     let mut directory = directory.lock();
-    if directory.peers.accepted(key).is_none_or(|peer| peer.id.as_str() != node_id) {
+    if directory.peers.member_for_key(key).is_none_or(|peer| peer.id.as_str() != node_id) {
         return Err(refused("the server's key does not belong to the expected manager"));
     }
     let is_revoked = Arc::default();
@@ -239,7 +239,7 @@ async fn connect_peer(
 async fn handshake(
     client: Option<Arc<ClientConfig>>,
     addr: String,
-) -> io::Result<(Connected, KeyPin)> {
+) -> io::Result<(TlsConnection, KeyPin)> {
     let client = client.ok_or(io::ErrorKind::NotConnected)?;
     let stream = connect(client, addr, PEER_LINK.to_owned()).await?;
     let key = proven_key(stream.get_ref().get_ref().1)?;

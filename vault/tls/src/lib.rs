@@ -28,9 +28,11 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 
 use peer_link::PeerTls;
-use verifier::{AnyKey, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier, Rules};
+use verifier::{
+    AnyClientVerifier, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier, VerifierSettings,
+};
 
-pub use authority::{to_authority, to_issuer};
+pub use authority::{authority_client_config, issuer_client_config};
 pub use dial::{PresentedChain, dial_lazily, dial_once, dial_with_chain, is_trusted_by_server};
 pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};
@@ -56,7 +58,7 @@ pub enum TlsError {
 /// This node's current TLS configuration.
 pub struct Tls {
     current: RwLock<TlsConfigs>,
-    rules: Arc<Rules>,
+    rules: Arc<VerifierSettings>,
     /// The peer link settings, which only a manager has.
     peer: RwLock<Option<PeerTls>>,
 }
@@ -141,7 +143,7 @@ impl Tls {
     }
 
     /// Returns the time at which handshakes check certificates, given the machine's own.
-    pub fn corrected(&self, local_secs: u64) -> u64 {
+    pub fn corrected_time(&self, local_secs: u64) -> u64 {
         local_secs.saturating_add_signed(self.rules.clock_correction_secs.load(Ordering::Relaxed))
     }
 
@@ -174,7 +176,7 @@ impl Tls {
 }
 
 impl TlsConfigs {
-    fn new(credentials: &Credentials, rules: &Arc<Rules>) -> Result<Self, TlsError> {
+    fn new(credentials: &Credentials, rules: &Arc<VerifierSettings>) -> Result<Self, TlsError> {
         let chain = certificates(&credentials.chain)?;
         let verifier = PeerVerifier::new(&credentials.roots, Arc::clone(rules))?;
         let client_verifier: Arc<dyn ClientCertVerifier> = Arc::<PeerVerifier>::clone(&verifier);
@@ -212,13 +214,13 @@ impl TlsConfigs {
 }
 
 /// Builds a client that trusts `roots` and has no certificate. Only tests use it.
-pub fn joining(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn joining_client_config(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
     anonymous_client(PeerVerifier::new(roots, Arc::default())?)
 }
 
 /// Builds a client that accepts any server. Use it only to fetch the root certificate, which is
 /// then checked against the token's digest.
-pub fn first_contact() -> Result<Arc<ClientConfig>, TlsError> {
+pub fn first_contact_config() -> Result<Arc<ClientConfig>, TlsError> {
     anonymous_client(Arc::new(KeyOnlyVerifier))
 }
 
@@ -239,7 +241,7 @@ pub fn api_server_config(certificates: Arc<dyn ResolvesServerCert>) -> Arc<Serve
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider supports TLS 1.3")
-        .with_client_cert_verifier(Arc::new(AnyKey))
+        .with_client_cert_verifier(Arc::new(AnyClientVerifier))
         .with_cert_resolver(certificates);
     // A resumed session would skip the proof of key possession.
     config.send_tls13_tickets = 0;
@@ -303,8 +305,11 @@ mod tests {
             None,
             "the server is a different node"
         );
-        assert_eq!(handshake(&tls, joining(&node.roots).unwrap(), "swarm-ca").await, Some(false));
-        assert_eq!(handshake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(
+            handshake(&tls, joining_client_config(&node.roots).unwrap(), "swarm-ca").await,
+            Some(false)
+        );
+        assert_eq!(handshake(&tls, first_contact_config().unwrap(), "swarm-ca").await, Some(false));
     }
 
     // Covers case C42 in docs/attacks.md.
@@ -317,10 +322,13 @@ mod tests {
             None,
             "not even under its own name"
         );
-        assert_eq!(handshake(&tls, joining(&worker.roots).unwrap(), "node1").await, None);
+        assert_eq!(
+            handshake(&tls, joining_client_config(&worker.roots).unwrap(), "node1").await,
+            None
+        );
         for name in ["swarm-ca", "swarm-manager"] {
             assert_eq!(
-                handshake(&tls, joining(&worker.roots).unwrap(), name).await,
+                handshake(&tls, joining_client_config(&worker.roots).unwrap(), name).await,
                 None,
                 "{name}"
             );
@@ -333,7 +341,10 @@ mod tests {
         let foreign = credentials("node1");
         let foreign_tls = Tls::new(&foreign).unwrap();
         assert_eq!(handshake(&local, foreign_tls.client(), "node1").await, None);
-        assert_eq!(handshake(&local, joining(&foreign.roots).unwrap(), "swarm-ca").await, None);
+        assert_eq!(
+            handshake(&local, joining_client_config(&foreign.roots).unwrap(), "swarm-ca").await,
+            None
+        );
     }
 
     #[tokio::test]
@@ -341,7 +352,10 @@ mod tests {
         let tls = Tls::new(&credentials("node1")).unwrap();
         let next = credentials("node1");
         tls.replace_credentials(&next).unwrap();
-        assert_eq!(handshake(&tls, joining(&next.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(
+            handshake(&tls, joining_client_config(&next.roots).unwrap(), "swarm-ca").await,
+            Some(false)
+        );
         assert_eq!(tls.roots().as_ref(), next.roots);
     }
 
@@ -350,6 +364,6 @@ mod tests {
         let node = credentials("node1");
         let broken = Credentials { chain: "no".into(), key: node.key.clone(), roots: node.roots };
         assert!(matches!(Tls::new(&broken), Err(TlsError::Pem)));
-        assert!(matches!(joining("no root"), Err(TlsError::Pem)));
+        assert!(matches!(joining_client_config("no root"), Err(TlsError::Pem)));
     }
 }

@@ -42,12 +42,12 @@ impl PeerTls {
     pub(super) fn new(key: &[u8]) -> Result<Self, Error> {
         let key = PrivatePkcs8KeyDer::from(key.to_vec()).into();
         let key = provider().key_provider.load_private_key(key)?;
-        let public = key.public_key().ok_or_else(|| Error::General("no public key".into()))?;
-        let public = CertificateDer::from(public.to_vec());
-        let certified_key = Arc::new(CertifiedKey::new(vec![public], key));
+        let public_key = key.public_key().ok_or_else(|| Error::General("no public key".into()))?;
+        let public_key = CertificateDer::from(public_key.to_vec());
+        let certified_key = Arc::new(CertifiedKey::new(vec![public_key], key));
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(Arc::new(RawKey))
+            .with_client_cert_verifier(Arc::new(RawKeyVerifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(
                 &certified_key,
             ))));
@@ -58,7 +58,7 @@ impl PeerTls {
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(RawKey))
+            .with_custom_certificate_verifier(Arc::new(RawKeyVerifier))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
                 certified_key,
             )));
@@ -77,7 +77,7 @@ pub fn proven_key(session: &CommonState) -> io::Result<KeyPin> {
 
 /// A verifier that only checks possession of the key.
 #[derive(Debug)]
-struct RawKey;
+struct RawKeyVerifier;
 
 macro_rules! verifies_raw_keys {
     () => {
@@ -110,7 +110,7 @@ macro_rules! verifies_raw_keys {
     };
 }
 
-impl ServerCertVerifier for RawKey {
+impl ServerCertVerifier for RawKeyVerifier {
     fn verify_server_cert(
         &self,
         _key: &CertificateDer<'_>,
@@ -125,7 +125,7 @@ impl ServerCertVerifier for RawKey {
     verifies_raw_keys!();
 }
 
-impl ClientCertVerifier for RawKey {
+impl ClientCertVerifier for RawKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

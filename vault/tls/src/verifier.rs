@@ -24,12 +24,12 @@ use super::{TlsError, certificates};
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     roots: String,
-    rules: Arc<Rules>,
+    rules: Arc<VerifierSettings>,
 }
 
 /// The settings that all of a node's verifiers share.
 #[derive(Debug, Default)]
-pub(super) struct Rules {
+pub(super) struct VerifierSettings {
     /// The keys of root CAs that are no longer trusted.
     pub denied: RwLock<Vec<KeyDigest>>,
     /// The seconds to add to this machine's clock, if it is known to be wrong.
@@ -37,7 +37,7 @@ pub(super) struct Rules {
 }
 
 impl PeerVerifier {
-    pub(super) fn new(roots: &str, rules: Arc<Rules>) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn new(roots: &str, rules: Arc<VerifierSettings>) -> Result<Arc<Self>, TlsError> {
         // Report invalid roots now rather than in every handshake.
         certificates(roots)?;
         Ok(Arc::new(Self { roots: roots.to_owned(), rules }))
@@ -143,7 +143,7 @@ impl ServerCertVerifier for PinnedKeyVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let verified =
             self.verifier.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
-        let claim = Claim::of(end_entity).map_err(certificate_error)?;
+        let claim = Claim::from_der(end_entity).map_err(certificate_error)?;
         if self.keys.contains(&claim.key) {
             Ok(verified)
         } else {
@@ -209,7 +209,9 @@ impl ClientCertVerifier for KeyOnlyVerifier {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Claim::of(end_entity).map(|_| ClientCertVerified::assertion()).map_err(certificate_error)
+        Claim::from_der(end_entity)
+            .map(|_| ClientCertVerified::assertion())
+            .map_err(certificate_error)
     }
 
     proves_by_tls13!();
@@ -218,9 +220,9 @@ impl ClientCertVerifier for KeyOnlyVerifier {
 /// A verifier that accepts any client that has its certificate's key. The client is identified
 /// after the handshake.
 #[derive(Debug)]
-pub(super) struct AnyKey;
+pub(super) struct AnyClientVerifier;
 
-impl ClientCertVerifier for AnyKey {
+impl ClientCertVerifier for AnyClientVerifier {
     /// Admits clients without a certificate, which can only reach the public paths.
     fn client_auth_mandatory(&self) -> bool {
         false

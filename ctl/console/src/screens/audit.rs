@@ -55,7 +55,7 @@ impl Records {
         query.limit = u32::from(size) + u32::from(filters.skip) + 1;
         let mut records = Box::pin(cluster.call(|channel| Self::receive(channel, query))).await?;
         records.rows.retain(|record| record.at >= since);
-        records.older = filters.cut_page(&mut records.rows, size.into());
+        records.older = filters.trim_to_page(&mut records.rows, size.into());
         if let omitted @ 1.. = records.notices.len().saturating_sub(NOTICES_SHOWN) {
             records.notices.truncate(NOTICES_SHOWN);
             records.notices.push(format!("and {omitted} more; to see them all, run coffer audit"));
@@ -112,14 +112,18 @@ impl HtmlSafe for History {}
 impl History {
     pub(crate) async fn load(cluster: &Cluster, kind: &str, name: &str) -> Self {
         let records =
-            tokio::time::timeout(HISTORY_TIMEOUT, Self::latest(cluster, kind, name)).await;
+            tokio::time::timeout(HISTORY_TIMEOUT, Self::fetch_latest(cluster, kind, name)).await;
         let message = "A manager is slow to respond. Open the audit log to wait for it.";
         let records = records.unwrap_or_else(|_| Err(Status::deadline_exceeded(message).into()));
         Self { now: cluster.now(), link: url("audit", &[("object", name)]), found: records }
     }
 
     /// Queries the two logs separately, so that frequent reads cannot hide the last change.
-    async fn latest(cluster: &Cluster, kind: &str, name: &str) -> Result<Records, ConsoleError> {
+    async fn fetch_latest(
+        cluster: &Cluster,
+        kind: &str,
+        name: &str,
+    ) -> Result<Records, ConsoleError> {
         let [changes, reads] = ["changes", "reads"].map(|log| async move {
             let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
             let filters = Filters { object, call, log, ..Filters::default() };

@@ -113,7 +113,7 @@ impl CertificateRow {
             percent_left: remaining_secs.saturating_mul(100).div_ceil(lifetime_secs).min(100),
             tone,
             status,
-            fix: entry.needs_attention.then(|| fix(entry)),
+            fix: entry.needs_attention.then(|| suggested_fix(entry)),
         }
     }
 }
@@ -158,7 +158,7 @@ fn source(entry: &v1::TimelineEntry) -> String {
     }
 }
 
-fn fix(entry: &v1::TimelineEntry) -> String {
+fn suggested_fix(entry: &v1::TimelineEntry) -> String {
     match holder(entry) {
         (kind @ ("secret" | "config"), name) => {
             format!("coffer {kind} rotate {} FILE", quoted(name))

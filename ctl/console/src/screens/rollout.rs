@@ -33,7 +33,9 @@ pub(super) async fn load(
     name: &str,
 ) -> Result<v1::Rollout, ConsoleError> {
     Box::pin(
-        cluster.call(|channel| async move { first(open(channel, is_config, name).await?).await }),
+        cluster.call(|channel| async move {
+            first_message(open(channel, is_config, name).await?).await
+        }),
     )
     .await
 }
@@ -49,7 +51,9 @@ async fn open(
 }
 
 /// Returns the first message of a stream, and closes the stream.
-pub(super) async fn first<T>(stream: Response<Streaming<T>>) -> Result<Response<T>, Status> {
+pub(super) async fn first_message<T>(
+    stream: Response<Streaming<T>>,
+) -> Result<Response<T>, Status> {
     let message = stream.into_inner().message().await?.map(Response::new);
     message.ok_or_else(|| Status::unavailable("the manager closed the stream: try again"))
 }
@@ -67,7 +71,7 @@ pub(super) struct Panel {
     notices: Vec<Notice>,
     rows: Vec<Row>,
     unlisted: u64,
-    legend: BTreeSet<Look>,
+    legend: BTreeSet<BlockStyle>,
 }
 
 impl HtmlSafe for Panel {}
@@ -92,14 +96,14 @@ struct Row {
 }
 
 struct Block {
-    look: Look,
+    look: BlockStyle,
     version: u32,
     description: String,
 }
 
 /// The appearance of a block. Each has its own shape or mark as well as its own color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Look {
+enum BlockStyle {
     Reached,
     Canary,
     Waiting,
@@ -119,7 +123,7 @@ impl Panel {
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
         let (tone, status) = match tally {
             _ if is_canary => (Tone::Info, "Canary running"),
-            _ if legend.contains(&Look::Blocked) => (Tone::Bad, "Needs attention"),
+            _ if legend.contains(&BlockStyle::Blocked) => (Tone::Bad, "Needs attention"),
             RolloutTally { lagging: 1.., .. } => (Tone::Warn, "In progress"),
             RolloutTally { missing: 1.., .. } => (Tone::Warn, "Tasks missing"),
             _ if value.is_some_and(|value| !value.blind_spots.is_empty()) => {
@@ -161,7 +165,7 @@ impl Row {
         let tally = group.tally.unwrap_or_default();
         let listed_count = u64::try_from(group.recipients.len()).unwrap_or(u64::MAX);
         let to_block = |recipient: &RolloutRecipient| Block {
-            look: Look::of(recipient, target),
+            look: BlockStyle::of(recipient, target),
             version: recipient.held,
             description: description(recipient),
         };
@@ -177,7 +181,7 @@ impl Row {
     }
 }
 
-impl Look {
+impl BlockStyle {
     fn of(recipient: &RolloutRecipient, target: u32) -> Self {
         match recipient.state() {
             RecipientState::Blocked => Self::Blocked,

@@ -36,7 +36,7 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
         let task = if has_several_tasks {
             "several tasks".to_owned()
         } else {
-            format!("task {}", short(&open.task))
+            format!("task {}", shorten_id(&open.task))
         };
         let actor = if open.reader.is_empty() { format!("by {task} ") } else { String::new() };
         notes.extend([
@@ -65,14 +65,14 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
     notes
 }
 
-fn short(id: &str) -> String {
+fn shorten_id(id: &str) -> String {
     id.chars().take(SHORT_ID).collect()
 }
 
 pub fn host(record: &AuditRecord) -> String {
     match record.hostname.as_str() {
         "" if record.source == "self" => "this node".to_owned(),
-        "" => short(if record.open.is_some() { &record.source } else { &record.node }),
+        "" => shorten_id(if record.open.is_some() { &record.source } else { &record.node }),
         name => name.to_owned(),
     }
 }
@@ -94,7 +94,9 @@ fn identity(record: &AuditRecord) -> String {
     let is_root =
         record.uid == 0 && !is_remote(record) && !has_no_caller(record) && record.open.is_none();
     match (record.identity.as_str(), service(record)) {
-        (_, Some(service)) if service.name.is_empty() => format!("service/{}", short(&service.id)),
+        (_, Some(service)) if service.name.is_empty() => {
+            format!("service/{}", shorten_id(&service.id))
+        }
         (_, Some(service)) => format!("service/{}", service.name),
         ("", None) if is_root && record.node.is_empty() => "root".to_owned(),
         ("", None) if is_root => format!("root@{}", host(record)),

@@ -6,22 +6,25 @@ use crate::client::Binding;
 use crate::human;
 
 /// Formats a binding as `developer over shop-*`, followed by its expiry if it has one.
-pub(super) fn role_over_names(binding: &Binding) -> String {
+pub(super) fn format_binding(binding: &Binding) -> String {
     let Binding { role, names, until, .. } = binding;
     match *until {
         0 => format!("{role} over {names}"),
-        until => format!("{role} over {names} until {}", human::to_the_second(until)),
+        until => format!("{role} over {names} until {}", human::rfc3339_seconds(until)),
     }
 }
 
 /// Formats an expiry for a table cell.
 pub(super) fn expiry_cell(until: i64) -> String {
-    if until == 0 { "never".to_owned() } else { human::to_the_second(until) }
+    if until == 0 { "never".to_owned() } else { human::rfc3339_seconds(until) }
 }
 
 /// Returns the UTC date of a timestamp, or `None` for 0.
 pub(super) fn day(time: i64) -> Option<String> {
-    human::to_the_second(time).split_once('T').filter(|_| time != 0).map(|(day, _)| day.to_owned())
+    human::rfc3339_seconds(time)
+        .split_once('T')
+        .filter(|_| time != 0)
+        .map(|(day, _)| day.to_owned())
 }
 
 /// Converts an expiry to JSON, using `null` for no expiry.
@@ -30,7 +33,7 @@ pub(super) fn expiry_field(until: i64) -> Value {
 }
 
 /// Converts bindings to JSON.
-pub(super) fn fields(bindings: &[Binding]) -> Value {
+pub(super) fn bindings_to_json(bindings: &[Binding]) -> Value {
     let to_json = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": expiry_field(*until)});
     bindings.iter().map(to_json).collect()
 }

@@ -9,17 +9,19 @@ use crate::client::{Effect, Sample};
 use crate::human;
 
 /// Formats an effect, such as `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.
-pub(super) fn sentence(effect: &Effect) -> String {
+pub(super) fn format_effect(effect: &Effect) -> String {
     let subjects = effect.subjects.clone().unwrap_or_default();
     let verb = if effect.is_gain { "gain" } else { "lose" };
     let suffix = if subjects.count == 1 { "s" } else { "" };
     let from = match effect.from {
         None => String::new(),
         Some(0) => " once a broader binding expires".to_owned(),
-        Some(from) => format!(" from {}", human::to_the_second(from)),
+        Some(from) => format!(" from {}", human::rfc3339_seconds(from)),
     };
     let until = match effect.until {
-        until if until != 0 && effect.is_gain => format!(" until {}", human::to_the_second(until)),
+        until if until != 0 && effect.is_gain => {
+            format!(" until {}", human::rfc3339_seconds(until))
+        }
         _ => String::new(),
     };
     format!(
@@ -43,7 +45,7 @@ pub(super) fn rotation_line(effect: &Effect) -> Option<String> {
 }
 
 /// Converts effects to JSON.
-pub(super) fn fields(effects: &[Effect]) -> Value {
+pub(super) fn effects_to_json(effects: &[Effect]) -> Value {
     let sample_json = |sample: &Sample| json!({"First": sample.first, "Count": sample.count, "CountTruncated": sample.is_truncated});
     let effect_json = |effect: &Effect| {
         json!({
@@ -78,7 +80,7 @@ mod tests {
             until: 2 * human::NS_PER_SEC,
             ..Effect::default()
         };
-        assert_eq!(sentence(&loss), "ann loses read on audit");
+        assert_eq!(format_effect(&loss), "ann loses read on audit");
         let gain = Effect {
             is_gain: true,
             subjects: sample("ann", 3, false),
@@ -90,7 +92,7 @@ mod tests {
             ..loss
         };
         assert_eq!(
-            sentence(&gain),
+            format_effect(&gain),
             "ann and 2 more gain read on secret/a-* except a-x from 1970-01-01T00:00:01Z \
              until 1970-01-01T00:00:02Z (today: a-y and over 999 more)"
         );

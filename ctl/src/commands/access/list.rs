@@ -47,7 +47,7 @@ pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
 }
 
 fn subject_row(subject: &Subject, now_ns: i64) -> Row {
-    let bindings: Vec<_> = subject.bindings.iter().map(display::role_over_names).collect();
+    let bindings: Vec<_> = subject.bindings.iter().map(display::format_binding).collect();
     let cells = vec![
         subject.name.clone(),
         kind(subject).to_owned(),
@@ -81,7 +81,7 @@ pub(super) async fn inspect(
         }
     }
     out::text(format.render(documents)?)?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 fn document(subject: &Subject, subjects: &[Subject]) -> Value {
@@ -90,7 +90,7 @@ fn document(subject: &Subject, subjects: &[Subject]) -> Value {
         "ID": subject.id,
         "Name": subject.name,
         "Type": kind(subject),
-        "Bindings": display::fields(&subject.bindings),
+        "Bindings": display::bindings_to_json(&subject.bindings),
         "Groups": subject.groups,
         "Members": members.map(|member| member.name.as_str()).collect::<Vec<_>>(),
         "Logins": subject.logins,

@@ -38,7 +38,7 @@ pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failu
         PolicyCommand::Plan { exit_code, format, file } => {
             let format = LineFormat::parse(format.as_deref())?;
             let plan = plan(host, &PolicySource::read(&file.path)?).await?;
-            out::progress(format.render(&fields(&plan), || format_plan(&plan))?)?;
+            out::progress(format.render(&plan_to_json(&plan), || format_plan(&plan))?)?;
             if exit_code && !plan.changes.is_empty() {
                 Err(Failure::silent(CODE_DIFFERS))
             } else {
@@ -77,7 +77,7 @@ impl PolicySource {
     }
 
     /// Runs this file's tests against `policy`, and returns one line per failure.
-    fn failures_under(&self, policy: &Self) -> Vec<String> {
+    fn run_tests_against(&self, policy: &Self) -> Vec<String> {
         let now = Timestamp::from_nanos(clock::now_ns().unsigned_abs());
         let with_file_name = |error: LineError| format!("{}: {error}", self.name);
         policy.file.failures(&self.file, now).into_iter().map(with_file_name).collect()
@@ -90,7 +90,7 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
         return Ok(out::line(json!({ "Scope": scope, "Statements": lines }))?);
     }
     let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<Vec<_>, _>>()?;
-    let scope = scope.iter().map(|names| format!("scope {}", names.word()));
+    let scope = scope.iter().map(|names| format!("scope {}", names.to_quoted_word()));
     Ok(scope.chain(lines).try_for_each(out::line)?)
 }
 
@@ -109,7 +109,7 @@ fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failu
             "there is nothing to test. Add lines such as: can alice read secret/shop-db",
         ));
     }
-    let failures: Vec<_> = sources().flat_map(|source| source.failures_under(policy)).collect();
+    let failures: Vec<_> = sources().flat_map(|source| source.run_tests_against(policy)).collect();
     failures.iter().try_for_each(out::progress)?;
     out::progress(format_args!("{} passed, {} failed.", total - failures.len(), failures.len()))?;
     if failures.is_empty() { Ok(()) } else { Err(Failure::silent(CODE_DIFFERS)) }
@@ -118,7 +118,7 @@ fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failu
 /// Runs the tests in a policy file and, if they pass, asks the managers what applying the file
 /// would change.
 async fn plan(host: &Host, source: &PolicySource) -> Result<PolicyPlan, Failure> {
-    let failures = source.failures_under(source);
+    let failures = source.run_tests_against(source);
     if !failures.is_empty() {
         return Err(Failure::new(failures.join("\n")));
     }
@@ -181,7 +181,7 @@ fn stale_plan_error() -> Failure {
 fn format_plan(plan: &PolicyPlan) -> String {
     let mut parts = Vec::new();
     if !plan.changes.is_empty() {
-        let mut effects: Vec<_> = plan.effects.iter().map(effects::sentence).collect();
+        let mut effects: Vec<_> = plan.effects.iter().map(effects::format_effect).collect();
         if plan.has_more_effects {
             effects.push("... and more".to_owned());
         }
@@ -215,13 +215,13 @@ fn summary(plan: &PolicyPlan) -> String {
     format!("{changes}, {removals} removing access. Index: {}", plan.index)
 }
 
-fn fields(plan: &PolicyPlan) -> Value {
+fn plan_to_json(plan: &PolicyPlan) -> Value {
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let change_json = |change: &FactChange| json!({"Before": non_empty(&change.before), "After": non_empty(&change.after), "ReducesAccess": change.reduces_access});
     json!({
         "Index": plan.index,
         "Changes": plan.changes.iter().map(change_json).collect::<Value>(),
-        "Effects": effects::fields(&plan.effects),
+        "Effects": effects::effects_to_json(&plan.effects),
         "MoreEffects": plan.has_more_effects,
         "Notes": plan.notes,
         "Refusal": non_empty(&plan.refusal),

@@ -56,7 +56,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
         )
     } else {
         let approver_list = approvers.join(", ");
-        let until = human::to_the_second(request.until);
+        let until = human::rfc3339_seconds(request.until);
         format!(
             "The request expires at {until} and can be approved by: {approver_list}. Send them:\n\n    coffer access approve {}",
             request.id
@@ -92,7 +92,7 @@ fn row(request: &AccessRequest) -> Row {
         request.status.clone(),
         request.reason.clone(),
         request.closed_by.clone(),
-        human::to_the_second(request.until),
+        human::rfc3339_seconds(request.until),
         additions_text,
     ];
     Row { cells, labels: Labels::new(), mark: "" }
@@ -122,7 +122,7 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     Ok(out::line(format_args!(
         "{} is now {}.",
         binding.subject,
-        display::role_over_names(&binding)
+        display::format_binding(&binding)
     ))?)
 }
 

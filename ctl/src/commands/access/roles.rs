@@ -45,7 +45,7 @@ pub(super) fn show(format: JsonArgs) -> std::io::Result<()> {
 
 fn to_json(role: Role) -> Value {
     let rights = Kind::ALL.iter().map(|kind| {
-        let verbs = Verb::ALL.iter().filter(|verb| role.has(**verb, *kind));
+        let verbs = Verb::ALL.iter().filter(|verb| role.allows(**verb, *kind));
         (kind.as_str(), verbs.map(|verb| verb.as_str()).collect::<Value>())
     });
     json!({ "Role": role.to_string(), "Rights": rights.collect::<Value>() })
@@ -61,6 +61,6 @@ fn cell(role: Role, kind: Kind) -> String {
         Verb::Register => "g",
     };
     let verbs: Vec<_> =
-        Verb::ALL.iter().filter(|verb| role.has(**verb, kind)).map(abbreviate).collect();
+        Verb::ALL.iter().filter(|verb| role.allows(**verb, kind)).map(abbreviate).collect();
     if verbs.is_empty() { "-".to_owned() } else { verbs.join(" ") }
 }

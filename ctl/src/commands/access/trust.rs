@@ -81,7 +81,7 @@ async fn add(
     // Ignore errors from this dry run. A new token can be shown only once, and failing now would
     // lose it.
     let reach = client.grant(&binding, true).await.as_ref().map(match_summary).unwrap_or_default();
-    let summary = format!("{name} is {}. {reach}", display::role_over_names(&binding));
+    let summary = format!("{name} is {}. {reach}", display::format_binding(&binding));
     Ok((added, [summary].into_iter().chain(shared_note).collect::<Vec<_>>().join("\n")))
 }
 
@@ -91,7 +91,7 @@ fn shared_rights(subject: &Subject) -> String {
     let logins = subject.logins.iter().map(|login| format!("logs in with {login}"));
     let tokens = subject.tokens.iter().map(|token| format!("logs in with token {}", token.id));
     let roles =
-        subject.bindings.iter().map(|binding| format!("is {}", display::role_over_names(binding)));
+        subject.bindings.iter().map(|binding| format!("is {}", display::format_binding(binding)));
     let groups = subject.groups.iter().map(|group| format!("is in the group {group}"));
     let name = &subject.name;
     let first =
@@ -103,7 +103,7 @@ fn shared_rights(subject: &Subject) -> String {
 
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
-    let until = super::expiry(host, args.end).await?.unwrap_or(0);
+    let until = super::resolve_expiry(host, args.end).await?.unwrap_or(0);
     let (added, rights) =
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
@@ -124,7 +124,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         None => "",
     };
     let command = match role {
-        Some(role) if !role.has(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
+        Some(role) if !role.allows(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
         Some(_) | None => {
             format!("coffer exec --secret VALUE={} -- ./your-command", quoted(secret))
         }
@@ -175,8 +175,9 @@ fn job_instructions(
 async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
     // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
     // like any other expiry that is too far away.
-    let until =
-        super::expiry(host, args.end).await?.map_or(0, |end| if end == 0 { i64::MAX } else { end });
+    let until = super::resolve_expiry(host, args.end)
+        .await?
+        .map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, method).await?;
@@ -200,7 +201,7 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     Ok(out::line(format_args!(
         "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\n{usage}\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{rights}",
         secret.as_str(),
-        human::to_the_second(token.until),
+        human::rfc3339_seconds(token.until),
         token.id
     ))?)
 }
@@ -215,7 +216,7 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let to_row = |(identity, token): (String, AccessToken)| {
         let suffix = if token.until <= clock::now_ns() { " (expired)" } else { "" };
-        let expires = format!("{}{suffix}", human::to_the_second(token.until));
+        let expires = format!("{}{suffix}", human::rfc3339_seconds(token.until));
         let from =
             if token.from.is_empty() { "anywhere".to_owned() } else { token.from.join(", ") };
         let last_used = display::day(token.used_at).unwrap_or_else(|| "never".to_owned());
@@ -250,5 +251,5 @@ async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
             .await?;
         out::progress(id)?;
     }
-    exit::all(missing)
+    exit::combine_errors(missing)
 }

@@ -23,7 +23,9 @@ pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Fa
     let format = LineFormat::parse(format)?;
     let caller = Client::connect(host).await?.who_am_i().await?;
     let context = host.context().map_or(LOCAL, |context| context.name.as_str());
-    Ok(out::line(format.render(&fields(&caller, context), || format_caller(&caller, context))?)?)
+    Ok(out::line(
+        format.render(&caller_to_json(&caller, context), || format_caller(&caller, context))?,
+    )?)
 }
 
 fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
@@ -63,14 +65,14 @@ fn rights(caller: &WhoAmIResponse) -> Vec<String> {
     if caller.bindings.is_empty() {
         return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
     }
-    let lines = caller.bindings.iter().map(|binding| match display::role_over_names(binding) {
+    let lines = caller.bindings.iter().map(|binding| match display::format_binding(binding) {
         description if binding.subject == caller.identity => description,
         description => format!("{description}, via group {}", binding.subject),
     });
     lines.collect()
 }
 
-fn fields(caller: &WhoAmIResponse, context: &str) -> Value {
+fn caller_to_json(caller: &WhoAmIResponse, context: &str) -> Value {
     let limits = caller.limits.iter().map(|limit| {
         json!({"Operation": limit.operation, "Remaining": limit.remaining, "Burst": limit.burst, "IntervalSeconds": limit.every_secs})
     });
@@ -82,7 +84,7 @@ fn fields(caller: &WhoAmIResponse, context: &str) -> Value {
         "Root": caller.is_root,
         "Suspended": caller.is_suspended,
         "Groups": caller.groups,
-        "Bindings": display::fields(&caller.bindings),
+        "Bindings": display::bindings_to_json(&caller.bindings),
         "Limits": limits.collect::<Vec<_>>(),
         "SessionUntil": display::expiry_field(caller.session_until),
         "IdentityUntil": display::expiry_field(caller.identity_until),
@@ -123,7 +125,7 @@ fn explanation(
 ) -> String {
     match (&response.binding, response.allowed) {
         (Some(binding), true) => {
-            return format!("{} is {}.", binding.subject, display::role_over_names(binding));
+            return format!("{} is {}.", binding.subject, display::format_binding(binding));
         }
         (None, true) => return "Root on a manager always has full access.".to_owned(),
         (_, false) => {}

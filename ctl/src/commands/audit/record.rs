@@ -9,10 +9,10 @@ use crate::client::audit::AuditRecord;
 use crate::human;
 use crate::page::{Page, Tone, wrap};
 
-pub(super) fn header(mut page: Page) -> Page {
+pub(super) fn append_header(mut page: Page) -> Page {
     let text = match page.width() {
         Some(_) => narrow_columns("TIME (UTC)", "WHO", "CALL") + "OBJECTS",
-        None => in_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"]),
+        None => format_columns(["TIME", "WHO", "UID", "PID", "CALL", "OUTCOME", "OBJECTS"]),
     };
     page.line(Tone::Heading, &text);
     page
@@ -21,13 +21,13 @@ pub(super) fn header(mut page: Page) -> Page {
 /// Appends a record to `page`. When writing to a pipe, the record is one long line. On a terminal,
 /// it is a short line followed by details, which are indented so that they cannot be mistaken for
 /// other records.
-pub(super) fn row(mut page: Page, record: &AuditRecord) -> Page {
+pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
     const INDENT: &str = "    ";
     let Some(width) = page.width() else {
-        page.line(Tone::Plain, &plain(record));
+        page.line(Tone::Plain, &format_plain(record));
         return page;
     };
-    let time = human::to_the_second(record.at).replace('T', " ").replace('Z', "");
+    let time = human::rfc3339_seconds(record.at).replace('T', " ").replace('Z', "");
     let caller = who(record);
     let call = record.call.rsplit('.').next().unwrap_or_default();
     let line = narrow_columns(&time, &caller, call) + &objects(record, ",");
@@ -55,13 +55,13 @@ fn narrow_columns(time: &str, who: &str, call: &str) -> String {
 
 /// Formats one row. The column widths are fixed and sized for typical values, because records are
 /// printed as they arrive.
-fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
+fn format_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
     format!(
         "{time:<30}   {who:<17}   {uid:<10}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}"
     )
 }
 
-fn plain(record: &AuditRecord) -> String {
+fn format_plain(record: &AuditRecord) -> String {
     let [uid, pid] = match (record.uid, record.pid) {
         _ if has_no_caller(record) => ["-", "-"].map(str::to_owned),
         _ if is_remote(record) => ["remote", "-"].map(str::to_owned),
@@ -77,7 +77,7 @@ fn plain(record: &AuditRecord) -> String {
     rest.retain(|text| !text.is_empty());
     let time = human::rfc3339_fixed(record.at);
     let call = record.call.trim_start_matches("/coffer.v1.");
-    in_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
+    format_columns([&time, &who(record), &uid, &pid, call, &outcome(record), &rest.join("   ")])
 }
 
 pub(super) fn fields(record: &AuditRecord) -> Value {
@@ -182,7 +182,7 @@ mod tests {
                 "service/web 0 several open PermissionDenied db@3 70 times by task tttttttttttt on one /bin/cat",
             ),
         ] {
-            let line = plain(&record);
+            let line = format_plain(&record);
             assert_eq!(line.split_whitespace().skip(1).collect::<Vec<_>>().join(" "), expected);
             assert_eq!(
                 fields(&record)["UID"].is_null(),

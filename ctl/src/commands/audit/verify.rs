@@ -34,11 +34,11 @@ pub(super) async fn verify(
             "Log": log.log,
             "First": log.first,
             "Last": log.last,
-            "Records": records(log),
+            "Records": record_count(log),
             "Dropped": log.first.saturating_sub(1),
             "Intact": log.is_intact,
         });
-        out::line(format.render(&fields, || out::printable(&plain(log)))?)?;
+        out::line(format.render(&fields, || out::printable(&format_summary(log)))?)?;
     }
     for text in &response.past {
         out::error_line(format_args!("earlier: {}", out::printable(text)));
@@ -46,20 +46,20 @@ pub(super) async fn verify(
     fail_with(&response.problems)
 }
 
-fn records(log: &VerifiedLog) -> u64 {
+fn record_count(log: &VerifiedLog) -> u64 {
     log.last.saturating_add(1).saturating_sub(log.first.max(1))
 }
 
-fn plain(log: &VerifiedLog) -> String {
+fn format_summary(log: &VerifiedLog) -> String {
     let VerifiedLog { hostname, log: name, first, first_at, last, is_intact, .. } = log;
-    let retained = match records(log) {
+    let retained = match record_count(log) {
         0 => "0 records".to_owned(),
         1 => "1 record".to_owned(),
         count => format!("{count} records, {first} to {last}"),
     };
     let dropped = match first.saturating_sub(1) {
         0 => String::new(),
-        count if *first_at == 0 || records(log) == 0 => {
+        count if *first_at == 0 || record_count(log) == 0 => {
             format!("; {count} older records were dropped")
         }
         count => format!(
@@ -115,7 +115,7 @@ mod tests {
                 is_intact,
                 node: String::new(),
             };
-            assert_eq!(plain(&log), format!("one reads: {expected}"));
+            assert_eq!(format_summary(&log), format!("one reads: {expected}"));
         }
     }
 }

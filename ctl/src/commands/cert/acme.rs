@@ -4,7 +4,7 @@ use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::{plain_row, relative, timestamp};
+use super::{format_relative_time, plain_row, timestamp};
 use crate::args::cert::{AcmeCommand, CreateAcmeKeyArgs};
 use crate::client::Client;
 use crate::commands::for_each;
@@ -83,7 +83,7 @@ fn row(key: AcmeKey) -> Row {
         key.profile,
         key.names.join(", "),
         format!("{}/{}", key.uses, key.uses_max),
-        relative(key.expires_at),
+        format_relative_time(key.expires_at),
         key.creator,
         key.status,
         key.service,

@@ -11,7 +11,7 @@ use coffer_proto::v1::{CaCert, CertAuthorityStatus, CertRotation, CertRotationPh
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::{read_public, relative, timestamp};
+use super::{format_relative_time, read_public, timestamp};
 use crate::args::cert::{AuthorityArgs, AuthorityCommand, RotateAuthorityArgs};
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::ca::print_pem;
@@ -106,7 +106,8 @@ async fn import(
     detach: bool,
 ) -> Result<(), Failure> {
     let chain = String::from_utf8_lossy(&read_public(chain, CHAIN_BYTES_MAX)?).into_owned();
-    let key = key.map(|path| Plaintext::obtain(Class::Secret, "", Some(path))).transpose()?;
+    let key =
+        key.map(|path| Plaintext::read_or_prompt(Class::Secret, "", Some(path))).transpose()?;
     let status = client.import_cert_authority(chain, key).await?;
     out::progress("Imported the signing CA.")?;
     if status.phase() == Phase::None { Ok(()) } else { follow(client, status, detach).await }
@@ -168,7 +169,12 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
     }
     let mut rows = vec![["KIND", "STATUS", "EXPIRES", "SUBJECT"].map(String::from).to_vec()];
     rows.extend(status.cas.iter().map(|ca| {
-        vec![kind(ca).to_owned(), ca.state.clone(), relative(ca.expires_at), ca.subject.clone()]
+        vec![
+            kind(ca).to_owned(),
+            ca.state.clone(),
+            format_relative_time(ca.expires_at),
+            ca.subject.clone(),
+        ]
     }));
     let mut page = Page::for_stdout();
     table::append(&mut page, &rows);

@@ -7,7 +7,7 @@ use coffer_proto::v1::{Cert, SignCertRequest, SignCertResponse};
 
 use super::files::Destination;
 use super::records::CertDetails;
-use super::{read_public, relative, timestamp};
+use super::{format_relative_time, read_public, timestamp};
 use crate::args::JsonArgs;
 use crate::args::cert::{CertRequestArgs, IssueArgs};
 use crate::client::{CallError, Client};
@@ -20,7 +20,7 @@ pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
     let destination = Destination::prepare(&args.output, args.force)?;
     let generated = NewKey::generate(args.key, &random::source())?;
     let (cert, response) = request(host, generated.csr.into_bytes(), args.request).await?;
-    if Summary::of_pem(&response.chain).is_none_or(|leaf| leaf.key != generated.public.digest()) {
+    if Summary::from_pem(&response.chain).is_none_or(|leaf| leaf.key != generated.public.digest()) {
         return Err(CallError::InvalidResponse("the certificate's key differs".to_owned()).into());
     }
     destination.write(&response.chain, &generated.key.expose_pem(), &response.roots)?;
@@ -30,7 +30,8 @@ pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
     if args.format.is_json() {
         return print_json(cert, response);
     }
-    let expires = format!("{} ({})", timestamp(cert.expires_at), relative(cert.expires_at));
+    let expires =
+        format!("{} ({})", timestamp(cert.expires_at), format_relative_time(cert.expires_at));
     let files = args.output.join("{cert,key,both,ca}.pem");
     let mut page = Page::for_stdout();
     page.entry(Tone::Plain, "Serial:  ", &cert.serial);

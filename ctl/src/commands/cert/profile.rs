@@ -117,7 +117,7 @@ async fn inspect(client: &Client, format: Option<&str>, names: &[String]) -> Res
         }
     }
     out::text(format.render(objects)?)?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 fn find(profiles: &[CertProfile], name: &str) -> Result<CertProfile, ProfileError> {

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use coffer_proto::v1::{Cert, ListCertsRequest};
 use serde::Serialize;
 
-use super::{plain_row, relative, timestamp};
+use super::{format_relative_time, plain_row, timestamp};
 use crate::args::{FilterArgs, ListArgs};
 use crate::client::Client;
 use crate::commands::for_each;
@@ -96,7 +96,7 @@ pub(super) async fn inspect(
         for_each::find(serials, async |serial| client.inspect_cert(serial).await).await;
     let objects = certs.into_iter().map(CertDetails::from).map(serde_json::to_value);
     out::text(format.render(objects.collect::<Result<_, _>>()?)?)?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 pub(super) async fn revoke(
@@ -137,7 +137,7 @@ fn row(cert: Cert) -> Row {
         cert.names.join(", "),
         cert.holder,
         cert.profile,
-        relative(cert.expires_at),
+        format_relative_time(cert.expires_at),
         cert.status,
         cert.usage,
         timestamp(cert.issued_at),

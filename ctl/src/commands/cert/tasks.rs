@@ -7,7 +7,7 @@ use coffer_core::service::CertificateGrant;
 use coffer_proto::v1::{Task, TaskCert, TaskCertsResponse};
 use tokio::time::{Instant, sleep};
 
-use super::{plain_row, relative, timestamp};
+use super::{format_relative_time, plain_row, timestamp};
 use crate::args::ListArgs;
 use crate::client::{CallError, Client};
 use crate::exit::{self, Failure};
@@ -88,7 +88,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
             "{service} has no signal= or exec=. Restart it to load the certificate."
         ))?;
     }
-    exit::all(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
+    exit::combine_errors(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
         failure.with_note(format_args!("The nodes keep trying; see 'coffer cert ps {service}'."))
     })
 }
@@ -173,7 +173,7 @@ fn row(cert: TaskCert) -> Row {
         cert.task,
         cert.node,
         cert.target,
-        expiry.map(relative).unwrap_or_default(),
+        expiry.map(format_relative_time).unwrap_or_default(),
         status.to_owned(),
         cert.error,
         cert.task_id,

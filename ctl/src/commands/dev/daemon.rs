@@ -66,12 +66,12 @@ impl Daemon {
     }
 
     /// Waits until the daemon responds, and fails if it exits first.
-    pub(super) async fn ready(&mut self, host: &Host) -> Result<Client, DevError> {
+    pub(super) async fn wait_until_ready(&mut self, host: &Host) -> Result<Client, DevError> {
         let started = Instant::now();
         let mut last_error = None;
         while started.elapsed() < Duration::from_secs(START_SECS) {
             if let Some(status) = self.poll() {
-                return Err(self.died(status));
+                return Err(self.exit_error(status));
             }
             if host.path().exists() {
                 match connect_and_probe(host).await {
@@ -81,14 +81,14 @@ impl Daemon {
             }
             sleep(POLL_EVERY).await;
         }
-        Err(DevError::unready(START_SECS, last_error, self.last_lines()))
+        Err(DevError::not_ready(START_SECS, last_error, self.last_lines()))
     }
 
     /// Waits for the daemon to exit unexpectedly.
-    pub(super) async fn exited(&mut self) -> DevError {
+    pub(super) async fn wait_for_exit(&mut self) -> DevError {
         loop {
             if let Some(status) = self.poll() {
-                return self.died(status);
+                return self.exit_error(status);
             }
             sleep(POLL_EVERY).await;
         }
@@ -128,7 +128,7 @@ impl Daemon {
         self.child.wait().ok();
     }
 
-    fn died(&self, status: ExitStatus) -> DevError {
+    fn exit_error(&self, status: ExitStatus) -> DevError {
         DevError::Died { status: status.to_string(), last_lines: self.last_lines() }
     }
 

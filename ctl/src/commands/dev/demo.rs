@@ -71,7 +71,7 @@ const RELOAD: Milestone = Milestone {
 
 /// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
-    step("1. Create a cluster with this node as its first manager.", "coffer cluster init")?;
+    print_step("1. Create a cluster with this node as its first manager.", "coffer cluster init")?;
     let (response, _) =
         client.init(String::new(), false, false, &ClusterSettingsArgs::default()).await?;
     print_output(&format!(
@@ -83,8 +83,8 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let service_id = create_service(client, secret_id).await?;
 
     let command = format!("coffer service logs {SERVICE}");
-    step("4. Check the task's output. The file exists only inside the task.", &command)?;
-    print_log_lines(SERVICE, &output_until(client, &service_id, &FIRST_READ).await?)?;
+    print_step("4. Check the task's output. The file exists only inside the task.", &command)?;
+    print_log_lines(SERVICE, &wait_for_milestone(client, &service_id, &FIRST_READ).await?)?;
 
     if !has_fuse() {
         print_output(
@@ -96,8 +96,8 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     rotate_secret(client).await?;
 
     let command = format!("coffer service logs --tail 2 {SERVICE}");
-    step("6. The same task reads the new value, without a restart.", &command)?;
-    let lines = output_until(client, &service_id, &SECOND_READ).await?;
+    print_step("6. The same task reads the new value, without a restart.", &command)?;
+    let lines = wait_for_milestone(client, &service_id, &SECOND_READ).await?;
     let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
     let new_lines: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
     print_log_lines(SERVICE, &new_lines)?;
@@ -113,7 +113,7 @@ fn has_fuse() -> bool {
 async fn create_secret(client: &Client) -> Result<String, Failure> {
     let sample = format!("hello from coffer {}", random::hex::<4>());
     let command = format!("echo '{sample}' | coffer secret create {SECRET} -");
-    step("2. Create a secret. It is encrypted before it is stored.", &command)?;
+    print_step("2. Create a secret. It is encrypted before it is stored.", &command)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let ids = client.create_secrets(Class::Secret, vec![value], &CreateOptions::default()).await?;
     let id = ids.into_iter().next().expect("there is an ID for every secret");
@@ -124,7 +124,7 @@ async fn create_secret(client: &Client) -> Result<String, Failure> {
 async fn create_service(client: &Client, secret_id: String) -> Result<String, Failure> {
     let command =
         format!("coffer service create --name {SERVICE} --secret {SECRET} -- sh -c '{SCRIPT}'");
-    step(
+    print_step(
         "3. Start a service that prints the secret, and prints it again when it changes.",
         &command,
     )?;
@@ -136,17 +136,19 @@ async fn create_service(client: &Client, secret_id: String) -> Result<String, Fa
 async fn rotate_secret(client: &Client) -> Result<(), Failure> {
     let sample = format!("hello again from coffer {}", random::hex::<4>());
     let command = format!("echo '{sample}' | coffer secret rotate {SECRET} -");
-    step("5. Rotate the secret while the task is running.", &command)?;
+    print_step("5. Rotate the secret while the task is running.", &command)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let rotation = Rotation { is_active: true, ..Rotation::default() };
     let numbers = client.rotate_secrets(Class::Secret, vec![value], rotation).await?;
-    numbers.into_iter().try_for_each(|number| print_output(rotate::line(SECRET, number).trim_end()))
+    numbers
+        .into_iter()
+        .try_for_each(|number| print_output(rotate::format_result(SECRET, number).trim_end()))
 }
 
 async fn renew_certificate(client: &Client) -> Result<(), Failure> {
     let command =
         format!("coffer service create --name {TLS_SERVICE} --cert {CERT} -- sh -c '{TLS_SCRIPT}'");
-    step("7. Start a service with a TLS certificate from the cluster's CA.", &command)?;
+    print_step("7. Start a service with a TLS certificate from the cluster's CA.", &command)?;
     let task = TaskSpec {
         command: ["sh", "-c", TLS_SCRIPT].map(str::to_owned).into(),
         certificates: vec![cert_grant::parse(CERT)?],
@@ -155,18 +157,18 @@ async fn renew_certificate(client: &Client) -> Result<(), Failure> {
     let id =
         client.create_service(&ServiceSpec::of(ServiceName::parse(TLS_SERVICE)?, task)).await?;
     print_output(&id)?;
-    output_until(client, &id, &FIRST_LOAD).await?;
+    wait_for_milestone(client, &id, &FIRST_LOAD).await?;
 
     let command = format!("coffer cert renew {TLS_SERVICE}");
-    step("8. Renew the certificate now. Coffer also does this before it expires.", &command)?;
+    print_step("8. Renew the certificate now. Coffer also does this before it expires.", &command)?;
     client.renew_certs(TLS_SERVICE).await?;
 
     let command = format!("coffer service logs {TLS_SERVICE}");
-    step("9. The same task gets new files and a signal, without a restart.", &command)?;
-    print_log_lines(TLS_SERVICE, &output_until(client, &id, &RELOAD).await?)
+    print_step("9. The same task gets new files and a signal, without a restart.", &command)?;
+    print_log_lines(TLS_SERVICE, &wait_for_milestone(client, &id, &RELOAD).await?)
 }
 
-fn step(description: &str, command: &str) -> Result<(), Failure> {
+fn print_step(description: &str, command: &str) -> Result<(), Failure> {
     out::line(description)?;
     Ok(out::line(format_args!("   $ {command}"))?)
 }
@@ -195,14 +197,14 @@ fn spec(secret_id: &str) -> Result<ServiceSpec, Failure> {
 }
 
 /// Waits until the task reaches `milestone`, and returns an error if it fails first.
-async fn output_until(
+async fn wait_for_milestone(
     client: &Client,
     service_id: &str,
     milestone: &Milestone,
 ) -> Result<Vec<LogsChunk>, Failure> {
     let started = Instant::now();
     loop {
-        let lines = lines_of(client, service_id).await?;
+        let lines = fetch_log_lines(client, service_id).await?;
         if lines.iter().any(|line| line.line == milestone.line.as_bytes()) {
             return Ok(lines);
         }
@@ -220,7 +222,7 @@ async fn output_until(
     }
 }
 
-async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogsChunk>, CallError> {
+async fn fetch_log_lines(client: &Client, service_id: &str) -> Result<Vec<LogsChunk>, CallError> {
     let mut logs = client.logs(service_id, false, None, 0).await?;
     let mut lines = Vec::new();
     while let Some(line) = logs.next().await? {

@@ -66,10 +66,12 @@ impl Drop for DevDir {
 /// owned it, that user could replace the directory that we create in it.
 fn parent() -> PathBuf {
     let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    runtime_dir.filter(|path| path.is_absolute() && is_ours(path)).unwrap_or_else(|| "/tmp".into())
+    runtime_dir
+        .filter(|path| path.is_absolute() && is_owned_by_user(path))
+        .unwrap_or_else(|| "/tmp".into())
 }
 
-fn is_ours(path: &Path) -> bool {
+fn is_owned_by_user(path: &Path) -> bool {
     let if_directory =
         |metadata: io::Result<fs::Metadata>| metadata.ok().filter(|metadata| metadata.is_dir());
     if_directory(fs::metadata(path))

@@ -29,7 +29,7 @@ const FLUSH_BAD: Duration = Duration::from_millis(500);
 const OTHER_PORT: &str = "start cofferd with another port, such as --listen-addr 0.0.0.0:2378";
 
 /// Parses the major and minor version from a kernel release.
-fn version(release: &str) -> Option<(u32, u32)> {
+fn parse_kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
@@ -37,7 +37,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 pub(super) fn kernel(release: &str) -> Finding {
     const ADVICE: &str = "use Linux 5.10 or newer";
     let check = "kernel";
-    match version(release) {
+    match parse_kernel_version(release) {
         Some(version) if version >= KERNEL_RESENDS => Finding::fine(check, release),
         Some(version) if version >= KERNEL_OLDEST => Finding::fine(
             check,

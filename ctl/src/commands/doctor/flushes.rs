@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use super::probe::{ProbeError, nearest};
+use super::probe::{ProbeError, nearest_existing_path};
 use crate::out;
 
 /// The number of flushes to time.
@@ -34,7 +34,7 @@ pub(super) struct FlushLatency {
 /// Times flushes on the disk that holds, or would hold, the state directory.
 pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest(state_dir));
+    command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest_existing_path(state_dir));
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let (sender, receiver) = mpsc::channel();
@@ -80,7 +80,7 @@ fn parse(line: &str) -> io::Result<Duration> {
 }
 
 /// Runs in the child process and prints the duration of each flush.
-pub(super) fn time(directory: &Path) -> io::Result<()> {
+pub(super) fn time_flushes(directory: &Path) -> io::Result<()> {
     let result = anonymous_file(directory).and_then(|file| {
         for _ in 0..FLUSHES {
             let start = Instant::now();

@@ -63,8 +63,8 @@ pub(super) fn user_namespaces() -> Option<u64> {
 }
 
 /// Reads a resource limit of the running daemon.
-fn limit_of_daemon(name: &str) -> Option<Limit> {
-    let limits = fs::read_to_string(format!("/proc/{}/limits", daemon()?)).ok()?;
+fn read_daemon_limit(name: &str) -> Option<Limit> {
+    let limits = fs::read_to_string(format!("/proc/{}/limits", find_daemon_pid()?)).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     let soft = line.split_whitespace().next()?;
     let value = if soft == "unlimited" { None } else { Some(soft.parse().ok()?) };
@@ -79,7 +79,7 @@ pub(super) struct Limit {
 }
 
 fn limit(name: &str, resource: Resource) -> Limit {
-    limit_of_daemon(name).unwrap_or_else(|| {
+    read_daemon_limit(name).unwrap_or_else(|| {
         let value = rustix::process::getrlimit(resource).current;
         Limit { value, is_daemons: false }
     })
@@ -113,7 +113,7 @@ pub(super) fn clock() -> (Option<bool>, i64) {
 }
 
 /// Returns `path` if it exists, or else its nearest existing ancestor.
-pub(super) fn nearest(path: &Path) -> PathBuf {
+pub(super) fn nearest_existing_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let existing = path.ancestors().find(|path| path.exists());
     existing.unwrap_or_else(|| Path::new("/")).to_owned()
@@ -121,13 +121,13 @@ pub(super) fn nearest(path: &Path) -> PathBuf {
 
 /// Returns the free space in bytes.
 pub(super) fn space(state_dir: &Path) -> Result<u64, ProbeError> {
-    let disk = rustix::fs::statvfs(nearest(state_dir))?;
+    let disk = rustix::fs::statvfs(nearest_existing_path(state_dir))?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Returns the directory's file system type, by finding the mount with the same device.
 pub(super) fn file_system(state_dir: &Path) -> Option<String> {
-    let device = fs::metadata(nearest(state_dir)).ok()?.dev();
+    let device = fs::metadata(nearest_existing_path(state_dir)).ok()?.dev();
     let major = rustix::fs::major(device);
     let minor = rustix::fs::minor(device);
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -160,7 +160,7 @@ pub(super) fn port(addr: SocketAddr) -> PortStatus {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => match port_holder(addr) {
             Some((pid, name)) if name == DAEMON => PortStatus::Daemon(pid),
             Some((pid, name)) => PortStatus::OtherProcess(pid, name),
-            None => daemon().map_or(PortStatus::Taken, PortStatus::MaybeDaemon),
+            None => find_daemon_pid().map_or(PortStatus::Taken, PortStatus::MaybeDaemon),
         },
         Err(error) => PortStatus::NoSuchAddress(error.to_string()),
     }
@@ -178,7 +178,7 @@ fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
         let mut links = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok());
         links.any(|link| sockets.contains(&link))
     })?;
-    Some((pid, name_of(pid)?))
+    Some((pid, process_name(pid)?))
 }
 
 fn processes() -> impl Iterator<Item = u32> {
@@ -186,13 +186,13 @@ fn processes() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-fn name_of(pid: u32) -> Option<String> {
+fn process_name(pid: u32) -> Option<String> {
     Some(fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
 }
 
 /// Returns the PID of a running `cofferd`.
-fn daemon() -> Option<u32> {
-    processes().find(|pid| name_of(*pid).is_some_and(|name| name == DAEMON))
+fn find_daemon_pid() -> Option<u32> {
+    processes().find(|pid| process_name(*pid).is_some_and(|name| name == DAEMON))
 }
 
 /// The mode and ownership of a file.
@@ -204,7 +204,7 @@ pub(super) struct FileInfo {
     pub(super) is_ours: bool,
 }
 
-pub(super) fn entry(path: &Path) -> Result<FileInfo, ProbeError> {
+pub(super) fn file_info(path: &Path) -> Result<FileInfo, ProbeError> {
     let euid = rustix::process::geteuid().as_raw();
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.mode() & 0o7777;

@@ -49,7 +49,7 @@ pub(super) async fn import(
         DirError::Unreadable { dir, reason }
     };
     let dir = File::open(path).map_err(unreadable)?;
-    let names = names_in(path, is_recursive).map_err(unreadable)?;
+    let names = list_entry_names(path, is_recursive).map_err(unreadable)?;
     if names.len() > IMPORT_MAX {
         return Err(DirError::TooMany(dir_name).into());
     }
@@ -73,14 +73,14 @@ pub(super) async fn import(
         let class = Class::Secret;
         let labels = Labels::new();
         let name = source.clone();
-        target.take(SourceValue { class, source, name, labels, value, note }).await;
+        target.import_value(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&dir_name)
 }
 
 /// Returns the directory's entry names, sorted. Reads at most `IMPORT_MAX + 1` entries, which is
 /// enough to detect that there are too many.
-fn names_in(path: &Path, is_recursive: bool) -> io::Result<Vec<OsString>> {
+fn list_entry_names(path: &Path, is_recursive: bool) -> io::Result<Vec<OsString>> {
     let mut names = Vec::new();
     let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
@@ -171,7 +171,7 @@ mod tests {
         ] {
             assert_eq!(read(name), expected, "{name}");
         }
-        assert_eq!(names_in(&path, false).unwrap().len(), 6);
+        assert_eq!(list_entry_names(&path, false).unwrap().len(), 6);
         fs::remove_dir_all(&path).unwrap();
     }
 }

@@ -51,14 +51,14 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     for mut config in configs {
         let data = std::mem::take(&mut config.data);
         let value = Plaintext::from_bytes(Class::Config, &config.name, data);
-        take(&mut target, Class::Config, &config, value).await;
+        import_object(&mut target, Class::Config, &config, value).await;
     }
     let needs_value = |secret: &SwarmValue| {
         secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
     };
     let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(needs_value);
     for secret in others {
-        take(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
+        import_object(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
     }
     if !to_read.is_empty() {
         read_all(&engine, &args.image, &to_read, &mut target).await?;
@@ -66,7 +66,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     target.finish("the old swarm")
 }
 
-async fn take(
+async fn import_object(
     target: &mut Target,
     class: Class,
     object: &SwarmValue,
@@ -78,7 +78,7 @@ async fn take(
     }
     let name = object.name.clone();
     let labels = object.labels.clone();
-    target.take(SourceValue { class, source, name, labels, value, note: "" }).await;
+    target.import_value(SourceValue { class, source, name, labels, value, note: "" }).await;
 }
 
 /// Reads the secrets in batches through temporary services. Each service is removed before its
@@ -97,7 +97,7 @@ async fn read_all(
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");
     }
     for batch in secrets.chunks(MOUNTED_MAX) {
-        let service = OneTimeService::of(engine, batch);
+        let service = OneTimeService::new(engine, batch);
         let result = match service.create(image, &node_id).await {
             Ok(()) => tokio::select! {
                 result = service.read() => Some(result),
@@ -112,7 +112,7 @@ async fn read_all(
             );
             target.fail(format!("service {name}"), hint);
         }
-        let import = take_all(target, batch, result.ok_or(DockerError::Interrupted)?);
+        let import = import_batch(target, batch, result.ok_or(DockerError::Interrupted)?);
         tokio::select! {
             () = import => {}
             () = signals.next() => return Err(DockerError::Interrupted.into()),
@@ -121,7 +121,7 @@ async fn read_all(
     Ok(())
 }
 
-async fn take_all(
+async fn import_batch(
     target: &mut Target,
     secrets: &[SwarmValue],
     result: Result<Vec<Result<Plaintext, ReadError>>, ServiceError>,
@@ -129,7 +129,7 @@ async fn take_all(
     match result {
         Ok(values) => {
             for (secret, value) in secrets.iter().zip(values) {
-                take(target, Class::Secret, secret, value).await;
+                import_object(target, Class::Secret, secret, value).await;
             }
         }
         Err(error) => {

@@ -103,15 +103,15 @@ impl<'a> Cursor<'a> {
         };
         let line = self.line;
         self.take(1);
-        let length = length_before(self.text, quote).ok_or(DotenvError::OpenQuote(line))?;
+        let length = find_closing_quote(self.text, quote).ok_or(DotenvError::OpenQuote(line))?;
         let quoted = self.take(length);
         self.take(1);
-        Ok(if quote == '"' { unescaped(quoted) } else { literal(quoted) })
+        Ok(if quote == '"' { decode_double_quoted(quoted) } else { decode_single_quoted(quoted) })
     }
 }
 
 /// Returns the offset of the first unescaped `quote`.
-fn length_before(text: &str, quote: char) -> Option<usize> {
+fn find_closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut is_escaped = false;
     let mut chars = text.char_indices();
     let end = chars.find(|(_, c)| {
@@ -123,7 +123,7 @@ fn length_before(text: &str, quote: char) -> Option<usize> {
 }
 
 /// Decodes a single-quoted value, in which only the quote itself can be escaped.
-fn literal(quoted: &str) -> Content {
+fn decode_single_quoted(quoted: &str) -> Content {
     let mut content = Content::with_capacity(quoted.len());
     for (number, part) in quoted.split("\\'").enumerate() {
         content.text.push_str(if number > 0 { "'" } else { "" });
@@ -134,7 +134,7 @@ fn literal(quoted: &str) -> Content {
 
 /// Decodes a double-quoted value. An unknown escape sequence is kept as is, including its
 /// backslash.
-fn unescaped(quoted: &str) -> Content {
+fn decode_double_quoted(quoted: &str) -> Content {
     let mut content = Content::with_capacity(quoted.len());
     let mut rest = quoted;
     while let Some((before, escape)) = rest.split_once('\\') {
@@ -159,13 +159,13 @@ fn decode_escape(escape: &str) -> Option<(char, &str)> {
         't' => '\t',
         'v' => '\u{b}',
         plain @ ('$' | '"' | '\\') => plain,
-        '0' => return octal(chars.as_str()),
+        '0' => return decode_octal(chars.as_str()),
         _ => return None,
     };
     Some((c, chars.as_str()))
 }
 
-fn octal(digits: &str) -> Option<(char, &str)> {
+fn decode_octal(digits: &str) -> Option<(char, &str)> {
     let (digits, rest) = digits.split_at_checked(3)?;
     let is_number = digits.bytes().all(|digit| digit.is_ascii_digit());
     let number = u8::from_str_radix(digits, 8).ok().filter(|_| is_number)?;

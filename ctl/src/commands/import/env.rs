@@ -7,7 +7,7 @@ use coffer_core::secret::Class;
 
 use super::dotenv::{self, DotenvError, Variable};
 use super::target::{SourceValue, Target};
-use super::value_of;
+use super::text_to_plaintext;
 use crate::args::ImportArgs;
 use crate::client::Labels;
 use crate::exit::Failure;
@@ -59,10 +59,10 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
             continue;
         }
         let note = if content.has_variable { VARIABLE } else { "" };
-        let value = value_of(&source, content.text);
+        let value = text_to_plaintext(&source, content.text);
         let class = Class::Secret;
         let labels = Labels::new();
-        target.take(SourceValue { class, source, name, labels, value, note }).await;
+        target.import_value(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&file)
 }

@@ -37,7 +37,7 @@ impl History<'_> {
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
         let labels = [&existing.labels, &self.metadata.labels, &target.labels];
         self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
-        let can_continue = self.continues(&existing);
+        let can_continue = self.can_append_to(&existing);
         let has_metadata = (&existing.labels, existing.settings)
             == (&self.metadata.labels, self.metadata.settings);
         let deletions = self.deletions(&existing);
@@ -53,7 +53,7 @@ impl History<'_> {
             return Ok((Outcome::Exists, detail.to_owned()));
         }
         if target.is_dry_run {
-            return Ok((Outcome::New, self.losses(0)));
+            return Ok((Outcome::New, self.describe_omissions(0)));
         }
         if !can_continue {
             return self.rotate(target).await;
@@ -70,13 +70,13 @@ impl History<'_> {
         }
         Ok((
             if exists { Outcome::Rotated } else { Outcome::Created },
-            self.losses(existing.current),
+            self.describe_omissions(existing.current),
         ))
     }
 
     /// Returns whether the source's versions can follow the `existing` ones under their own
     /// numbers.
-    fn continues(&self, existing: &KvMetadata) -> bool {
+    fn can_append_to(&self, existing: &KvMetadata) -> bool {
         let Some(newest) = existing.versions.last() else { return true };
         let is_behind = newest.number < self.metadata.current;
         newest.number == existing.current
@@ -103,7 +103,7 @@ impl History<'_> {
     }
 
     /// Returns the versions after `current` that fit within the limit on versions.
-    fn missing(&self, current: u32) -> impl Iterator<Item = &KvVersion> {
+    fn missing_versions(&self, current: u32) -> impl Iterator<Item = &KvVersion> {
         let after = current.max(self.metadata.current.saturating_sub(VERSIONS_KEPT_MAX));
         self.metadata.versions.iter().filter(move |version| version.number > after)
     }
@@ -117,7 +117,7 @@ impl History<'_> {
         let is_update = current > 0;
         let should_copy =
             |version: &&KvVersion| !only_newest || version.number == self.metadata.current;
-        for version in self.missing(current).filter(should_copy) {
+        for version in self.missing_versions(current).filter(should_copy) {
             let value = self.source.read_version(self.path, version.number).await?;
             let is_gap = value.is_none() && version.number < self.metadata.current;
             match client.import_version(self.name, current, *version, value).await {
@@ -151,16 +151,17 @@ impl History<'_> {
     }
 
     /// Describes what cannot be copied from the versions after `current`.
-    fn losses(&self, current: u32) -> String {
-        let deleted =
-            self.missing(current).filter(|version| !version.is_readable && !version.is_destroyed);
+    fn describe_omissions(&self, current: u32) -> String {
+        let deleted = self
+            .missing_versions(current)
+            .filter(|version| !version.is_readable && !version.is_destroyed);
         let deleted =
             deleted.map(|version| format!("v{}", version.number)).collect::<Vec<_>>().join(", ");
         let mut notes = Vec::new();
         if !deleted.is_empty() {
             notes.push(format!("no value for {deleted}: deleted at the source"));
         }
-        if self.missing(0).count() < self.metadata.versions.len() {
+        if self.missing_versions(0).count() < self.metadata.versions.len() {
             notes.push(format!("only the newest {VERSIONS_KEPT_MAX} versions are kept"));
         }
         notes.join("; ")

@@ -25,7 +25,7 @@ pub(super) fn members(object: &str) -> Option<Vec<(&str, &str)>> {
 
 /// Returns the raw value of one member.
 pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
-    let is_match = |literal: &str| text(literal).is_some_and(|text| *text == name);
+    let is_match = |literal: &str| decode_string(literal).is_some_and(|text| *text == name);
     members(object)?.into_iter().find_map(|(literal, value)| is_match(literal).then_some(value))
 }
 
@@ -58,7 +58,7 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
 }
 
 /// Decodes a JSON string literal.
-pub(super) fn text(literal: &str) -> Option<Zeroizing<String>> {
+pub(super) fn decode_string(literal: &str) -> Option<Zeroizing<String>> {
     let mut rest = literal.strip_prefix('"')?.strip_suffix('"')?;
     // Decoding never makes the text longer, so this buffer is never reallocated.
     let mut text = Zeroizing::new(String::with_capacity(rest.len()));
@@ -81,24 +81,24 @@ fn decode_escape(escape: &str) -> Option<(char, &str)> {
         'r' => '\r',
         't' => '\t',
         plain @ ('"' | '\\' | '/') => plain,
-        'u' => return unicode(chars.as_str()),
+        'u' => return decode_unicode_escape(chars.as_str()),
         _ => return None,
     };
     Some((c, chars.as_str()))
 }
 
 /// Decodes a `\u` escape, which is four hex digits or a surrogate pair.
-fn unicode(digits: &str) -> Option<(char, &str)> {
-    let (first, rest) = unit(digits)?;
+fn decode_unicode_escape(digits: &str) -> Option<(char, &str)> {
+    let (first, rest) = parse_code_unit(digits)?;
     if let Some(c) = char::from_u32(first.into()) {
         return Some((c, rest));
     }
-    let (second, rest) = unit(rest.strip_prefix("\\u")?)?;
+    let (second, rest) = parse_code_unit(rest.strip_prefix("\\u")?)?;
     let c = char::decode_utf16([first, second]).next()?.ok()?;
     Some((c, rest))
 }
 
-fn unit(digits: &str) -> Option<(u16, &str)> {
+fn parse_code_unit(digits: &str) -> Option<(u16, &str)> {
     let (digits, rest) = digits.split_at_checked(4)?;
     let is_number = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     Some((u16::from_str_radix(digits, 16).ok().filter(|_| is_number)?, rest))
@@ -157,7 +157,11 @@ mod tests {
             ("1", None),
             ("\"", None),
         ] {
-            assert_eq!(text(literal).as_deref().map(String::as_str), expected, "{literal}");
+            assert_eq!(
+                decode_string(literal).as_deref().map(String::as_str),
+                expected,
+                "{literal}"
+            );
         }
     }
 

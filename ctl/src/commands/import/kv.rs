@@ -1,7 +1,7 @@
 //! Request paths and response parsing for versions 1 and 2 of the Vault and OpenBao
 //! KV engine. Does no I/O.
 
-use coffer_http::quoted;
+use coffer_http::percent_encode;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -44,7 +44,7 @@ pub(super) enum SourceSecret {
 impl Mount {
     /// Returns the API path that describes the mount at `path`.
     pub(super) fn info_path(path: &str) -> String {
-        format!("/v1/sys/internal/ui/mounts/{}", quoted(path))
+        format!("/v1/sys/internal/ui/mounts/{}", percent_encode(path))
     }
 
     /// Parses Vault's description of a mount, and checks that the mount is a KV engine.
@@ -64,31 +64,31 @@ impl Mount {
     }
 
     /// Returns the API path that lists a directory.
-    pub(super) fn list(&self, folder: &str) -> String {
+    pub(super) fn list_path(&self, folder: &str) -> String {
         let part = match self.layout {
             KvVersion::Plain => "",
             KvVersion::Versioned => "/metadata",
         };
-        format!("/v1/{}{part}/{}?list=true", quoted(&self.path), quoted(folder))
+        format!("/v1/{}{part}/{}?list=true", percent_encode(&self.path), percent_encode(folder))
     }
 
     /// Returns the API path of an endpoint that only KV version 2 has, or `None` for version 1.
-    pub(super) fn versioned(&self, endpoint: &str) -> Option<String> {
+    pub(super) fn v2_path(&self, endpoint: &str) -> Option<String> {
         (self.layout == KvVersion::Versioned)
-            .then(|| format!("/v1/{}/{}", quoted(&self.path), quoted(endpoint)))
+            .then(|| format!("/v1/{}/{}", percent_encode(&self.path), percent_encode(endpoint)))
     }
 
     /// Returns the API path that reads a secret.
-    pub(super) fn read(&self, secret: &str) -> String {
+    pub(super) fn read_path(&self, secret: &str) -> String {
         let part = match self.layout {
             KvVersion::Plain => "",
             KvVersion::Versioned => "/data",
         };
-        format!("/v1/{}{part}/{}", quoted(&self.path), quoted(secret))
+        format!("/v1/{}{part}/{}", percent_encode(&self.path), percent_encode(secret))
     }
 
     /// Parses the response to a read request. The response may describe a deleted value.
-    pub(super) fn secret(&self, response: &str) -> Option<SourceSecret> {
+    pub(super) fn parse_secret(&self, response: &str) -> Option<SourceSecret> {
         let data = json::member(response, "data")?;
         match self.layout {
             KvVersion::Plain => object(data),
@@ -110,7 +110,7 @@ fn object(text: &str) -> Option<SourceSecret> {
 }
 
 /// Parses a list response. Directory names end with a slash.
-pub(super) fn names(response: &str) -> Option<Vec<String>> {
+pub(super) fn parse_list_response(response: &str) -> Option<Vec<String>> {
     let response: Value = serde_json::from_str(response).ok()?;
     let names = response["data"]["keys"].as_array()?.iter();
     names.map(|name| name.as_str().map(str::to_owned)).collect()
@@ -151,7 +151,7 @@ mod tests {
         ] {
             let mount = mount(response);
             assert_eq!(
-                (mount.list("a b/").as_str(), mount.read("a b/c").as_str()),
+                (mount.list_path("a b/").as_str(), mount.read_path("a b/c").as_str()),
                 (list_path, read_path)
             );
         }
@@ -170,7 +170,7 @@ mod tests {
         );
         let plain = format!(r#"{{"lease_duration":2764800,"data":{data},"auth":null}}"#);
         for (kind, response) in [(PLAIN, plain), (VERSIONED, versioned)] {
-            let Some(SourceSecret::Object(text)) = mount(kind).secret(&response) else {
+            let Some(SourceSecret::Object(text)) = mount(kind).parse_secret(&response) else {
                 panic!("{response}")
             };
             assert_eq!(*text, data);
@@ -181,7 +181,7 @@ mod tests {
     fn deleted_value_differs_from_malformed_response() {
         let deletion_reason = |metadata: &str| {
             let response = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
-            match mount(VERSIONED).secret(&response) {
+            match mount(VERSIONED).parse_secret(&response) {
                 Some(SourceSecret::Gone(reason)) => Some(reason),
                 Some(SourceSecret::Object(_)) | None => None,
             }
@@ -194,16 +194,16 @@ mod tests {
         for response in
             ["", "{}", r#"{"data":null}"#, r#"{"data":{"data":[]}}"#, r#"{"errors":[]}"#]
         {
-            assert!(mount(VERSIONED).secret(response).is_none(), "{response}");
+            assert!(mount(VERSIONED).parse_secret(response).is_none(), "{response}");
         }
-        assert!(mount(PLAIN).secret(r#"{"data":null}"#).is_none());
+        assert!(mount(PLAIN).parse_secret(r#"{"data":null}"#).is_none());
     }
 
     #[test]
     fn parses_list_and_error_responses() {
-        let listed = names(r#"{"data":{"keys":["a","b/"]}}"#);
+        let listed = parse_list_response(r#"{"data":{"keys":["a","b/"]}}"#);
         assert_eq!(listed, Some(vec!["a".to_owned(), "b/".to_owned()]));
-        assert_eq!(names(r#"{"data":{"keys":[1]}}"#), None);
+        assert_eq!(parse_list_response(r#"{"data":{"keys":[1]}}"#), None);
         let refused =
             error_message(r#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#);
         assert_eq!(refused.as_deref(), Some("1 error occurred: * permission denied"));

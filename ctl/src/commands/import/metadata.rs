@@ -58,8 +58,8 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
     let secret = Settings::parse(response)?;
     let convert = |(number, version): (u32, Version)| {
-        let created_at = nanos(&version.created_time)?;
-        let deleted_at = nanos(&version.deletion_time)?;
+        let created_at = parse_time_ns(&version.created_time)?;
+        let deleted_at = parse_time_ns(&version.deletion_time)?;
         let is_readable = !version.destroyed && !(1..=now_ns).contains(&deleted_at);
         Some(v1::KvVersion {
             number,
@@ -90,7 +90,7 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
 }
 
 /// Parses a UTC time with up to nine fractional digits. The empty string means "never", or 0.
-fn nanos(text: &str) -> Option<i64> {
+fn parse_time_ns(text: &str) -> Option<i64> {
     if text.is_empty() {
         return Some(0);
     }

@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use coffer_core::secret::Class;
-use coffer_http::quoted;
+use coffer_http::percent_encode;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -68,7 +68,7 @@ enum TaskStatus {
 
 impl<'a> OneTimeService<'a> {
     /// Prepares a service without creating it.
-    pub(super) fn of(engine: &'a Engine, secrets: &'a [SwarmValue]) -> Self {
+    pub(super) fn new(engine: &'a Engine, secrets: &'a [SwarmValue]) -> Self {
         Self { engine, name: format!("coffer-import-{}", random::hex::<4>()), secrets }
     }
 
@@ -86,7 +86,7 @@ impl<'a> OneTimeService<'a> {
 
     /// Waits for the task to start, and then reads the secrets in order.
     pub(super) async fn read(&self) -> Result<Vec<Result<Plaintext, ReadError>>, ServiceError> {
-        let pid = self.process().await?;
+        let pid = self.wait_for_pid().await?;
         let root = File::open(format!("/proc/{pid}/root"))
             .map_err(|error| ServiceError::Process(os_error(&error)))?;
         let read = |secret: &SwarmValue| {
@@ -104,8 +104,8 @@ impl<'a> OneTimeService<'a> {
         }
     }
 
-    async fn process(&self) -> Result<u64, ServiceError> {
-        let filters = quoted(&json!({"service": [self.name]}).to_string());
+    async fn wait_for_pid(&self) -> Result<u64, ServiceError> {
+        let filters = percent_encode(&json!({"service": [self.name]}).to_string());
         let path = format!("/tasks?filters={filters}");
         let deadline = Instant::now() + START_DEADLINE;
         loop {

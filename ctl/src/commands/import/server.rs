@@ -38,10 +38,10 @@ pub(super) struct AddressError;
 impl Address {
     /// Parses `--address`.
     pub(super) fn parse(text: &str) -> Result<Self, AddressError> {
-        Self::of(text).ok_or(AddressError)
+        Self::try_parse(text).ok_or(AddressError)
     }
 
-    fn of(text: &str) -> Option<Self> {
+    fn try_parse(text: &str) -> Option<Self> {
         let url: Uri = text.parse().ok()?;
         let (is_encrypted, default_port) = match url.scheme_str()? {
             "https" => (true, 443),

@@ -93,7 +93,7 @@ impl Target {
     }
 
     /// Imports one value and records the outcome.
-    pub(super) async fn take(&mut self, source_value: SourceValue) {
+    pub(super) async fn import_value(&mut self, source_value: SourceValue) {
         let SourceValue { class, source, name, labels, value, note } = source_value;
         let name = format!("{}{name}", self.prefix);
         let (outcome, detail) = match value {
@@ -171,7 +171,7 @@ impl Target {
         let values = vec![(name.to_owned(), value)];
         match self.client.create_secrets(class, values, &options).await {
             Ok(_) => (Outcome::Created, String::new()),
-            Err(error) => refused(&error),
+            Err(error) => error_outcome(&error),
         }
     }
 
@@ -197,7 +197,7 @@ impl Target {
                 // No new version means that the value was unchanged.
                 Some(_) | None => (Outcome::Same, String::new()),
             },
-            Err(error) => refused(&error),
+            Err(error) => error_outcome(&error),
         }
     }
 
@@ -235,7 +235,7 @@ fn choose_action(exists: bool, is_dry_run: bool, rotates: bool) -> ImportAction 
     }
 }
 
-fn refused(error: &CallError) -> (Outcome, String) {
+fn error_outcome(error: &CallError) -> (Outcome, String) {
     (Outcome::Failed, error.to_string())
 }
 

@@ -14,7 +14,7 @@ use super::metadata::{self, Settings};
 use super::report::Line;
 use super::server::{Address, Server};
 use super::target::{SourceValue, Target};
-use super::value_of;
+use super::text_to_plaintext;
 use crate::args::ImportVaultArgs;
 use crate::client::{CallError, Labels};
 use crate::exit::Failure;
@@ -118,7 +118,7 @@ impl Source {
     async fn open(server: Server, path: &str) -> Result<Self, PathError> {
         let mount = find_mount(&server, path).await?;
         let mut settings = Settings::default();
-        if let Some(config) = mount.versioned("config") {
+        if let Some(config) = mount.v2_path("config") {
             match Settings::parse(server.get(&config).await?.text()) {
                 Some(parsed) => settings = parsed,
                 None => out::error_line(format_args!(
@@ -131,7 +131,7 @@ impl Source {
 
     /// Imports one secret. It may not exist, because the requested path may name only a directory.
     async fn import(&self, target: &mut Target, path: &str) -> Result<(), PathError> {
-        let Some(endpoint) = self.mount.versioned(&format!("metadata/{path}")) else {
+        let Some(endpoint) = self.mount.v2_path(&format!("metadata/{path}")) else {
             return self.import_current(target, path, "").await;
         };
         let response = self.server.get(&endpoint).await?;
@@ -143,7 +143,7 @@ impl Source {
                 let note = "current value only: the token may not read its metadata";
                 return self.import_current(target, path, note).await;
             }
-            status => return Err(refused(status, response.text())),
+            status => return Err(response_error(status, response.text())),
         };
         let name = format!("{}{}/{path}", target.prefix, self.mount.path);
         let history = History { source: self, path, name: &name, metadata };
@@ -162,12 +162,12 @@ impl Source {
     ) -> Result<(), PathError> {
         let source = path.to_owned();
         let name = format!("{}/{path}", self.mount.path);
-        match read(&self.server, &self.mount, &self.mount.read(path)).await? {
+        match read(&self.server, &self.mount, &self.mount.read_path(path)).await? {
             Some(SourceSecret::Object(text)) => {
                 let class = Class::Secret;
                 let labels = Labels::new();
-                let value = value_of(path, text);
-                target.take(SourceValue { class, source, name, labels, value, note }).await;
+                let value = text_to_plaintext(path, text);
+                target.import_value(SourceValue { class, source, name, labels, value, note }).await;
             }
             Some(SourceSecret::Gone(reason)) => target.skip(source, reason),
             None => {}
@@ -181,9 +181,9 @@ impl Source {
         path: &str,
         number: u32,
     ) -> Result<Option<Plaintext>, PathError> {
-        let endpoint = format!("{}?version={number}", self.mount.read(path));
+        let endpoint = format!("{}?version={number}", self.mount.read_path(path));
         match read(&self.server, &self.mount, &endpoint).await? {
-            Some(SourceSecret::Object(text)) => Ok(Some(value_of(path, text)?)),
+            Some(SourceSecret::Object(text)) => Ok(Some(text_to_plaintext(path, text)?)),
             Some(SourceSecret::Gone(_)) | None => Ok(None),
         }
     }
@@ -192,20 +192,19 @@ impl Source {
 async fn find_mount(server: &Server, path: &str) -> Result<Mount, PathError> {
     let response = server.get(&Mount::info_path(path)).await?;
     if !response.status.is_success() {
-        return Err(refused(response.status, response.text()));
+        return Err(response_error(response.status, response.text()));
     }
     Ok(Mount::parse(path, response.text())?)
 }
 
 /// Lists a directory. Vault reports an empty directory as not found.
 async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String>, PathError> {
-    let response = server.get(&mount.list(folder)).await?;
+    let response = server.get(&mount.list_path(folder)).await?;
     match response.status {
         StatusCode::NOT_FOUND => Ok(Vec::new()),
-        status if status.is_success() => {
-            kv::names(response.text()).ok_or(PathError::InvalidResponse(KvError::InvalidResponse))
-        }
-        status => Err(refused(status, response.text())),
+        status if status.is_success() => kv::parse_list_response(response.text())
+            .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
+        status => Err(response_error(status, response.text())),
     }
 }
 
@@ -218,16 +217,16 @@ async fn read(
     let response = server.get(endpoint).await?;
     match response.status {
         // A deleted secret returns 404, but the body still describes it.
-        StatusCode::NOT_FOUND => Ok(mount.secret(response.text())),
+        StatusCode::NOT_FOUND => Ok(mount.parse_secret(response.text())),
         status if status.is_success() => mount
-            .secret(response.text())
+            .parse_secret(response.text())
             .map(Some)
             .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
-        status => Err(refused(status, response.text())),
+        status => Err(response_error(status, response.text())),
     }
 }
 
-fn refused(status: StatusCode, response: &str) -> PathError {
+fn response_error(status: StatusCode, response: &str) -> PathError {
     PathError::Refused(
         kv::error_message(response).unwrap_or_else(|| format!("the server returned {status}")),
     )
@@ -242,14 +241,14 @@ fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
         );
     }
     let header = |text: &[u8]| HeaderValue::from_bytes(text).map_err(|_| VaultError::Header);
-    let mut token = header(token(args.token_file.as_deref())?.trim_ascii())?;
+    let mut token = header(read_token(args.token_file.as_deref())?.trim_ascii())?;
     token.set_sensitive(true);
     let namespace = args.namespace.as_ref().map(|name| header(name.as_bytes())).transpose()?;
     Ok(Server { address, tls, token, namespace })
 }
 
 /// Reads the token from `file`, or else from the same places as the Vault CLI.
-fn token(file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+fn read_token(file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, VaultError> {
     let from_env = env::var("VAULT_TOKEN").map(|token| Zeroizing::new(token.into_bytes()));
     if let (None, Some(token)) = (file, from_env.ok().filter(|token| !token.is_empty())) {
         return Ok(token);

@@ -74,8 +74,9 @@ pub(super) async fn id_token(
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(listen_error)?);
     let state = random::hex::<16>();
     let verifier = Zeroizing::new(random::hex::<32>());
-    let client = web::form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
-    let params = web::form(&[
+    let client =
+        web::encode_form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
+    let params = web::encode_form(&[
         ("response_type", "code"),
         ("scope", format!("openid {}", provider.scopes).trim_end()),
         ("state", &state),
@@ -86,8 +87,8 @@ pub(super) async fn id_token(
     open(&web::with_query(endpoints.authorization.as_str(), &format!("{client}&{params}")));
     let query = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listener, &state)).await;
     let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(listen_error)?;
-    let code = code_of(&query, &provider.url, endpoints.sends_issuer)?;
-    let grant = web::form(&[
+    let code = parse_authorization_code(&query, &provider.url, endpoints.sends_issuer)?;
+    let grant = web::encode_form(&[
         ("grant_type", "authorization_code"),
         ("code", &code),
         ("code_verifier", &verifier),
@@ -101,7 +102,7 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
     let response = web::send(&url, tls, Request::builder(), String::new()).await?;
     let endpoint = |field| {
-        let reported = jwt::discovered_url(response.text().as_bytes(), issuer, field);
+        let reported = jwt::parse_discovery_url(response.text().as_bytes(), issuer, field);
         HttpsUrl::parse(&reported.map_err(|error| WebError::at(&url, error))?)
             .map_err(|error| WebError::at(&url, format_args!("{field}: {error}")))
     };
@@ -152,7 +153,11 @@ async fn handle_callback(mut stream: TcpStream, state: &str) -> Option<String> {
     query.map(str::to_owned)
 }
 
-fn code_of(query: &str, issuer: &str, sends_issuer: bool) -> Result<String, BrowserError> {
+fn parse_authorization_code(
+    query: &str,
+    issuer: &str,
+    sends_issuer: bool,
+) -> Result<String, BrowserError> {
     if web::form_field(query, "iss").map_or(sends_issuer, |reported| reported != issuer) {
         return Err(BrowserError::OtherIssuer);
     }
@@ -177,7 +182,11 @@ mod tests {
             ("code=a&iss=https://other", false, Err(BrowserError::OtherIssuer)),
             ("error_description=not+you%1b&error=access_denied", false, Err(refused)),
         ] {
-            assert_eq!(code_of(query, "https://id", sends_issuer), expected, "{query}");
+            assert_eq!(
+                parse_authorization_code(query, "https://id", sends_issuer),
+                expected,
+                "{query}"
+            );
         }
     }
 

@@ -126,7 +126,7 @@ fn read(file: &Path) -> Result<Zeroizing<String>, CredentialError> {
 }
 
 async fn fetch_github_jwt(url: &str, bearer: &str, audience: &str) -> Result<String, Failure> {
-    let url = web::with_query(url, &format!("audience={}", coffer_http::quoted(audience)));
+    let url = web::with_query(url, &format!("audience={}", coffer_http::percent_encode(audience)));
     let header = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {bearer}")));
     let (Ok(url), Ok(mut header)) = (HttpsUrl::parse(&url), header) else {
         return Err(CredentialError::GitHub.into());

@@ -44,25 +44,25 @@ pub(super) enum SignError {
 }
 
 /// Checks that a key file exists and returns its absolute path.
-pub(super) fn existing(file: &Path) -> Result<PathBuf, SignError> {
+pub(super) fn resolve_key_file(file: &Path) -> Result<PathBuf, SignError> {
     let path = file.metadata().and_then(|_| std::path::absolute(file));
     path.map_err(|error| SignError::Missing { file: file.to_owned(), reason: os_error(&error) })
 }
 
 /// Returns the first supported public key in the SSH agent, in the format of a `.pub` file.
-pub(super) fn first_in_agent() -> Option<String> {
+pub(super) fn find_agent_key() -> Option<String> {
     let listing = Command::new("ssh-add").arg("-L").stdin(Stdio::null()).output().ok()?;
-    first_usable(&String::from_utf8_lossy(&listing.stdout))
+    first_supported_key(&String::from_utf8_lossy(&listing.stdout))
 }
 
-fn first_usable(listing: &str) -> Option<String> {
+fn first_supported_key(listing: &str) -> Option<String> {
     let is_usable = |line: &&str| line.split(' ').next().is_some_and(|kind| KINDS.contains(&kind));
     listing.lines().find(is_usable).map(|line| format!("{line}\n"))
 }
 
 /// Returns the first default key file that exists in `~/.ssh`.
-pub(super) fn first_in_home() -> Result<PathBuf, SignError> {
-    let dir = context::in_home(".ssh").ok_or(SignError::NoKey)?;
+pub(super) fn find_default_key() -> Result<PathBuf, SignError> {
+    let dir = context::home_path(".ssh").ok_or(SignError::NoKey)?;
     FILES.iter().map(|file| dir.join(file)).find(|file| file.exists()).ok_or(SignError::NoKey)
 }
 
@@ -93,7 +93,7 @@ mod tests {
     fn unsupported_agent_keys_are_skipped() {
         let listing =
             "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
-        assert_eq!(first_usable(listing).as_deref(), Some("ssh-rsa C c\n"));
-        assert_eq!(first_usable("The agent has no identities.\n"), None);
+        assert_eq!(first_supported_key(listing).as_deref(), Some("ssh-rsa C c\n"));
+        assert_eq!(first_supported_key("The agent has no identities.\n"), None);
     }
 }

@@ -74,9 +74,9 @@ pub(super) fn with_query(url: &str, query: &str) -> String {
 }
 
 /// Encodes fields as a query string or form body.
-pub(super) fn form(fields: &[(&str, &str)]) -> String {
+pub(super) fn encode_form(fields: &[(&str, &str)]) -> String {
     let fields =
-        fields.iter().map(|(name, value)| format!("{name}={}", coffer_http::quoted(value)));
+        fields.iter().map(|(name, value)| format!("{name}={}", coffer_http::percent_encode(value)));
     fields.collect::<Vec<_>>().join("&")
 }
 

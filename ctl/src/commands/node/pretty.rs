@@ -23,9 +23,9 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
     };
     let confirmed = if !node.unconfirmed { "Yes" } else { "No: see coffer node confirm --help" };
     [
-        lines("", &[("ID", &node.id)]),
+        format_section("", &[("ID", &node.id)]),
         labels("Labels", &node.labels),
-        lines(
+        format_section(
             "",
             &[
                 ("Hostname", &node.hostname),
@@ -34,7 +34,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
                 ("Role", node.role().word()),
             ],
         ),
-        lines(
+        format_section(
             "Status",
             &[
                 ("State", &capitalized(node.state().word())),
@@ -44,10 +44,16 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
                 ("Certificate", &certificate(node.certificate_expiry, now_ns)),
             ],
         ),
-        lines("Manager Status", &[("Raft Status", raft), ("Leader", leader)]),
-        lines("Platform", &[("Operating System", &node.os), ("Architecture", &node.architecture)]),
-        lines("Resources", &[("CPUs", &cpus), ("Memory", &memory)]),
-        lines("", &[("Engine Version", &node.engine_version), ("Runs", runs(node))]),
+        format_section("Manager Status", &[("Raft Status", raft), ("Leader", leader)]),
+        format_section(
+            "Platform",
+            &[("Operating System", &node.os), ("Architecture", &node.architecture)],
+        ),
+        format_section("Resources", &[("CPUs", &cpus), ("Memory", &memory)]),
+        format_section(
+            "",
+            &[("Engine Version", &node.engine_version), ("Runs", supported_task_kinds(node))],
+        ),
         labels("Engine Labels", &node.engine_labels),
     ]
     .concat()
@@ -55,7 +61,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
 
 /// Describes the kinds of tasks that a node can run. Returns an empty string if the node has not
 /// reported its platform yet.
-fn runs(node: &Node) -> &'static str {
+fn supported_task_kinds(node: &Node) -> &'static str {
     match (node.is_engine, node.runs_images) {
         _ if node.os.is_empty() => "",
         (true, _) => "images",
@@ -77,7 +83,7 @@ fn certificate(expiry: u64, now_ns: i64) -> String {
 }
 
 /// Renders a section, omitting empty fields. If all fields are empty, the heading is omitted too.
-fn lines(heading: &str, fields: &[(&str, &str)]) -> String {
+fn format_section(heading: &str, fields: &[(&str, &str)]) -> String {
     let margin = if heading.is_empty() { "" } else { " " };
     let rows = fields.iter().filter(|(_, value)| !value.is_empty());
     let rows = rows.map(|(label, value)| {

@@ -48,7 +48,7 @@ pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> R
             errors.push(RenewError::Timeout(reference.clone()));
         }
     }
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 /// Polls a node until it has renewed its certificate, it is down, or the timeout expires. Returns

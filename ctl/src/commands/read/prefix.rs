@@ -51,14 +51,18 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
         if !secret.is_object {
             let source = secret.name.to_string();
             let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
-            variables.push(Variable { name: name_of(text, &source)?, source, value: secret.value });
+            variables.push(Variable {
+                name: to_variable_name(text, &source)?,
+                source,
+                value: secret.value,
+            });
             continue;
         }
         for (field, value) in fields::split(secret.value.expose())? {
             let source = format!("{} (field {})", secret.name, field.escape_debug());
             let text = if rest.is_empty() { field } else { format!("{rest}_{field}") };
             variables.push(Variable {
-                name: name_of(&text, &source)?,
+                name: to_variable_name(&text, &source)?,
                 source,
                 value: value.into(),
             });
@@ -80,7 +84,7 @@ async fn read_matching(client: &Client, names: &Names) -> Result<Vec<ReadSecret>
 }
 
 /// Converts `text` to uppercase and replaces its punctuation with `_`.
-fn name_of(text: &str, source: &str) -> Result<VariableName, PrefixError> {
+fn to_variable_name(text: &str, source: &str) -> Result<VariableName, PrefixError> {
     let text = text.to_ascii_uppercase().replace(|c: char| !c.is_alphanumeric(), "_");
     let name = VariableName::parse(&text).map_err(|_| PrefixError::Invalid(source.to_owned()))?;
     let is_protected = PROTECTED.split(' ').any(|pattern| {

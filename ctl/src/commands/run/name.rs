@@ -24,7 +24,7 @@ pub(super) async fn create_service(
             created => return created,
         }
     }
-    match (prefixed(&spec.name, &client.who_am_i().await?.bindings), refused) {
+    match (with_allowed_prefix(&spec.name, &client.who_am_i().await?.bindings), refused) {
         (Some(name), _) => client.create_service(&ServiceSpec { name, ..spec }).await,
         (None, Some(error)) => Err(error),
         (None, None) => client.create_service(&spec).await,
@@ -33,9 +33,10 @@ pub(super) async fn create_service(
 
 /// Prepends the shortest prefix under which the caller can create and remove services. Returns
 /// `None` if no prefix is needed or none would work.
-fn prefixed(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
-    let can_run =
-        |role: Role| role.has(Verb::Write, Kind::Service) && role.has(Verb::Remove, Kind::Service);
+fn with_allowed_prefix(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
+    let can_run = |role: Role| {
+        role.allows(Verb::Write, Kind::Service) && role.allows(Verb::Remove, Kind::Service)
+    };
     let usable = bindings.iter().filter(|binding| Role::parse(&binding.role).is_ok_and(can_run));
     let patterns = usable.filter_map(|binding| Names::parse(&binding.names).ok());
     let candidates = patterns.filter_map(|names| {
@@ -66,7 +67,7 @@ mod tests {
                 ..Binding::default()
             };
             let bindings: Vec<_> = roles.iter().map(binding).collect();
-            let name = prefixed(&ServiceName::parse("run-1").unwrap(), &bindings);
+            let name = with_allowed_prefix(&ServiceName::parse("run-1").unwrap(), &bindings);
             assert_eq!(name.as_ref().map(ServiceName::as_str), expected, "{roles:?}");
         }
     }

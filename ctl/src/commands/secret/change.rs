@@ -125,7 +125,8 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     } else {
         // Sending the version index makes the update fail if there is a concurrent change.
         let secret = client.inspect_secret(class, &reference).await?;
-        let labels = changed(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
+        let labels =
+            apply_label_changes(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, secret.version_index))
     };
     let expiry = expiry::change(args.expiry);
@@ -143,7 +144,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
 
 /// Returns the updated labels. Removals are applied before additions, so a key can be both removed
 /// and added.
-fn changed(
+fn apply_label_changes(
     class: Class,
     mut labels: Labels,
     add: Vec<(String, String)>,
@@ -197,7 +198,12 @@ mod tests {
         ] {
             let before = labels(&[("a", "1"), ("b", "2")]);
             let remove: Vec<_> = remove.iter().map(|key| (*key).to_owned()).collect();
-            let after = changed(Class::Secret, before, labels(add).into_iter().collect(), &remove);
+            let after = apply_label_changes(
+                Class::Secret,
+                before,
+                labels(add).into_iter().collect(),
+                &remove,
+            );
             assert_eq!(after, expected, "add {add:?}, remove {remove:?}");
         }
     }

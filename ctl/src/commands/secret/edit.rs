@@ -71,7 +71,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let text = draft.read()?;
     if text == config.data {
         edited?;
-        return Ok(out::text(rotate::line(name.as_str(), 0))?);
+        return Ok(out::text(rotate::format_result(name.as_str(), 0))?);
     }
     let stored = async {
         edited?;
@@ -81,7 +81,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     };
     let number =
         stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str(), is_object)))?;
-    Ok(out::text(rotate::line(name.as_str(), number))?)
+    Ok(out::text(rotate::format_result(name.as_str(), number))?)
 }
 
 /// Stores `value` as a new version, unless the object has changed since version index `expected`.
@@ -104,7 +104,7 @@ async fn store(
 
 /// Runs the editor and waits for it to exit.
 fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
-    let editor = editor(environment::inherited);
+    let editor = editor(environment::lookup_env);
     // Run the editor through a shell, because `VISUAL` or `EDITOR` may contain flags or a full
     // command line.
     let line = format!("{editor} \"$@\"");

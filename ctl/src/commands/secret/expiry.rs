@@ -37,7 +37,7 @@ pub(super) fn table_cell(expiry: Option<v1::Expiry>, now: i64) -> String {
 
 pub(super) fn add_json(object: &mut Value, expiry: Option<v1::Expiry>) {
     let Some(expiry) = expiry else { return };
-    let time = |timestamp| (timestamp > 0).then(|| human::to_the_second(timestamp));
+    let time = |timestamp| (timestamp > 0).then(|| human::rfc3339_seconds(timestamp));
     object["Expiry"] = json!({
         "ExpiresAt": time(expiry.expires_at),
         "WarnAt": time(expiry.warn_at),

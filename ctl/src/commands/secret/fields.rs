@@ -13,12 +13,12 @@ pub(super) fn wrap(
     let Some(field) = field else { return Ok(()) };
     for (_, value) in values {
         let text = str::from_utf8(value.expose()).map_err(|_| SecretError::BinaryField)?;
-        *value = fields::patch_of(Some((field, text)), &[]).into();
+        *value = fields::build_patch(Some((field, text)), &[]).into();
     }
     Ok(())
 }
 
 /// Returns a merge patch that removes these fields.
-pub(super) fn removal(removed: &[FieldName]) -> Plaintext {
-    fields::patch_of(None, removed).into()
+pub(super) fn removal_patch(removed: &[FieldName]) -> Plaintext {
+    fields::build_patch(None, removed).into()
 }

@@ -11,8 +11,8 @@ use crate::{human, out};
 const LAGGING_SHOWN: usize = 20;
 
 /// Formats the holders of one version, such as `api (1), web (2)`.
-pub(super) fn of_version(holders: &[Holder], number: u32) -> String {
-    let holders = sorted(holders, number);
+pub(super) fn format_version_holders(holders: &[Holder], number: u32) -> String {
+    let holders = sorted_holders(holders, number);
     let names = holders.iter().map(|holder| format!("{} ({})", holder.service, counts(holder)));
     names.collect::<Vec<_>>().join(", ")
 }
@@ -65,7 +65,7 @@ pub(super) fn table_cell(holders: &[Holder]) -> String {
     numbers.sort_unstable();
     numbers.dedup();
     let parts = numbers.iter().map(|Reverse(number)| {
-        let names = of_version(holders, *number);
+        let names = format_version_holders(holders, *number);
         format!("{number}: {names}")
     });
     parts.collect::<Vec<_>>().join("; ")
@@ -74,7 +74,7 @@ pub(super) fn table_cell(holders: &[Holder]) -> String {
 /// Returns an object's versions as JSON for `inspect`, oldest first.
 pub(super) fn json_versions(secret: &v1::Secret) -> Vec<Value> {
     let version = |version: &Version| {
-        let holders = sorted(&secret.holders, version.number);
+        let holders = sorted_holders(&secret.holders, version.number);
         let holders = holders.iter().map(|holder| {
             let mut fields = json!({"Service": holder.service, "Tasks": holder.tasks});
             if total(holder) > holder.tasks {
@@ -103,7 +103,7 @@ pub(super) fn pretty_versions(secret: &v1::Secret) -> String {
             empty if empty.is_empty() => empty,
             labels => format!(" ({labels})"),
         };
-        let held_by = match of_version(&secret.holders, version.number) {
+        let held_by = match format_version_holders(&secret.holders, version.number) {
             empty if empty.is_empty() => empty,
             held_by => format!(", held by {held_by}"),
         };
@@ -144,7 +144,7 @@ pub(super) fn add_rollout(object: &mut Value, secret: &v1::Secret) {
     }
 }
 
-fn sorted(holders: &[Holder], number: u32) -> Vec<&Holder> {
+fn sorted_holders(holders: &[Holder], number: u32) -> Vec<&Holder> {
     let mut matching: Vec<_> = holders.iter().filter(|holder| holder.version == number).collect();
     matching.sort_by(|a, b| a.service.cmp(&b.service));
     matching

@@ -35,7 +35,7 @@ pub(super) async fn inspect(
     } else {
         format.render(secrets.iter().map(|secret| json_object(class, secret)).collect())?
     })?;
-    exit::all(errors)
+    exit::combine_errors(errors)
 }
 
 fn json_object(class: Class, secret: &v1::Secret) -> Value {
@@ -73,7 +73,9 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let expiry = expiry::pretty_lines(secret.expiry);
     let certificate = match secret.certificate_expires_at {
         0 => String::new(),
-        expires_at => format!("Certificate:       expires {}\n", human::to_the_second(expires_at)),
+        expires_at => {
+            format!("Certificate:       expires {}\n", human::rfc3339_seconds(expires_at))
+        }
     };
     match class {
         Class::Secret => format!(

@@ -18,10 +18,10 @@ const SECRET_COLUMNS: &[Column] = &[
     shown("Driver", "DRIVER"),
     shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
-    shown("LastRotation", "LAST ROTATION").if_used(),
-    shown("NextRotation", "NEXT ROTATION").if_used(),
+    shown("LastRotation", "LAST ROTATION").hide_if_empty(),
+    shown("NextRotation", "NEXT ROTATION").hide_if_empty(),
     hidden("Labels", "LABELS"),
-    shown("Expires", "EXPIRES").if_used(),
+    shown("Expires", "EXPIRES").hide_if_empty(),
     shown("HeldBy", "HELD BY"),
 ];
 

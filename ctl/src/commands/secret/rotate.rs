@@ -34,9 +34,9 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     for (name, file) in &sources {
         let value = match args.content.generate {
             Some(length) => generate(class, length)?,
-            None if !args.field_rm.is_empty() => fields::removal(&args.field_rm),
+            None if !args.field_rm.is_empty() => fields::removal_patch(&args.field_rm),
             None if args.fetch => Plaintext::none(),
-            None => Plaintext::obtain(class, name, file.map(Path::new))?,
+            None => Plaintext::read_or_prompt(class, name, file.map(Path::new))?,
         };
         values.push(((*name).to_owned(), value));
     }
@@ -54,7 +54,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     // `activate` command or a service that follows the label expects that version to exist.
     let is_named = !args.activate || !args.label.is_empty();
     let rotation = Rotation {
-        content: content_of(&args),
+        content: content_from_args(&args),
         is_active: args.activate,
         canary: args.canary.map_or(0, NonZeroU8::get),
         label: args.label,
@@ -64,13 +64,15 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     };
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
-    out::text(rotated.iter().map(|(name, number)| line(name, *number)).collect::<String>())?;
+    out::text(
+        rotated.iter().map(|(name, number)| format_result(name, *number)).collect::<String>(),
+    )?;
     let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
     Ok(Box::pin(wait::until(&client, class, &rotated, goal, Duration::from_nanos(args.timeout)))
         .await?)
 }
 
-fn content_of(args: &RotateArgs) -> Content {
+fn content_from_args(args: &RotateArgs) -> Content {
     if args.merge || args.content.field.is_some() || !args.field_rm.is_empty() {
         Content::Patch
     } else if args.content.json {
@@ -81,7 +83,7 @@ fn content_of(args: &RotateArgs) -> Content {
 }
 
 /// Formats the result for one object. A `number` of 0 means that the value was unchanged.
-pub(crate) fn line(name: &str, number: u32) -> String {
+pub(crate) fn format_result(name: &str, number: u32) -> String {
     match number {
         0 => format!("{name} already has this value: nothing was changed\n"),
         _ => format!("{name} version {number}\n"),

@@ -60,7 +60,7 @@ pub(super) async fn start_if_scheduled(
             let start = Instant::now();
             let timeout = Duration::from_nanos(args.timeout);
             let version = wait_for_round(client, name, before, timeout).await?;
-            out::text(rotate::line(name, version))?;
+            out::text(rotate::format_result(name, version))?;
             let goal = Goal { canary: false, holders: true };
             let remaining = timeout.saturating_sub(start.elapsed());
             wait::until(client, Class::Secret, &[(name, 0)], goal, remaining).await?;

@@ -54,7 +54,8 @@ impl NewSchedule {
             length: u32::try_from(length).ok(),
             ..request(args.name.as_deref().unwrap_or_default(), flags)
         };
-        let first_user = users.filter(|_| !content.json).map(|users| users.after(b"").to_owned());
+        let first_user =
+            users.filter(|_| !content.json).map(|users| users.next_user(b"").to_owned());
         Ok(Some(Self { request, first_user }))
     }
 
@@ -84,7 +85,7 @@ pub(super) fn request(reference: &str, flags: &ScheduleArgs) -> v1::ScheduleSecr
 /// Replaces each password with an object that holds it and the user's name.
 pub(super) fn add_user(values: &mut [(String, Plaintext)], user: &str) -> Result<(), Failure> {
     let object = |field, text: &str| {
-        FieldName::parse(field).map(|field| fields::patch_of(Some((&field, text)), &[]))
+        FieldName::parse(field).map(|field| fields::build_patch(Some((&field, text)), &[]))
     };
     for (_, value) in values {
         let password = str::from_utf8(value.expose()).map_err(|_| SecretError::BinaryField)?;
@@ -102,7 +103,7 @@ pub(super) fn cells(status: &RotationStatus, now: i64) -> [String; 2] {
     };
     let next = match status.next_at.saturating_sub(now) {
         _ if status.is_paused => "paused".to_owned(),
-        _ if status.step != RoundStep::Idle.word() => status.step.clone(),
+        _ if status.step != RoundStep::Idle.display_name() => status.step.clone(),
         ..=0 => "due".to_owned(),
         remaining => format!("in {}", human::duration(remaining).to_lowercase()),
     };
@@ -132,7 +133,7 @@ pub(super) fn json(status: &RotationStatus) -> Value {
 
 pub(super) fn pretty(status: &RotationStatus) -> String {
     let time = |timestamp, fallback: &str| {
-        if timestamp == 0 { fallback.to_owned() } else { human::to_the_second(timestamp) }
+        if timestamp == 0 { fallback.to_owned() } else { human::rfc3339_seconds(timestamp) }
     };
     let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
     let timeout =

@@ -38,7 +38,7 @@ pub(super) async fn list(
     let now = clock::now_ns();
     let row = |DeletedSecret { id, name, labels, deleted_at, expires_at, .. }| {
         let age = human::age(now, deleted_at);
-        let until = human::to_the_second(expires_at);
+        let until = human::rfc3339_seconds(expires_at);
         Row { cells: vec![id, name, age, until, labels_cell(&labels)], labels, mark: "" }
     };
     Listing { columns: COLUMNS, rows: secrets.into_iter().map(row).collect() }.print(&format)

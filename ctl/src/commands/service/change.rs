@@ -16,7 +16,7 @@ use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, W
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::converge;
 use crate::commands::service::error::ServiceError;
-use crate::environment::{self, name_of};
+use crate::environment::{self, variable_name};
 use crate::exit::Failure;
 use crate::grant::{self, GrantRequest};
 use crate::host::Host;
@@ -45,8 +45,8 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         user: String::new(),
         options: args.container.options()?,
     };
-    start.drop_streams_of_command().into_iter().for_each(out::error_line);
-    task.set_start(start)?;
+    start.drop_stream_options().into_iter().for_each(out::error_line);
+    task.set_launch_settings(start)?;
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
         // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1
@@ -67,7 +67,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     grant_registry(&client, task, registry).await?;
     grant_files(&client, task, [args.secrets, args.configs]).await?;
     if !has_update_policy {
-        task.settle_follow(Follow::Restart);
+        task.set_default_follow(Follow::Restart);
     }
     let id = client.create_service(&spec).await?;
     out::line(&id)?;
@@ -131,7 +131,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
     // If a secret is passed in an environment variable, default to restarting the task on rotation.
     // An explicit `--secret-update` is applied later and overrides this default.
-    task.settle_follow(Follow::Restart);
+    task.set_default_follow(Follow::Restart);
     let wait_args = args.wait;
     let reference = args.reference.clone();
     edit(&mut spec, args)?;
@@ -188,19 +188,20 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
     let task = Arc::make_mut(&mut spec.task);
     let env_add = args.env_add.iter().map(|text| environment::parse_variable(text));
-    let env_add = environment::resolve(env_add, environment::inherited);
+    let env_add = environment::resolve(env_add, environment::lookup_env);
     task.env.retain(|entry| {
-        let has_same_name = |other: &String| name_of(other) == name_of(entry);
-        !args.env_rm.iter().any(|name| name == name_of(entry)) && !env_add.iter().any(has_same_name)
+        let has_same_name = |other: &String| variable_name(other) == variable_name(entry);
+        !args.env_rm.iter().any(|name| name == variable_name(entry))
+            && !env_add.iter().any(has_same_name)
     });
     task.env.extend(env_add);
     args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
-    let mut start = task.start();
+    let mut start = task.launch_settings();
     start.image = args.image.unwrap_or(start.image);
     start.entrypoint = args.entrypoint.map_or(start.entrypoint, |Words(words)| words);
     args.container.apply(&mut start.options)?;
-    start.drop_streams_of_command().into_iter().for_each(out::error_line);
-    task.set_start(start)?;
+    start.drop_stream_options().into_iter().for_each(out::error_line);
+    task.set_launch_settings(start)?;
     if let Some(Words(arguments)) = args.args {
         task.command = arguments;
     }

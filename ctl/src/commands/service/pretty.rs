@@ -40,7 +40,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Command", command_line(spec)),
         ("Networks", networks.collect::<Vec<_>>().join(", ")),
         ("Ports", ports(&spec.task)),
-        ("Limits", limits(spec.task.start().options.limits)),
+        ("Limits", limits(spec.task.launch_settings().options.limits)),
         ("Secrets", files(Class::Secret).join(", ")),
         ("Configs", files(Class::Config).join(", ")),
     ];
@@ -156,7 +156,7 @@ mod tests {
         let mut task =
             TaskSpec { grants: vec![grant("a", ""), grant("b", "3")], ..TaskSpec::default() };
         let options = ContainerOptions { ports, ..ContainerOptions::default() };
-        task.set_start(LaunchSettings {
+        task.set_launch_settings(LaunchSettings {
             image: "nginx".to_owned(),
             options,
             ..LaunchSettings::default()

@@ -30,7 +30,8 @@ const STILL_DEPLOYED: &str = "The stack remains deployed. To revert it, deploy t
 /// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
     let files = read_files(&args.compose)?;
-    let (document, unset) = compose::merged(&files, &base_dir(&args.compose), &variable, false)?;
+    let (document, unset) =
+        compose::merge_files(&files, &base_dir(&args.compose), &variable, false)?;
     drop(files);
     let stack =
         compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
@@ -48,8 +49,8 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         services.iter().map(|service| service.spec.name.to_string()).collect();
     let names_of = |values: &[StackValue]| values.iter().map(|value| value.name.clone()).collect();
     let values: [BTreeSet<String>; 2] = [names_of(&secrets), names_of(&configs)];
-    let secrets = with_values(Class::Secret, secrets)?;
-    let configs = with_values(Class::Config, configs)?;
+    let secrets = read_values(Class::Secret, secrets)?;
+    let configs = read_values(Class::Config, configs)?;
     let client = Client::connect(host).await?;
     warn_about_shared_networks(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
@@ -61,7 +62,9 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         planned.push((service, existing));
     }
     let mut applied = Vec::new();
-    let ids = match Box::pin(change(&client, [secrets, configs], planned, &mut applied)).await {
+    let ids = match Box::pin(apply_changes(&client, [secrets, configs], planned, &mut applied))
+        .await
+    {
         Ok(ids) => ids,
         Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, applied, failure)).await),
     };
@@ -105,7 +108,7 @@ async fn look_up_registry(
 }
 
 /// Applies all changes, records them in `applied`, and returns the service IDs.
-async fn change(
+async fn apply_changes(
     client: &Client,
     [secrets, configs]: [Vec<PlannedValue>; 2],
     mut services: Vec<(StackService, Option<Service>)>,
@@ -165,10 +168,10 @@ struct PlannedValue {
 }
 
 /// Reads the value of each secret or config. This is done before the cluster is changed.
-fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue>, Failure> {
+fn read_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue>, Failure> {
     let read = |mut value: StackValue| {
         let plaintext = match &mut value.source {
-            Source::File(path) => Some(Plaintext::obtain(class, &value.key, Some(path))?),
+            Source::File(path) => Some(Plaintext::read_or_prompt(class, &value.key, Some(path))?),
             Source::Environment(variable) => {
                 let contents = std::env::var_os(&*variable).ok_or_else(|| {
                     let key = value.key.clone();
@@ -244,7 +247,7 @@ async fn apply_values(
                 if let Some(plaintext) = plaintext {
                     let name = existing.spec().name.clone();
                     let id = existing.id.clone();
-                    let current = undo::current(&existing).unwrap_or_default();
+                    let current = undo::current_version(&existing).unwrap_or_default();
                     rotations.push((name.clone(), plaintext));
                     before.push(RotatedValue { name, id, before: current, added: 0 });
                 }

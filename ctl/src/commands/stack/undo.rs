@@ -51,7 +51,7 @@ enum UndoError {
 }
 
 /// Returns the current version number.
-pub(super) fn current(value: &v1::Secret) -> Option<u32> {
+pub(super) fn current_version(value: &v1::Secret) -> Option<u32> {
     let mut versions = value.versions.iter();
     versions
         .find(|version| version.labels.iter().any(|label| label == "current"))
@@ -146,7 +146,7 @@ async fn rotate_back(
 ) -> Result<(), UndoError> {
     let mut versions = Vec::new();
     for RotatedValue { id, before, added, .. } in values {
-        if current(&client.inspect_secret(class, id).await?) != Some(*added) {
+        if current_version(&client.inspect_secret(class, id).await?) != Some(*added) {
             return Err(UndoError::ChangedAgain);
         }
         versions.push((id.clone(), before.to_string()));

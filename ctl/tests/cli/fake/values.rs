@@ -59,7 +59,7 @@ impl Class {
 }
 
 impl StoredValue {
-    fn wire(&self, class: Class, with_versions: bool) -> v1::Secret {
+    fn to_proto(&self, class: Class, with_versions: bool) -> v1::Secret {
         let current = self.tags["current"];
         let to_version = |(number, value): (&u32, &Vec<u8>)| v1::Version {
             number: *number,
@@ -102,7 +102,7 @@ impl StoredValue {
         self.tags.retain(|label, version| label != "pending" || *version != number);
     }
 
-    fn refuse_stale(&self, expected: u64) -> Result<(), Status> {
+    fn reject_if_stale(&self, expected: u64) -> Result<(), Status> {
         if expected == 0 || expected == self.version_index {
             Ok(())
         } else {
@@ -110,7 +110,7 @@ impl StoredValue {
         }
     }
 
-    fn passes(&self, filter: &v1::Filter) -> bool {
+    fn matches_filter(&self, filter: &v1::Filter) -> bool {
         let name = self.spec.name.to_lowercase();
         match filter.key.as_str() {
             "id" => self.id.starts_with(&filter.value),
@@ -177,11 +177,12 @@ impl FakeService {
         validate_filters(class, &request.filters)?;
         let mut state = self.state();
         let mut rest = class.objects(&mut state).iter().filter(|(name, stored)| {
-            **name > request.after && request.filters.iter().all(|filter| stored.passes(filter))
+            **name > request.after
+                && request.filters.iter().all(|filter| stored.matches_filter(filter))
         });
         let first = rest.next();
         let next = first.filter(|_| rest.next().is_some()).map(|(name, _)| name.clone());
-        let values = first.map(|(_, stored)| stored.wire(class, false)).into_iter().collect();
+        let values = first.map(|(_, stored)| stored.to_proto(class, false)).into_iter().collect();
         respond(v1::ListSecretsResponse {
             values,
             folders: Vec::new(),
@@ -196,7 +197,7 @@ impl FakeService {
         request: v1::InspectSecretRequest,
     ) -> RpcResult<v1::InspectSecretResponse> {
         let mut state = self.state();
-        let value = class.find(&mut state, &request.reference)?.wire(class, true);
+        let value = class.find(&mut state, &request.reference)?.to_proto(class, true);
         respond(v1::InspectSecretResponse { value: Some(value), index: 11 })
     }
 
@@ -243,7 +244,9 @@ impl FakeService {
     ) -> RpcResult<v1::RotateSecretsResponse> {
         let mut state = self.state();
         for new_version in &request.versions {
-            class.find(&mut state, &new_version.reference)?.refuse_stale(new_version.expected)?;
+            class
+                .find(&mut state, &new_version.reference)?
+                .reject_if_stale(new_version.expected)?;
         }
         let mut numbers = Vec::new();
         for new_version in request.versions {
@@ -335,7 +338,7 @@ impl FakeService {
     ) -> RpcResult<v1::ChangeResponse> {
         let mut state = self.state();
         let stored = class.find(&mut state, &request.reference)?;
-        stored.refuse_stale(request.expected)?;
+        stored.reject_if_stale(request.expected)?;
         if let Some(labels) = request.labels {
             stored.spec.labels = labels.labels;
         }

@@ -32,17 +32,17 @@ impl Organization {
         change(&mut root, &mut ca);
         let root_key = fixture::new_key();
         let key = KeyDocument::generate(random()).unwrap();
-        let public = SigningKey::parse(key.expose(), random()).unwrap();
-        let ca = ca.signed_by(&public, &Issuer::from_params(&root, &root_key)).unwrap().pem();
+        let public_key = SigningKey::parse(key.expose(), random()).unwrap();
+        let ca = ca.signed_by(&public_key, &Issuer::from_params(&root, &root_key)).unwrap().pem();
         Self { ca, root: root.self_signed(&root_key).unwrap().pem(), key }
     }
 
-    fn import(&self, parts: &[&str]) -> Result<Imported, ImportError> {
+    fn import(&self, parts: &[&str]) -> Result<ImportedChain, ImportError> {
         import(&parts.concat(), self.key.expose(), NOW, random())
     }
 
     fn signer(&self) -> Signer<'static> {
-        let Imported { chain, root, .. } = self.import(&[&self.ca, &self.root]).unwrap();
+        let ImportedChain { chain, root, .. } = self.import(&[&self.ca, &self.root]).unwrap();
         Signer::new(&(chain + &root), self.key.expose(), random()).unwrap()
     }
 }
@@ -70,9 +70,12 @@ fn import_strips_text_and_finds_the_earliest_expiry() {
     let org = Organization::new(|root, _| root.not_after = date_time_ymd(2027, 1, 16));
     let parts = ["\u{feff}subject=ca\n", &org.ca.replace('\n', "\r\n"), "---\n", &org.root, "end"];
     let not_after_secs = NOW + 16 * HOUR;
-    let expected = Imported { chain: org.ca.clone(), root: org.root.clone(), not_after_secs };
+    let expected = ImportedChain { chain: org.ca.clone(), root: org.root.clone(), not_after_secs };
     assert_eq!(org.import(&parts), Ok(expected));
-    assert_eq!(org.signer().leaf(&plan("a"), &new_key()).unwrap().not_after_secs, not_after_secs);
+    assert_eq!(
+        org.signer().issue_leaf(&plan("a"), &new_key()).unwrap().not_after_secs,
+        not_after_secs
+    );
 }
 
 #[test]
@@ -164,10 +167,10 @@ fn name_constraints_of_the_whole_chain_are_obeyed() {
     ] {
         let name = plan(names).names.last().unwrap().clone();
         let expected = expected.map(|rule| SignError::Constraint { name, rule: rule.into() });
-        assert_eq!(signer.leaf(&plan(names), &key).err(), expected, "{names}");
+        assert_eq!(signer.issue_leaf(&plan(names), &key).err(), expected, "{names}");
     }
     let host_in_cn = LeafPlan { common_name: Some("bank.example"), ..plan("10.0.0.1") };
-    assert!(matches!(signer.leaf(&host_in_cn, &key), Err(SignError::Constraint { .. })));
+    assert!(matches!(signer.issue_leaf(&host_in_cn, &key), Err(SignError::Constraint { .. })));
 }
 
 #[test]
@@ -177,7 +180,7 @@ fn usage_and_uri_restrictions_are_obeyed() {
         // Permits only the URI host `td`.
         add_critical(ca, encode::NAME_CONSTRAINTS, b"\x30\x08\xa0\x06\x30\x04\x86\x02td");
     });
-    let leaf_error = |plan| org.signer().leaf(&plan, &new_key()).err();
+    let leaf_error = |plan| org.signer().issue_leaf(&plan, &new_key()).err();
     assert_eq!(leaf_error(plan("a")), None);
     assert_eq!(
         leaf_error(LeafPlan { usage: Usage::Both, ..plan("a") }),
@@ -203,9 +206,9 @@ fn the_issuers_own_key_identifier_is_used() {
     let signer = Organization::new(|_, _| {}).signer();
     let id = encode::authority_key_id(b"ca");
     for der in [
-        single_der(&signer.leaf(&plan("a"), &new_key()).unwrap().pem),
+        single_der(&signer.issue_leaf(&plan("a"), &new_key()).unwrap().pem),
         single_der(&signer.cross_sign(&ca_plan(), &new_root().0.certificate).unwrap()),
-        signer.crl(NOW, 1, &[]).unwrap().der,
+        signer.sign_crl(NOW, 1, &[]).unwrap().der,
     ] {
         assert!(der.windows(id.len()).any(|window| window == id));
     }
@@ -222,8 +225,8 @@ fn cross_certificate_keeps_the_roots_identity_and_limits() {
     let (old_root, signer) = new_root();
     let cross = signer.cross_sign(&ca_plan(), &org.root).unwrap();
     org.import(&[&org.ca, &cross, &old_root.certificate]).unwrap();
-    let cross = parsed(&cross);
-    let root = parsed(&org.root);
+    let cross = parse_certificate(&cross);
+    let root = parse_certificate(&org.root);
     assert!(root.extensions().iter().all(|extension| cross.extensions().contains(extension)));
     assert_eq!(cross.validity().not_after, root.validity().not_after);
 }

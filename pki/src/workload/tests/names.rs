@@ -88,7 +88,8 @@ fn globs_and_empty_patterns_are_refused() {
 fn only_valid_spiffe_ids_are_signed() {
     let signer = new_signer();
     let key = new_key();
-    let leaf_error = |uri: &str| signer.leaf(&LeafPlan { uri: Some(uri), ..plan("a") }, &key).err();
+    let leaf_error =
+        |uri: &str| signer.issue_leaf(&LeafPlan { uri: Some(uri), ..plan("a") }, &key).err();
     assert_eq!(leaf_error("spiffe://td.example/service/Web_1.x"), None);
     assert_eq!(leaf_error("https://td/a"), Some(SignError::Uri));
     let too_long = [format!("{}/a", "d".repeat(256)), format!("td/{}", "a".repeat(2_037))];

@@ -12,7 +12,7 @@ macro_rules! vector {
     };
 }
 
-fn requested(common_name: &str, names: Vec<SanType>) -> Result<Vec<Name>, CsrError> {
+fn requested_names(common_name: &str, names: Vec<SanType>) -> Result<Vec<Name>, CsrError> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.subject_alt_names = names;
@@ -30,7 +30,7 @@ fn generated_keys_match_only_their_own_certificates() {
         let [new, other] = [kind; 2].map(|kind| NewKey::generate(kind, random()).unwrap());
         let csr = Csr::parse(new.csr.as_bytes()).unwrap();
         assert_eq!((&csr.key, csr.names()), (&new.public, Ok(Vec::new())), "{kind:?}");
-        let leaf = signer.leaf(&plan("a"), &csr.key).unwrap().pem;
+        let leaf = signer.issue_leaf(&plan("a"), &csr.key).unwrap().pem;
         assert!(key_matches(&new.key.expose_pem(), &leaf, random()), "{kind:?}");
         assert!(!key_matches(&other.key.expose_pem(), &leaf, random()), "{kind:?}");
     }
@@ -64,7 +64,7 @@ fn weak_keys_and_ambiguous_requests_are_refused() {
 #[test]
 fn altered_or_extended_requests_are_refused() {
     for text in [vector!("plain"), vector!("ed25519"), vector!("rsa2048")] {
-        let der = pem::blocks(text, request::LABEL).unwrap().remove(0);
+        let der = pem::decode_blocks(text, request::LABEL).unwrap().remove(0);
         Csr::parse(&der).unwrap();
         assert_eq!(Csr::parse(&[&der[..], &[0]].concat()), Err(CsrError::Malformed));
         for position in 0..der.len() {
@@ -78,9 +78,9 @@ fn altered_or_extended_requests_are_refused() {
 #[test]
 fn requested_names_are_never_dropped_or_repaired() {
     let ip = |text: &str| SanType::IpAddress(text.parse().unwrap());
-    let names = requested("B.example", vec![dns("a"), dns("b.example."), ip("10.0.0.1")]);
+    let names = requested_names("B.example", vec![dns("a"), dns("b.example."), ip("10.0.0.1")]);
     assert_eq!(names.unwrap(), plan("b.example a 10.0.0.1").names);
-    assert_eq!(requested("My Server", Vec::new()), Err(CsrError::CommonName));
+    assert_eq!(requested_names("My Server", Vec::new()), Err(CsrError::CommonName));
     for (name, expected) in [
         (dns("10.0.0.1"), CsrError::Name(NameError::Numeric)),
         (dns("bank\0.a"), CsrError::Name(NameError::Character)),
@@ -88,17 +88,17 @@ fn requested_names_are_never_dropped_or_repaired() {
         (SanType::URI("spiffe://td/a".try_into().unwrap()), CsrError::NameType),
         (SanType::Rfc822Name("a@b".try_into().unwrap()), CsrError::NameType),
     ] {
-        assert_eq!(requested("a", vec![name]), Err(expected));
+        assert_eq!(requested_names("a", vec![name]), Err(expected));
     }
     let max_names: Vec<_> = (0..NAMES_MAX).map(|number| dns(&format!("n{number}"))).collect();
-    assert_eq!(requested("n0", max_names.clone()).unwrap().len(), NAMES_MAX);
-    assert_eq!(requested("a", max_names), Err(CsrError::TooManyNames));
+    assert_eq!(requested_names("n0", max_names.clone()).unwrap().len(), NAMES_MAX);
+    assert_eq!(requested_names("a", max_names), Err(CsrError::TooManyNames));
 }
 
 #[test]
 fn requested_subject_and_extensions_are_ignored() {
     let csr = Csr::parse(vector!("greedy").as_bytes()).unwrap();
-    let leaf = parsed(&new_signer().leaf(&plan("a"), &csr.key).unwrap().pem);
+    let leaf = parse_certificate(&new_signer().issue_leaf(&plan("a"), &csr.key).unwrap().pem);
     assert!(!leaf.is_ca() && leaf.subject().iter().count() == 0);
     assert_eq!(leaf.key_usage().unwrap().unwrap().value.to_string(), "Digital Signature");
     assert_eq!(leaf.subject_alternative_name().unwrap().unwrap().value.general_names.len(), 1);

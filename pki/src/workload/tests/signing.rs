@@ -9,7 +9,7 @@ fn validity_is_backdated_inclusive_and_within_the_chain() {
     let signer = new_signer();
     let key = new_key();
     let end = NOW + 365 * DAY;
-    let issue_at = |now_secs| signer.leaf(&LeafPlan { now_secs, ..plan("a") }, &key);
+    let issue_at = |now_secs| signer.issue_leaf(&LeafPlan { now_secs, ..plan("a") }, &key);
     for (now, expected) in [
         (NOW + DAY, (NOW + DAY - HOUR, NOW + 2 * DAY - 1, false)),
         (NOW - 60, (NOW - HOUR, NOW + DAY - 61, false)),
@@ -17,7 +17,7 @@ fn validity_is_backdated_inclusive_and_within_the_chain() {
         (end - 1, (end - 1 - HOUR, end - 1, true)),
     ] {
         let leaf = issue_at(now).unwrap();
-        let summary = Summary::of_pem(&leaf.pem).unwrap();
+        let summary = Summary::from_pem(&leaf.pem).unwrap();
         assert_eq!((summary.not_before_secs, summary.not_after_secs, leaf.is_shortened), expected);
         assert_eq!(
             (summary.serial, summary.not_after_secs),
@@ -34,7 +34,7 @@ fn dates_after_2049_are_encoded_correctly() {
     let now_secs = NOW + 20 * 365 * DAY;
     let root = create_root(&CaPlan { now_secs, ..ca_plan() }, random()).unwrap();
     assert_eq!(
-        Summary::of_pem(&root.certificate).unwrap().not_after_secs,
+        Summary::from_pem(&root.certificate).unwrap().not_after_secs,
         now_secs + 3_650 * DAY - 1
     );
 }
@@ -46,8 +46,9 @@ fn extensions_follow_the_usage_and_subject() {
         (Usage::Client, Some("alice"), (false, true, false)),
         (Usage::Both, None, (true, true, true)),
     ] {
-        let leaf = new_signer().leaf(&LeafPlan { common_name, usage, ..plan("a") }, &new_key());
-        let leaf = parsed(&leaf.unwrap().pem);
+        let leaf =
+            new_signer().issue_leaf(&LeafPlan { common_name, usage, ..plan("a") }, &new_key());
+        let leaf = parse_certificate(&leaf.unwrap().pem);
         let purposes = leaf.extended_key_usage().unwrap().unwrap().value;
         let names = leaf.subject_alternative_name().unwrap().unwrap();
         assert_eq!((purposes.server_auth, purposes.client_auth, names.critical), expected);
@@ -69,7 +70,7 @@ fn invalid_plans_and_ca_keys_are_refused() {
         (plan("a"), &signer.chain.cas()[1].key, SignError::CaKey),
     ] {
         assert!(expected.is_refusal());
-        assert_eq!(signer.leaf(&plan, key), Err(expected));
+        assert_eq!(signer.issue_leaf(&plan, key), Err(expected));
     }
 }
 
@@ -77,7 +78,7 @@ fn invalid_plans_and_ca_keys_are_refused() {
 fn a_signing_ca_cannot_certify_other_cas() {
     let defect = CaError::PathLength { limit: 0 };
     let expected = Some(ChainError::Certificate { position: 1, defect }.into());
-    assert_eq!(new_signer().signing_ca(&ca_plan()).err(), expected);
+    assert_eq!(new_signer().create_signing_ca(&ca_plan()).err(), expected);
     assert_eq!(new_signer().cross_sign(&ca_plan(), &new_root().0.certificate).err(), expected);
 }
 
@@ -96,7 +97,7 @@ fn crls_list_reasons_and_never_predate_them() {
     for (revoked, start, expected) in
         [(&[][..], NOW - HOUR, Vec::new()), (&revoked, NOW - 5, all_codes)]
     {
-        let der = new_signer().crl(NOW, u64::MAX, revoked).unwrap().der;
+        let der = new_signer().sign_crl(NOW, u64::MAX, revoked).unwrap().der;
         let list = CertificateRevocationList::from_der(&der).unwrap().1;
         let codes = list.iter_revoked_certificates().map(|entry| Some(entry.reason_code()?.1.0));
         assert_eq!(codes.collect::<Vec<_>>(), expected);

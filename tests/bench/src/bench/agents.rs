@@ -52,7 +52,7 @@ pub async fn run_worker(
     let mut identity = issue(&addr, &token, &roots, None).await?;
     let mut renewals_done = control.borrow().renewals;
     loop {
-        match hold(&addr, &mut identity, &mut control, renewals_done).await {
+        match run_session(&addr, &mut identity, &mut control, renewals_done).await {
             Ok(session) => {
                 // Like a real worker, keep the session open until the new certificate arrives.
                 identity = issue(&addr, "", &identity.roots, Some(&identity)).await?;
@@ -69,14 +69,15 @@ pub async fn run_worker(
 type Session = (DispatcherClient<Wire>, tonic::Streaming<swarmkit::SessionMessage>);
 
 /// Holds a session until the certificate needs to be renewed.
-async fn hold(
+async fn run_session(
     addr: &str,
     identity: &mut Identity,
     control: &mut watch::Receiver<WorkerControl>,
     renewals_done: u64,
 ) -> Result<Session, Failure> {
     let origin = format!("https://{LEADER}").parse()?;
-    let mut client = DispatcherClient::new(Wire::over(dial(addr, identity).await?, &origin).await?);
+    let mut client =
+        DispatcherClient::new(Wire::handshake(dial(addr, identity).await?, &origin).await?);
     let trust_root = identity.roots.clone().into_bytes();
     let description = swarmkit::NodeDescription {
         hostname: "bench".to_owned(),
@@ -130,7 +131,7 @@ pub async fn issue(
     let anonymous = Identity { chain: String::new(), roots: roots.to_owned(), key: Vec::new() };
     let origin = "https://swarm-ca".parse()?;
     let stream = dial_as(addr, identity.unwrap_or(&anonymous), "swarm-ca").await?;
-    let mut client = NodeCaClient::new(Wire::over(stream, &origin).await?);
+    let mut client = NodeCaClient::new(Wire::handshake(stream, &origin).await?);
     let request = swarmkit::IssueNodeCertificateRequest {
         csr: new_key.request.clone().into_bytes(),
         token: token.to_owned(),

@@ -11,7 +11,7 @@ use crate::creates::Creator;
 use crate::daemon::Daemon;
 use crate::engine::Engine;
 use crate::figures::{Latencies, Table, median};
-use crate::load::{connections, load};
+use crate::load::{connection_count, run_load};
 use crate::swarm::{self, Swarm};
 
 const CLIENTS: usize = 64;
@@ -34,15 +34,15 @@ pub async fn measure(
     swarm: &Swarm,
 ) -> Result<Table, Box<dyn Error>> {
     // Measure listing first, before any other secrets exist.
-    let coffer_us = list(&managers[0].socket(), options.list_size).await?;
-    let swarm_us = list(&swarm.socket(0), options.list_size).await?;
+    let coffer_us = measure_list_latency(&managers[0].socket(), options.list_size).await?;
+    let swarm_us = measure_list_latency(&swarm.socket(0), options.list_size).await?;
     let secs = Duration::from_secs_f64(options.secs);
     let server_pids = [managers[0].pid()];
     let idle_pids = swarm.pids();
     let mut rates: [Vec<f64>; 3] = Default::default();
     for round in 0..options.rounds {
         let mut channels = Vec::new();
-        for _ in 0..connections(CLIENTS) {
+        for _ in 0..connection_count(CLIENTS) {
             channels.push(managers[0].connect().await?);
         }
         let client = |number: usize| {
@@ -50,7 +50,7 @@ pub async fn measure(
             Creator::new(channel, format!("g{round}-{number}"), 1, BYTES)
         };
         let clients = (0..CLIENTS).map(client).collect();
-        rates[0].push(load(clients, secs, &server_pids, &idle_pids).await?.per_second);
+        rates[0].push(run_load(clients, secs, &server_pids, &idle_pids).await?.per_second);
         let sockets = [managers[0].socket(), swarm.socket(0)];
         for (socket, rates) in sockets.iter().zip(&mut rates[1..]) {
             let mut clients = Vec::new();
@@ -58,14 +58,14 @@ pub async fn measure(
                 let name = format!("a{round}-{number}");
                 clients.push(swarm::Creator::connect(socket, name, BYTES).await?);
             }
-            rates.push(load(clients, secs, &server_pids, &idle_pids).await?.per_second);
+            rates.push(run_load(clients, secs, &server_pids, &idle_pids).await?.per_second);
         }
     }
     let [grpc, api, swarm_api] = rates;
     let ratio = |a: &[f64], b: &[f64]| median(a.iter().zip(b).map(|(a, b)| a / b));
     let mut table = Table::new(&["measurement", "median", "unit", "ratio"]);
     let mut row = |label: &str, value: f64, unit: &str, comparison: Value| {
-        table.row(vec![json!(label), json!(value), json!(unit), comparison]);
+        table.add_row(vec![json!(label), json!(value), json!(unit), comparison]);
     };
     row("coffer: create over gRPC", median(grpc.clone()), "secrets/s", Value::Null);
     row(
@@ -92,7 +92,7 @@ pub async fn measure(
 
 /// Creates `count` secrets with one label and lists them repeatedly. Returns the median latency in
 /// microseconds.
-async fn list(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
+async fn measure_list_latency(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
     let mut engine = Engine::connect(socket).await?;
     for number in 0..count {
         let body = format!(r#"{{"Name":"l-{number}","Labels":{{"listed":""}},"Data":"paWl"}}"#);

@@ -48,8 +48,8 @@ pub fn measure(objects: usize, size: usize) -> Result<ApplyTimings, Box<dyn Erro
     for _ in 0..objects {
         generator.apply(&mut state)?;
     }
-    let alone = generator.timed(&mut state, 0)?;
-    let published = generator.timed(&mut state, BATCH)?;
+    let alone = generator.time_applies(&mut state, 0)?;
+    let published = generator.time_applies(&mut state, BATCH)?;
     let pause = generator.longest_pause(&mut state)?;
     Ok(ApplyTimings { alone, published, pause })
 }
@@ -115,7 +115,11 @@ impl CommandGenerator {
 
     /// Returns the mean time per apply. If `batch` is nonzero, holds a copy of the state and
     /// refreshes it every `batch` entries.
-    fn timed(&mut self, state: &mut State, batch: usize) -> Result<Duration, Box<dyn Error>> {
+    fn time_applies(
+        &mut self,
+        state: &mut State,
+        batch: usize,
+    ) -> Result<Duration, Box<dyn Error>> {
         let commands: Vec<_> = (0..TIMED).map(|_| self.create()).collect::<Result<_, _>>()?;
         let mut view = None;
         let start = Instant::now();

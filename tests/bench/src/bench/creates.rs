@@ -51,7 +51,7 @@ impl Reader {
     }
 
     /// Creates the config to be read.
-    pub async fn make(&mut self, size: usize) -> Result<(), Status> {
+    pub async fn create_config(&mut self, size: usize) -> Result<(), Status> {
         let spec = Some(SecretSpec { name: self.name.clone(), ..SecretSpec::default() });
         let value = NewValue { spec, value: vec![0xa5; size], ..NewValue::default() };
         let request = CreateSecretsRequest { values: vec![value], request_id: Vec::new() };

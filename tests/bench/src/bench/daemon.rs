@@ -60,7 +60,7 @@ fn make_private(path: &Path) -> io::Result<()> {
 }
 
 /// Returns the path of a binary in the same directory as this one, where cargo puts it.
-pub fn sibling(name: &str) -> PathBuf {
+pub fn sibling_binary(name: &str) -> PathBuf {
     let current_exe = std::env::current_exe().unwrap_or_default();
     current_exe.with_file_name(name)
 }
@@ -137,7 +137,7 @@ impl Daemon {
         for manager in &mut managers {
             manager.enable_remote_api().await?;
         }
-        let leader = crate::failover::leader(&managers).await?;
+        let leader = crate::failover::wait_for_leader(&managers).await?;
         managers.swap(0, leader);
         Ok(managers)
     }
@@ -224,7 +224,8 @@ impl Daemon {
         });
         let stream = thread.join().expect("the connecting thread should not panic")?;
         stream.set_nonblocking(true)?;
-        Wire::over(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock")).await
+        Wire::handshake(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock"))
+            .await
     }
 
     /// Stops the daemon with a signal, waits for it to exit, and restarts it in the same
@@ -287,5 +288,5 @@ fn command(program: &Path, home: &Path, number: u16, is_supervised: bool) -> Com
 
 async fn channel(path: &Path) -> io::Result<Wire> {
     let stream = UnixStream::connect(path).await?;
-    Wire::over(stream, &Uri::from_static("http://coffer.sock")).await
+    Wire::handshake(stream, &Uri::from_static("http://coffer.sock")).await
 }

@@ -25,7 +25,7 @@ pub async fn run_worker(
     let identity = issue(&addr, &token, &roots, None).await?;
     let origin = format!("https://{LEADER}").parse()?;
     let mut client =
-        DispatcherClient::new(Wire::over(dial(&addr, &identity).await?, &origin).await?);
+        DispatcherClient::new(Wire::handshake(dial(&addr, &identity).await?, &origin).await?);
     let trust_root = roots.into_bytes();
     let description = swarmkit::NodeDescription {
         hostname: "bench".to_owned(),

@@ -23,10 +23,12 @@ fn invalid_response(part: &str) -> io::Error {
 
 impl Engine {
     pub async fn connect(socket: &Path) -> io::Result<Self> {
-        Ok(Self::over(UnixStream::connect(socket).await?))
+        Ok(Self::from_stream(UnixStream::connect(socket).await?))
     }
 
-    pub fn over(stream: impl AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static) -> Self {
+    pub fn from_stream(
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static,
+    ) -> Self {
         Self { stream: BufStream::new(Box::new(stream)), prefix: "/v1.41", headers: String::new() }
     }
 
@@ -57,7 +59,7 @@ impl Engine {
         self.stream.write_all(head.as_bytes()).await?;
         self.stream.write_all(body).await?;
         self.stream.flush().await?;
-        let (status, response) = self.response().await?;
+        let (status, response) = self.read_response().await?;
         if !(200..300).contains(&status) {
             let text = String::from_utf8_lossy(&response).into_owned();
             return Err(io::Error::other(format!("{method} {path}: {status} {text}")));
@@ -65,7 +67,7 @@ impl Engine {
         Ok(serde_json::from_slice(&response).unwrap_or(Value::Null))
     }
 
-    async fn line(&mut self) -> io::Result<String> {
+    async fn read_line(&mut self) -> io::Result<String> {
         let mut line = String::new();
         if self.stream.read_line(&mut line).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -73,14 +75,14 @@ impl Engine {
         Ok(line.trim_end().to_owned())
     }
 
-    async fn response(&mut self) -> io::Result<(u16, Vec<u8>)> {
-        let status_line = self.line().await?;
+    async fn read_response(&mut self) -> io::Result<(u16, Vec<u8>)> {
+        let status_line = self.read_line().await?;
         let status = status_line.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| invalid_response("status"))?;
         let mut length = 0;
         let mut is_chunked = false;
         loop {
-            let line = self.line().await?.to_ascii_lowercase();
+            let line = self.read_line().await?.to_ascii_lowercase();
             let Some((name, value)) = line.split_once(':') else { break };
             match name {
                 "content-length" => {
@@ -91,22 +93,22 @@ impl Engine {
             }
         }
         if is_chunked {
-            return Ok((status, self.chunks().await?));
+            return Ok((status, self.read_chunked_body().await?));
         }
         let mut body = vec![0; length];
         self.stream.read_exact(&mut body).await?;
         Ok((status, body))
     }
 
-    async fn chunks(&mut self) -> io::Result<Vec<u8>> {
+    async fn read_chunked_body(&mut self) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         loop {
-            let size = usize::from_str_radix(&self.line().await?, 16);
+            let size = usize::from_str_radix(&self.read_line().await?, 16);
             let size = size.map_err(|_| invalid_response("chunk size"))?;
             let start = body.len();
             body.resize(start + size, 0);
             self.stream.read_exact(&mut body[start..]).await?;
-            self.line().await?;
+            self.read_line().await?;
             if size == 0 {
                 return Ok(body);
             }

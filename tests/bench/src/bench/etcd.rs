@@ -64,7 +64,7 @@ impl Etcd {
     /// Starts a cluster of `count` nodes in a new directory.
     pub async fn start(program: &Path, parent: &Path, count: u16) -> io::Result<Self> {
         let scratch = Scratch::new(parent, "etcd")?;
-        let tls = certificates(scratch.path()).map_err(io::Error::other)?;
+        let tls = set_up_tls(scratch.path()).map_err(io::Error::other)?;
         let program = program.to_owned();
         let mut etcd = Self { program, scratch, children: Vec::new(), tls, leader: 0 };
         for number in 0..count {
@@ -152,7 +152,7 @@ impl Etcd {
         let name = ServerName::try_from("127.0.0.1").expect("the IP address is valid");
         let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await?;
         let origin = url(CLIENT_PORT, 0).parse().map_err(io::Error::other)?;
-        Wire::over(stream, &origin).await
+        Wire::handshake(stream, &origin).await
     }
 
     /// Sends a signal to one node without waiting.
@@ -190,9 +190,7 @@ impl Drop for Etcd {
 }
 
 /// Writes a server certificate and key, and returns a client configuration that trusts them.
-fn certificates(
-    home: &Path,
-) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
+fn set_up_tls(home: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
     let mut params = CertificateParams::new(Vec::new())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;

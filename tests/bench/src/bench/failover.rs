@@ -56,7 +56,7 @@ pub trait FailoverCluster {
 }
 
 /// Waits for a leader and returns its index.
-pub async fn leader(nodes: &impl FailoverCluster) -> io::Result<usize> {
+pub async fn wait_for_leader(nodes: &impl FailoverCluster) -> io::Result<usize> {
     let started = Instant::now();
     loop {
         match nodes.leader().await {

@@ -50,7 +50,7 @@ impl Table {
         Self { headings: headings.to_vec(), rows: Vec::new() }
     }
 
-    pub fn row(&mut self, cells: Vec<Value>) {
+    pub fn add_row(&mut self, cells: Vec<Value>) {
         assert_eq!(cells.len(), self.headings.len(), "a row must have one cell per heading");
         self.rows.push(cells);
     }
@@ -76,14 +76,14 @@ impl Table {
                 .iter()
                 .zip(&widths)
                 .enumerate()
-                .map(|(column, (cell, width))| aligned(cell, *width, column == 0));
+                .map(|(column, (cell, width))| pad_cell(cell, *width, column == 0));
             println!("{}", cells.collect::<Vec<_>>().join("  "));
         }
     }
 }
 
 /// Pads a cell. The first column is left-aligned, and numbers are right-aligned.
-fn aligned(cell: &str, width: usize, align_left: bool) -> String {
+fn pad_cell(cell: &str, width: usize, align_left: bool) -> String {
     if align_left { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
 }
 

@@ -50,11 +50,11 @@ impl PlainTlsServer {
         let root = issue_root(&plan, &root_key)?;
         let leaf = |node: &str, role| -> Result<(String, KeyDocument), Failure> {
             let key = KeyDocument::generate(&random)?;
-            let public = SigningKey::parse(key.expose(), &random)?.public_key();
+            let public_key = SigningKey::parse(key.expose(), &random)?.public_key();
             let lifetime_secs = DAY_SECS;
             let serial = [5; 20];
             let plan = LeafPlan { cluster: CLUSTER, node, role, now_secs, lifetime_secs, serial };
-            Ok((issue_leaf(&plan, &public, &root, &root_key)?, key))
+            Ok((issue_leaf(&plan, &public_key, &root, &root_key)?, key))
         };
         let (server_cert, server_key) = leaf(NODES[0], Role::Manager)?;
         let (client_cert, client_key) = leaf(NODES[1], Role::Worker)?;

@@ -61,13 +61,13 @@ pub struct Measurement {
 }
 
 /// Returns the number of connections to use for this many clients.
-pub fn connections(clients: usize) -> usize {
+pub fn connection_count(clients: usize) -> usize {
     clients.min(16)
 }
 
 /// Runs all clients for `secs`. CPU time is summed over the `server` processes. The `idle`
 /// processes belong to the other cluster in the comparison, and do not count as unrelated load.
-pub async fn load<C: Client>(
+pub async fn run_load<C: Client>(
     clients: Vec<C>,
     secs: Duration,
     server: &[u32],
@@ -76,12 +76,12 @@ pub async fn load<C: Client>(
     let from = Instant::now() + WARM_UP;
     let until = from + secs;
     let tasks: Vec<_> =
-        clients.into_iter().map(|client| tokio::spawn(ask(client, from, until))).collect();
+        clients.into_iter().map(|client| tokio::spawn(run_client(client, from, until))).collect();
     tokio::time::sleep_until(from.into()).await;
     let pids: Vec<u32> = server.iter().chain(idle).copied().collect();
     let meter = Meter::start(&pids);
     tokio::time::sleep_until(until.into()).await;
-    let usage = meter.used();
+    let usage = meter.usage();
     let mut latencies = Latencies::default();
     for task in tasks {
         latencies.merge(task.await.expect("the client task should not panic")?);
@@ -97,7 +97,11 @@ pub async fn load<C: Client>(
 }
 
 /// Runs one client, and returns the latencies of the responses received between `from` and `until`.
-async fn ask<C: Client>(mut client: C, from: Instant, until: Instant) -> Result<Latencies, Status> {
+async fn run_client<C: Client>(
+    mut client: C,
+    from: Instant,
+    until: Instant,
+) -> Result<Latencies, Status> {
     let mut latencies = Latencies::default();
     loop {
         let sent_at = Instant::now();

@@ -12,7 +12,7 @@ pub fn memory(pid: u32, name: &str) -> u64 {
 }
 
 /// Returns a process's user and system CPU time, in clock ticks.
-fn ticks_of(process: &str) -> u64 {
+fn process_ticks(process: &str) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     // The name in parentheses can contain anything, so count fields from after it.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -55,20 +55,20 @@ pub struct CpuUsage {
 
 impl Meter {
     pub fn start(servers: &[u32]) -> Self {
-        let servers = servers.iter().map(|pid| (*pid, ticks_of(&pid.to_string()))).collect();
+        let servers = servers.iter().map(|pid| (*pid, process_ticks(&pid.to_string()))).collect();
         let (busy, total) = machine_ticks();
-        Self { servers, client_ticks: ticks_of("self"), busy, total }
+        Self { servers, client_ticks: process_ticks("self"), busy, total }
     }
 
-    pub fn used(&self) -> CpuUsage {
+    pub fn usage(&self) -> CpuUsage {
         let (busy, total) = machine_ticks();
-        let current_ticks = |pid: &u32| ticks_of(&pid.to_string());
+        let current_ticks = |pid: &u32| process_ticks(&pid.to_string());
         let servers: Vec<u64> = self
             .servers
             .iter()
             .map(|(pid, start_ticks)| current_ticks(pid).saturating_sub(*start_ticks))
             .collect();
-        let client_ticks = ticks_of("self").saturating_sub(self.client_ticks);
+        let client_ticks = process_ticks("self").saturating_sub(self.client_ticks);
         let bench_ticks = client_ticks + servers.iter().sum::<u64>();
         let other_ticks = (busy - self.busy).saturating_sub(bench_ticks);
         let tick_secs = 1.0 / rustix::param::clock_ticks_per_second() as f64;

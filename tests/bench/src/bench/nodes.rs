@@ -69,7 +69,7 @@ impl Client {
     async fn connect_ca(&self, addr: &str) -> Result<NodeCaClient<Wire>, Failure> {
         let stream = self.dial(addr).await?;
         let origin = format!("https://{MANAGER}").parse()?;
-        Ok(NodeCaClient::new(Wire::over(stream, &origin).await?))
+        Ok(NodeCaClient::new(Wire::handshake(stream, &origin).await?))
     }
 }
 
@@ -81,13 +81,13 @@ pub struct Node {
 }
 
 /// The joined nodes, and how long each took to join.
-pub struct Joined {
+pub struct JoinedNodes {
     pub nodes: Vec<Node>,
     pub joins: Latencies,
 }
 
 /// Joins `count` workers one at a time, spread across all managers.
-pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> {
+pub async fn join(managers: &[Daemon], count: usize) -> Result<JoinedNodes, Failure> {
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
     let cluster = swarm.inspect(InspectSwarmRequest {}).await?.into_inner();
@@ -99,7 +99,7 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
         let start = Instant::now();
         let random = SystemRandom::new();
         let key = KeyDocument::generate(&random)?;
-        let csr = csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes();
+        let csr = csr::create(&SigningKey::parse(key.expose(), &random)?)?.into_bytes();
         let mut ca_client = anonymous.connect_ca(&manager.addr()).await?;
         let request = swarmkit::IssueNodeCertificateRequest {
             csr,
@@ -118,7 +118,7 @@ pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> 
         }
         nodes.push(Node { client, ca_client, requests: requests()? });
     }
-    Ok(Joined { nodes, joins })
+    Ok(JoinedNodes { nodes, joins })
 }
 
 fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, Failure> {
@@ -130,14 +130,14 @@ fn requests() -> Result<Vec<Vec<u8>>, Failure> {
     let random = SystemRandom::new();
     let make_csr = |_| {
         let key = KeyDocument::generate(&random)?;
-        Ok(csr::make(&SigningKey::parse(key.expose(), &random)?)?.into_bytes())
+        Ok(csr::create(&SigningKey::parse(key.expose(), &random)?)?.into_bytes())
     };
     (0..RENEWALS_MAX).map(make_csr).collect()
 }
 
 /// Renews every node's certificate in a loop, changing the key each time. Returns the total number
 /// of renewals. Stops early when a node reaches its limit, so each round needs new nodes.
-pub async fn renew(joined: &Joined, duration: Duration) -> Result<usize, Failure> {
+pub async fn renew(joined: &JoinedNodes, duration: Duration) -> Result<usize, Failure> {
     let end = Instant::now() + duration;
     let should_stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();

@@ -48,13 +48,14 @@ impl OpenBao {
         let mut command = Command::new(program);
         let child = command.args(["server", "-config"]).arg(file).stdout(Stdio::null()).spawn()?;
         let mut bao = Self { child, token: String::new(), scratch };
-        let keys =
-            bao.set_up("/sys/init", json!({ "secret_shares": 1, "secret_threshold": 1 })).await?;
+        let keys = bao
+            .post_with_retry("/sys/init", json!({ "secret_shares": 1, "secret_threshold": 1 }))
+            .await?;
         bao.token = keys["root_token"].as_str().unwrap_or_default().to_owned();
-        bao.set_up("/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
-        bao.set_up("/sys/mounts/pki", json!({ "type": "pki" })).await?;
+        bao.post_with_retry("/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
+        bao.post_with_retry("/sys/mounts/pki", json!({ "type": "pki" })).await?;
         let root = json!({ "common_name": "root", "key_type": "ec", "key_bits": 256 });
-        bao.set_up("/pki/root/generate/internal", root).await?;
+        bao.post_with_retry("/pki/root/generate/internal", root).await?;
         let role = json!({
             "allowed_domains": domain,
             "allow_subdomains": true,
@@ -62,7 +63,7 @@ impl OpenBao {
             "no_store": false,
             "ttl": "168h",
         });
-        bao.set_up("/pki/roles/bench", role).await?;
+        bao.post_with_retry("/pki/roles/bench", role).await?;
         Ok(bao)
     }
 
@@ -81,7 +82,7 @@ impl OpenBao {
     }
 
     /// Sends a request, retrying while the server starts and elects itself.
-    async fn set_up(&self, path: &str, body: Value) -> io::Result<Value> {
+    async fn post_with_retry(&self, path: &str, body: Value) -> io::Result<Value> {
         let start = Instant::now();
         let body = body.to_string();
         loop {

@@ -65,7 +65,7 @@ impl Writers {
     }
 
     /// Waits until writes are flowing, and returns the current time.
-    pub async fn settled(&self) -> io::Result<Instant> {
+    pub async fn wait_until_steady(&self) -> io::Result<Instant> {
         for _ in 0..SETTLED {
             self.next().await?;
         }
@@ -73,7 +73,7 @@ impl Writers {
     }
 
     /// Returns the time from `start` to the first write acknowledged by a new leader.
-    pub async fn first_after(&self, start: Instant) -> io::Result<Duration> {
+    pub async fn time_to_first_write(&self, start: Instant) -> io::Result<Duration> {
         // Acknowledgments that were in flight when the leader was killed may still arrive, so wait
         // for the first one that follows a gap.
         let mut last = start;

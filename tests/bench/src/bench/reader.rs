@@ -22,7 +22,7 @@ const READS: usize = 400;
 /// Reads slower than this count as stalls.
 const STALL_THRESHOLD: Duration = Duration::from_millis(1);
 
-/// Runs one of the modes: `opens`, `follow`, `gaps`.
+/// Runs one of the modes: `opens`, `log_new_values`, `log_stalls`.
 pub fn run(args: &[String]) -> Result<(), Failure> {
     let [mode, out_dir] = args else { return Err("expected a mode and a directory".into()) };
     let name = format!("{}-{}", rustix::system::uname().nodename().to_string_lossy(), now_ns());
@@ -40,8 +40,8 @@ pub fn run(args: &[String]) -> Result<(), Failure> {
             std::thread::sleep(Duration::MAX);
             Ok(())
         }
-        "follow" => follow(&mut out),
-        "gaps" => gaps(&mut out),
+        "follow" => log_new_values(&mut out),
+        "gaps" => log_stalls(&mut out),
         _ => Err("unknown mode".into()),
     }
 }
@@ -76,13 +76,13 @@ fn compare(secret: &str, size: usize, threads: usize) -> Result<(f64, f64), Fail
     let mut best = [f64::MAX; 2];
     for _ in 0..ROUNDS {
         for (best, path) in best.iter_mut().zip([&secret_path, &tmpfs_path]) {
-            *best = best.min(round(path, size, threads)?);
+            *best = best.min(measure_round(path, size, threads)?);
         }
     }
     Ok((best[0], best[1]))
 }
 
-fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
+fn measure_round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
     let start = Instant::now();
     std::thread::scope(|scope| {
         let readers: Vec<_> = (0..threads)
@@ -101,7 +101,7 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
 }
 
 /// Logs the time at which each value is first seen.
-fn follow(out: &mut File) -> Result<(), Failure> {
+fn log_new_values(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
     let mut buffer = vec![0; 100];
     let mut last = Vec::new();
@@ -117,7 +117,7 @@ fn follow(out: &mut File) -> Result<(), Failure> {
 }
 
 /// Logs the duration of each stalled read, in microseconds.
-fn gaps(out: &mut File) -> Result<(), Failure> {
+fn log_stalls(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(ROTATED_SECRET);
     let mut buffer = vec![0; 100];
     loop {

@@ -24,7 +24,7 @@ pub const SETTLE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs as the task, and logs the time at which each certificate is first seen.
-pub fn follow(out_dir: &Path) -> Result<(), Failure> {
+pub fn log_new_certificates(out_dir: &Path) -> Result<(), Failure> {
     let mut log = File::create(out_dir.join(now_ns().to_string()))?;
     let mut last = Vec::new();
     loop {

@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A script that logs each new value it sees.
 const READER: &str = "while :; do read now < /run/secrets/db-password; [ \"$now\" = \"$old\" ] || echo \"$now\" >> \"$0/$$-$(cat /proc/sys/kernel/random/uuid)\"; old=$now; done";
 
-async fn until(description: &str, mut condition: impl FnMut() -> bool) -> Result<(), Failure> {
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
     while !condition() {
         if start.elapsed() > TIMEOUT {
@@ -74,7 +74,7 @@ pub async fn measure_coffer(
         let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
         texts.filter(|text| text.lines().any(|line| line == value)).count()
     };
-    until("all tasks have read the secret", || count_readers("v0") == managers.len()).await?;
+    wait_until("all tasks have read the secret", || count_readers("v0") == managers.len()).await?;
     let mut latencies = Latencies::default();
     for round in 1..=rounds {
         let value = format!("v{round}");
@@ -86,7 +86,7 @@ pub async fn measure_coffer(
         };
         let request = RotateSecretsRequest { versions: vec![version], ..Default::default() };
         secrets.rotate(request).await?;
-        until("all tasks have read the new value", || count_readers(&value) == managers.len())
+        wait_until("all tasks have read the new value", || count_readers(&value) == managers.len())
             .await?;
         latencies.push(start.elapsed());
     }

@@ -33,7 +33,7 @@ impl Session {
         let random = SystemRandom::new();
         let key = KeyDocument::generate(&random)?;
         let params = IssueParams { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
-        let chain = pem_to_der(&params.session(&SigningKey::parse(key.expose(), &random)?)?)?;
+        let chain = pem_to_der(&params.issue_session(&SigningKey::parse(key.expose(), &random)?)?)?;
         let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
         let config = ClientConfig::builder()
             .dangerous()
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// Logs in as a new identity with the developer role on all names.
-    pub async fn of_developer(manager: &Daemon) -> Result<Self, Box<dyn Error>> {
+    pub async fn log_in_as_developer(manager: &Daemon) -> Result<Self, Box<dyn Error>> {
         let token = manager.coffer("access token create -qy bench --role developer --names *");
         let token = token.map_err(|error| error.to_string())?;
         let session = Self::generate()?;
@@ -64,7 +64,8 @@ impl Session {
         let tcp = TcpStream::connect(addr).await?;
         tcp.set_nodelay(true)?;
         let name = ServerName::try_from(SERVER_NAME).expect("the server name is valid");
-        Wire::over(self.0.connect(name, tcp).await?, &Uri::from_static("https://coffer-api")).await
+        Wire::handshake(self.0.connect(name, tcp).await?, &Uri::from_static("https://coffer-api"))
+            .await
     }
 }
 
@@ -73,7 +74,7 @@ impl Session {
 #[derive(Debug)]
 struct NoVerification;
 
-type Verified<T> = Result<T, rustls::Error>;
+type VerifyResult<T> = Result<T, rustls::Error>;
 
 impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
@@ -83,7 +84,7 @@ impl ServerCertVerifier for NoVerification {
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
-    ) -> Verified<ServerCertVerified> {
+    ) -> VerifyResult<ServerCertVerified> {
         Ok(ServerCertVerified::assertion())
     }
 
@@ -92,7 +93,7 @@ impl ServerCertVerifier for NoVerification {
         _: &[u8],
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
+    ) -> VerifyResult<HandshakeSignatureValid> {
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -101,7 +102,7 @@ impl ServerCertVerifier for NoVerification {
         _: &[u8],
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
-    ) -> Verified<HandshakeSignatureValid> {
+    ) -> VerifyResult<HandshakeSignatureValid> {
         Ok(HandshakeSignatureValid::assertion())
     }
 

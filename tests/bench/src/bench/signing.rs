@@ -37,7 +37,7 @@ pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
     let plan = RootPlan { cluster: CLUSTER, generation: 1, now_secs: NOW_SECS, serial: [9; 20] };
     let root = issue_root(&plan, &root_key)?;
     let node_key = KeyDocument::generate(&random)?;
-    let request = csr::make(&SigningKey::parse(node_key.expose(), &random)?)?;
+    let request = csr::create(&SigningKey::parse(node_key.expose(), &random)?)?;
     let plan = LeafPlan {
         cluster: CLUSTER,
         node: NODE,
@@ -47,14 +47,14 @@ pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
         serial: [5; 20],
     };
     let certificates = rate(duration, || {
-        let public = csr::read(black_box(request.as_bytes()))?;
-        black_box(issue_leaf(&plan, &public, &root, &root_key)?);
+        let public_key = csr::read(black_box(request.as_bytes()))?;
+        black_box(issue_leaf(&plan, &public_key, &root, &root_key)?);
         Ok(())
     })?;
     let opened = rate(duration, || {
-        let public = csr::read(black_box(request.as_bytes()))?;
+        let public_key = csr::read(black_box(request.as_bytes()))?;
         let key = SigningKey::parse(root_document.expose(), &random)?;
-        black_box(issue_leaf(&plan, &public, &root, &key)?);
+        black_box(issue_leaf(&plan, &public_key, &root, &key)?);
         Ok(())
     })?;
     let pair =
@@ -62,9 +62,9 @@ pub fn measure(duration: Duration) -> Result<SigningRates, Failure> {
             .map_err(|error| error.to_string())?;
     let message = [7; SIGNED_BYTES];
     let signature = pair.sign(&random, &message).map_err(|error| error.to_string())?;
-    let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key().as_ref());
+    let public_key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, pair.public_key().as_ref());
     let bare = rate(duration, || {
-        public
+        public_key
             .verify(black_box(&message), signature.as_ref())
             .map_err(|error| error.to_string())?;
         black_box(pair.sign(&random, black_box(&message)).map_err(|error| error.to_string())?);

@@ -30,7 +30,7 @@ pub struct Servers {
 
 impl Servers {
     /// Creates an empty list of servers whose certificates chain to `ca`.
-    pub fn trusting(ca: &str) -> Result<Self, Failure> {
+    pub fn with_ca(ca: &str) -> Result<Self, Failure> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(pem_to_der(ca)?.into_iter().map(Into::into));
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
@@ -38,14 +38,14 @@ impl Servers {
         Ok(Self { addrs: Vec::new(), pids: Vec::new(), token: String::new(), tls })
     }
 
-    /// Like `trusting`, for a new `cert.pem` and `key.pem` in a directory.
+    /// Like `with_ca`, for a new `cert.pem` and `key.pem` in a directory.
     pub fn self_signed(directory: &Path) -> Result<Self, Failure> {
         let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
             -subj /CN=bench -keyout key.pem -out cert.pem -addext subjectAltName=IP:127.0.0.1 \
             -addext basicConstraints=CA:FALSE";
         let mut openssl = Command::new("openssl");
         crate::packages::run(openssl.args(request.split(' ')).current_dir(directory))?;
-        Self::trusting(&fs::read_to_string(directory.join("cert.pem"))?)
+        Self::with_ca(&fs::read_to_string(directory.join("cert.pem"))?)
     }
 
     pub async fn connect(&self, node: usize) -> io::Result<Engine> {
@@ -54,11 +54,11 @@ impl Servers {
         let stream = self.tls.connect(tcp.peer_addr()?.ip().into(), tcp).await?;
         let header =
             (!self.token.is_empty()).then(|| format!("Authorization: Bearer {}\r\n", self.token));
-        Ok(Engine::over(stream).for_api("/v1", header.unwrap_or_default()))
+        Ok(Engine::from_stream(stream).for_api("/v1", header.unwrap_or_default()))
     }
 
     /// Posts JSON, retrying while the cluster starts.
-    pub async fn set_up(&self, node: usize, path: &str, body: Value) -> io::Result<Value> {
+    pub async fn post_with_retry(&self, node: usize, path: &str, body: Value) -> io::Result<Value> {
         self.retry(node, "POST", path, &body.to_string()).await
     }
 
@@ -97,11 +97,12 @@ impl OpenBaoCluster {
         PORTS.into_iter().try_for_each(|port| cluster.spawn(program, port))?;
         cluster.unseal().await?;
         let servers = &mut cluster.servers;
-        servers.set_up(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
+        servers.post_with_retry(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
         let policy = r#"path "secret/*" { capabilities = ["create", "update", "read", "list"] }"#;
-        servers.set_up(0, "/sys/policies/acl/bench", json!({ "policy": policy })).await?;
-        let login =
-            servers.set_up(0, "/auth/token/create", json!({ "policies": ["bench"] })).await?;
+        servers.post_with_retry(0, "/sys/policies/acl/bench", json!({ "policy": policy })).await?;
+        let login = servers
+            .post_with_retry(0, "/auth/token/create", json!({ "policies": ["bench"] }))
+            .await?;
         servers.token = login["auth"]["client_token"].as_str().ok_or("no token")?.to_owned();
         Ok(cluster)
     }
@@ -147,10 +148,10 @@ impl OpenBaoCluster {
         let servers = &mut self.servers;
         let start = Instant::now();
         let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
-        let keys = servers.set_up(0, "/sys/init", shares).await?;
+        let keys = servers.post_with_retry(0, "/sys/init", shares).await?;
         servers.token = keys["root_token"].as_str().ok_or("no root token")?.to_owned();
         for node in 0..PORTS.len() {
-            servers.set_up(node, "/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
+            servers.post_with_retry(node, "/sys/unseal", json!({ "key": keys["keys"][0] })).await?;
         }
         while start.elapsed() < STARTUP_TIMEOUT {
             let mut leader = servers.connect(0).await?;

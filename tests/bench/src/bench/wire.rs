@@ -28,7 +28,7 @@ pub struct Wire {
 
 impl Wire {
     /// Performs the HTTP/2 handshake with `origin` over `stream`.
-    pub async fn over<S>(stream: S, origin: &Uri) -> io::Result<Self>
+    pub async fn handshake<S>(stream: S, origin: &Uri) -> io::Result<Self>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

@@ -45,7 +45,7 @@ async fn main() {
 }
 
 /// Creates a secret, changes its labels, and returns its ID.
-async fn secrets(docker: &Docker) -> String {
+async fn exercise_secrets(docker: &Docker) -> String {
     let labels = HashMap::from([("a".to_owned(), "b".to_owned())]);
     let spec = SecretSpec {
         name: some("one"),
@@ -71,7 +71,7 @@ async fn secrets(docker: &Docker) -> String {
 }
 
 /// Creates a service that reads the secret, scales it, and removes it.
-async fn service(docker: &Docker, secret: &str) {
+async fn exercise_service(docker: &Docker, secret: &str) {
     let file = TaskSpecContainerSpecFile {
         name: some("one"),
         uid: some("0"),

@@ -38,7 +38,7 @@ async fn main() {
     assert!(matches!(token::lookup_self(&client).await, Err(APIError { code: 403, .. })));
 }
 
-async fn secrets(client: &VaultClient) {
+async fn exercise_secrets(client: &VaultClient) {
     let [first, second] = ["one", "two"].map(|value| Fields::from([("password".into(), value.into())]));
     let read = || kv2::read::<Fields>(client, MOUNT, PATH);
     let set =
@@ -63,7 +63,7 @@ async fn secrets(client: &VaultClient) {
     assert!(matches!(read().await, Err(APIError { code: 404, .. })));
 }
 
-async fn certificates(client: &VaultClient) {
+async fn exercise_certificates(client: &VaultClient) {
     let mut request = GenerateCertificateRequest::builder();
     let issued = pki::cert::generate(client, "pki", "web", Some(request.common_name("a.example")));
     let serial = issued.await.unwrap().serial_number;

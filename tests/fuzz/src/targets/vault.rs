@@ -51,19 +51,21 @@ fn send(method: &str, path: &[u8], body: &[u8]) -> Option<String> {
         .ok()?;
     let is_public = coffer_compat_vault::is_public(request.uri().path());
     let cluster = tower::service_fn(move |call: Request<tonic::body::Body>| {
-        let rule = Call::from_path(call.uri().path()).map(Call::who);
+        let rule = Call::from_path(call.uri().path()).map(Call::rule);
         assert_eq!(rule == Some(CallRule::Login), is_public, "{}", call.uri());
         ready(Ok(Status::unavailable("no leader").into_http()))
     });
-    let response =
-        finish(coffer_compat_vault::respond(coffer_compat_vault::Channel::new(cluster), request));
+    let response = poll_once(coffer_compat_vault::respond(
+        coffer_compat_vault::Channel::new(cluster),
+        request,
+    ));
     let status = response.status();
     assert!(!status.is_redirection() && ![404, 500].contains(&status.as_u16()), "{status}");
-    let bytes = finish(to_bytes(response.into_body(), 16 << 10)).expect("errors are short");
+    let bytes = poll_once(to_bytes(response.into_body(), 16 << 10)).expect("errors are short");
     Some(String::from_utf8(bytes.into()).expect("responses are UTF-8"))
 }
 
-fn finish<T>(future: impl Future<Output = T>) -> T {
+fn poll_once<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("the adapter has nothing to wait for"),

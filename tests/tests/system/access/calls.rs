@@ -8,13 +8,15 @@ use std::time::{Duration, Instant};
 
 use coffer_core::access::{CALLS, CallRule, Kind, Role, Verb};
 use coffer_proto::v1;
-use coffer_tests::wire::{field, number};
+use coffer_tests::wire::{field, varint_field};
 use coffer_tests::{Node, Wire, cluster, needs, wait_for, wait_until};
 use prost::Message;
 use tonic::{Code, Status};
 
 use crate::access::issuer::Issuer;
-use crate::access::people::{Person, api_addr, as_root, refused, serving, serving_nodes, words};
+use crate::access::people::{
+    Person, api_addr, as_root, assert_refused, serving_nodes, with_api_port, words,
+};
 
 impl Person {
     /// Connects to any manager with this person's session.
@@ -36,7 +38,7 @@ impl Person {
         command
             .args(["-q", "-Y", "sign", "-n", coffer_pki::login::SSH_NAMESPACE, "-f"])
             .arg(self.ssh_key());
-        let run = coffer_tests::Run::of(
+        let run = coffer_tests::Run::execute(
             &mut command,
             &coffer_pki::login::message(&challenge.cluster_id, &challenge.challenge, &key),
         );
@@ -107,7 +109,7 @@ fn every_call_requires_login_and_permission() {
     for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
         as_root(&node, &format!("access grant pat {role} {names}"));
         let has_right = |verb, kind: Kind| {
-            role.has(verb, kind) && (kind.has_names() || verb == Verb::See || names == "*")
+            role.allows(verb, kind) && (kind.has_names() || verb == Verb::See || names == "*")
         };
         for (_, _, path, rule) in CALLS {
             let is_allowed = match *rule {
@@ -118,7 +120,7 @@ fn every_call_requires_login_and_permission() {
             };
             let expected = if is_allowed { Code::Internal } else { Code::PermissionDenied };
             assert_eq!(
-                authenticated.code(path, BROKEN.to_vec()),
+                authenticated.call_for_code(path, BROKEN.to_vec()),
                 expected,
                 "{role} over {names}: {path}"
             );
@@ -155,7 +157,7 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     let line = as_root(&node, "access login-line");
-    refused(Person::new("mallory").coffer(&format!("login {line}")), "is not registered");
+    assert_refused(Person::new("mallory").coffer(&format!("login {line}")), "is not registered");
     let logins = wait_for("the rejected logins appear in the audit log", || {
         let log = node
             .coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"])
@@ -178,9 +180,9 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
     let nodes = serving_nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let dev = Person::new("dev").invited(&nodes[0], "--role reader --names other");
-    nodes[0].secret("shop-db", b"value");
-    nodes[0].service("shop-web", &[], "echo here; sleep 1000");
-    nodes[0].logs_with("shop-web", "here");
+    nodes[0].create_secret("shop-db", b"value");
+    nodes[0].create_service("shop-web", &[], "echo here; sleep 1000");
+    nodes[0].wait_for_logs("shop-web", "here");
     let root = Wire::of(&nodes[0]);
     let wires = nodes.each_ref().map(|node| dev.wire(node));
     let binding = v1::Binding {
@@ -195,9 +197,12 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
         for (call, expected) in [("Grant", Code::Ok), ("Revoke", Code::NotFound)] {
             change(&format!("/coffer.v1.Access/{call}"));
             for wire in wires.iter().rev() {
-                assert_eq!(wire.code("/coffer.v1.Secrets/Inspect", field(1, b"shop-db")), expected);
                 assert_eq!(
-                    wire.code("/coffer.v1.Secrets/Read", field(1, &field(1, b"shop-db"))),
+                    wire.call_for_code("/coffer.v1.Secrets/Inspect", field(1, b"shop-db")),
+                    expected
+                );
+                assert_eq!(
+                    wire.call_for_code("/coffer.v1.Secrets/Read", field(1, &field(1, b"shop-db"))),
                     expected
                 );
             }
@@ -207,7 +212,10 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
     let is_prompt = (0..5).any(|_| {
         change("/coffer.v1.Access/Grant");
         let mut logs = wires[1]
-            .stream("/coffer.v1.Services/Logs", [field(1, b"shop-web"), number(2, 1)].concat())
+            .stream(
+                "/coffer.v1.Services/Logs",
+                [field(1, b"shop-web"), varint_field(2, 1)].concat(),
+            )
             .unwrap();
         assert!(logs.message().unwrap().is_some());
         change("/coffer.v1.Access/Revoke");
@@ -228,13 +236,13 @@ fn responses_hide_what_the_caller_may_not_see() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let wire = Person::new("aude").invited(&node, "--role auditor --names shop-*").wire(&node);
-    node.secret("shop-db", b"value");
-    node.secret("bank-db", b"value");
-    node.coffer_reading(&["config", "create", "shop-conf", "-"], b"tell-tale").assert_ok();
-    node.service("shop-web", &["shop-db", "bank-db"], "echo tell-tale; sleep 1000");
-    node.service("bank-web", &["shop-db"], "echo here; sleep 1000");
-    node.logs_with("bank-web", "here");
-    let limits = [0, 1, u64::from(u32::MAX)].map(|limit| number(1, limit));
+    node.create_secret("shop-db", b"value");
+    node.create_secret("bank-db", b"value");
+    node.coffer_with_input(&["config", "create", "shop-conf", "-"], b"tell-tale").assert_ok();
+    node.create_service("shop-web", &["shop-db", "bank-db"], "echo tell-tale; sleep 1000");
+    node.create_service("bank-web", &["shop-db"], "echo here; sleep 1000");
+    node.wait_for_logs("bank-web", "here");
+    let limits = [0, 1, u64::from(u32::MAX)].map(|limit| varint_field(1, limit));
     let lists = ["Secrets/List", "Configs/List", "Services/ListServices"].into_iter();
     let lists = lists.flat_map(|call| limits.clone().map(|limit| (call, limit)));
     let others = [
@@ -248,8 +256,9 @@ fn responses_hide_what_the_caller_may_not_see() {
         .chain(others)
         .map(|(call, message)| (call, wire.call(&format!("/coffer.v1.{call}"), message).unwrap()))
         .collect();
-    let mut events =
-        wire.stream("/coffer.v1.Events/Watch", [number(1, 0), number(2, 1)].concat()).unwrap();
+    let mut events = wire
+        .stream("/coffer.v1.Events/Watch", [varint_field(1, 0), varint_field(2, 1)].concat())
+        .unwrap();
     responses
         .push(("events", std::iter::from_fn(|| events.message().unwrap()).flatten().collect()));
     for (call, bytes) in responses {
@@ -277,8 +286,8 @@ fn reader_sees_hidden_holders_and_the_daemon_version() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let reader = Person::new("rita").invited(&node, "--role reader --names shop-*");
-    node.secret("shop-db", b"value");
-    node.service("bank-web", &["shop-db"], "sleep 1000");
+    node.create_secret("shop-db", b"value");
+    node.create_service("bank-web", &["shop-db"], "sleep 1000");
     wait_until("the holder is listed without its name", || {
         reader.coffer("secret ls --format {{.HeldBy}}").stdout == "1: (hidden) (1)\n"
     });
@@ -303,8 +312,8 @@ fn authorization_precedes_plugin_calls_and_value_comparisons() {
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     as_root(&node, "access grant dev deployer bank-*");
-    node.secret("bank-db", b"guess");
-    refused(
+    node.create_secret("bank-db", b"guess");
+    assert_refused(
         dev.coffer("secret create --driver safe shop-db"),
         "may not choose what is requested from a plugin",
     );
@@ -312,15 +321,15 @@ fn authorization_precedes_plugin_calls_and_value_comparisons() {
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
         let rotate_request =
-            [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
+            [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), varint_field(6, 1)];
         assert_eq!(
-            wire.code("/coffer.v1.Secrets/Rotate", rotate_request.concat()),
+            wire.call_for_code("/coffer.v1.Secrets/Rotate", rotate_request.concat()),
             Code::PermissionDenied
         );
         let update_request =
             [field(1, b"bank-db"), field(5, &[field(1, b"bank-db"), field(2, guess)].concat())];
         assert_eq!(
-            wire.code("/coffer.v1.Secrets/Update", update_request.concat()),
+            wire.call_for_code("/coffer.v1.Secrets/Update", update_request.concat()),
             Code::PermissionDenied
         );
     }
@@ -336,16 +345,22 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
-    node.secret("shop-db", b"value");
+    node.create_secret("shop-db", b"value");
     let wire = dev.wire(&node);
     let update = |guess: &[u8]| {
         let spec = [field(1, b"shop-db"), field(2, guess)].concat();
-        wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &spec)].concat())
+        wire.call_for_code(
+            "/coffer.v1.Secrets/Update",
+            [field(1, b"shop-db"), field(5, &spec)].concat(),
+        )
     };
     // The expected index never matches, so a wrong guess changes nothing.
     let rotate = |guess: &[u8], expected| {
-        let version = [field(1, b"shop-db"), field(2, guess), number(3, expected)].concat();
-        wire.code("/coffer.v1.Secrets/Rotate", [field(1, &version), number(6, 1)].concat())
+        let version = [field(1, b"shop-db"), field(2, guess), varint_field(3, expected)].concat();
+        wire.call_for_code(
+            "/coffer.v1.Secrets/Rotate",
+            [field(1, &version), varint_field(6, 1)].concat(),
+        )
     };
     assert_eq!([update(b"value"), rotate(b"value", 1), rotate(b"next", 0)], [Code::Ok; 3]);
     assert!(
@@ -360,7 +375,7 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
         codes[1] == Code::ResourceExhausted || codes[3] == Code::ResourceExhausted,
         "{codes:?}"
     );
-    node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
 }
 
 #[test]
@@ -434,14 +449,14 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let connected_at = Instant::now();
     let wire = connect();
     call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
-    let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
+    let code = wire.call_for_code("/coffer.v1.Access/WhoAmI", Vec::new());
     // If this took more than a few seconds, the client has reconnected, and the new connection is
     // authenticated.
     assert!(
         code == Code::Unauthenticated || connected_at.elapsed() > Duration::from_secs(4),
         "{code}"
     );
-    assert_eq!(connect().code("/coffer.v1.Access/WhoAmI", Vec::new()), Code::Ok);
+    assert_eq!(connect().call_for_code("/coffer.v1.Access/WhoAmI", Vec::new()), Code::Ok);
 }
 
 #[test]
@@ -471,12 +486,12 @@ fn request_ids_are_per_caller_and_changes_exclude_reads() {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
-    let [node] = cluster::nodes().map(serving);
+    let [node] = cluster::nodes().map(with_api_port);
     let _daemon = node.start_cluster();
-    let [issuer, forger] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
+    let [issuer, forger] = [(); 2].map(|()| Issuer::start_at("127.0.0.1"));
     let job = Person::without_key("job");
     let add_command = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
-    node.coffer_reading(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
+    node.coffer_with_input(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
     as_root(&node, "access trust job ci sub=job");
     let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
     let sign = |signer: &Issuer, jti: u32| {
@@ -484,7 +499,7 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
         signer.state().sign(&audience, &claims)
     };
     let login = format!("login {} --jwt-file - --name work", as_root(&node, "access login-line"));
-    job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).assert_ok();
+    job.coffer_with_input(&login, sign(&issuer, 0).as_bytes()).assert_ok();
     let wire = job.wire(&node);
     let present = |jwt: &str| {
         let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
@@ -503,5 +518,5 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let stolen = sign(&issuer, 1);
     assert!((0..2_000).any(|_| present(&stolen).message().starts_with("too many logins")));
     assert!(logins_left() > 8_000);
-    job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).assert_ok();
+    job.coffer_with_input(&login, sign(&issuer, 2).as_bytes()).assert_ok();
 }

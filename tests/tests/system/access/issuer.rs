@@ -60,7 +60,7 @@ fn new_key() -> EcdsaKeyPair {
 }
 
 /// Creates a self-signed certificate for an address, and also writes it to `ca.pem` and `key.pem`.
-pub(crate) fn certified(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
+pub(crate) fn create_self_signed(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
     let identity = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
     std::fs::write(scratch.path("ca.pem"), identity.cert.pem()).unwrap();
     std::fs::write(scratch.path("key.pem"), identity.signing_key.serialize_pem()).unwrap();
@@ -69,9 +69,9 @@ pub(crate) fn certified(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen:
 
 impl Issuer {
     /// Starts an issuer on a local address.
-    pub(crate) fn at(address: &str) -> Self {
+    pub(crate) fn start_at(address: &str) -> Self {
         let scratch = Scratch::new();
-        let identity = certified(address, &scratch);
+        let identity = create_self_signed(address, &scratch);
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let config = ServerConfig::builder().with_no_client_auth();
         let config =

@@ -4,14 +4,14 @@
 use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Operator, Run, binaries, cluster, needs};
 
-use crate::access::people::{Person, as_root, refused, serving_nodes};
+use crate::access::people::{Person, as_root, assert_refused, serving_nodes};
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
 fn access_state_survives_rotation_restart_and_restore() {
     let [old, new] = serving_nodes();
     let daemon = old.start_cluster();
-    old.secret("db", b"value");
+    old.create_secret("db", b"value");
     let alice = Person::new("alice").invited(&old, "--role reader --names db");
     as_root(&old, "access revoke local:coffer developer *");
     let bindings = as_root(&old, "access ls");
@@ -47,7 +47,7 @@ fn access_state_survives_rotation_restart_and_restore() {
 fn remote_users_get_status_but_no_data_without_quorum() {
     let nodes = serving_nodes::<2>();
     let mut daemons = cluster::form(&nodes);
-    nodes[0].secret("db", b"value");
+    nodes[0].create_secret("db", b"value");
     let alice = Person::new("alice").invited(&nodes[0], "--role developer --names *");
     daemons.pop().unwrap().kill();
     coffer_tests::wait_until("status reports the missing leader", || {
@@ -63,18 +63,18 @@ fn local_group_access_can_be_replaced_with_an_identity() {
     needs::root();
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret("shop-db", b"shop");
-    node.secret("bank-db", b"bank");
-    let member = Operator::of(&node);
+    node.create_secret("shop-db", b"shop");
+    node.create_secret("bank-db", b"bank");
+    let member = Operator::new(&node);
     assert_eq!(member.coffer(&["secret", "read", "bank-db"]).assert_ok(), "bank");
-    refused(
+    assert_refused(
         member.coffer(&["access", "grant", "local:coffer", "admin", "*"]),
         "may not change rights",
     );
     for role in ["developer", "operator"] {
         as_root(&node, &format!("access revoke local:coffer {role} *"));
     }
-    refused(
+    assert_refused(
         member.coffer(&["secret", "ls", "--stale"]),
         "the group local:coffer may not see any secret",
     );
@@ -82,8 +82,11 @@ fn local_group_access_can_be_replaced_with_an_identity() {
     let uid = output.split_whitespace().skip_while(|word| *word != "user").nth(1).unwrap();
     as_root(&node, &format!("access update sam --add-user {}:{uid}", cluster::id(&node)));
     as_root(&node, "access grant sam reader shop-*");
-    assert_eq!(member.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "shop-db");
-    refused(
+    assert_eq!(
+        member.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok_trimmed(),
+        "shop-db"
+    );
+    assert_refused(
         node.coffer(&[
             "access",
             "update",
@@ -101,8 +104,8 @@ fn container_root_counts_as_root_without_a_user_namespace() {
     needs::root();
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let _operator = Operator::of(&node);
-    let coffer = binaries::installed(node.scratch()).0;
+    let _operator = Operator::new(&node);
+    let coffer = binaries::install_binaries(node.scratch()).0;
     for (wrapper, expected) in [
         ("unshare --mount --pid --net --fork", "true"),
         ("setpriv --reuid 61239 --regid 61239 --clear-groups unshare --map-root-user", "false"),
@@ -112,6 +115,10 @@ fn container_root_counts_as_root_without_a_user_namespace() {
         shell
             .args(["-c", &script])
             .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
-        assert_eq!(Run::of(shell.arg(&coffer), b"").word(), expected, "{wrapper}");
+        assert_eq!(
+            Run::execute(shell.arg(&coffer), b"").assert_ok_trimmed(),
+            expected,
+            "{wrapper}"
+        );
     }
 }

@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving_nodes};
+use crate::access::people::{
+    LOGIN_ENDED, Person, api_addr, as_root, assert_refused, serving_nodes,
+};
 
 const WHO: &str = "whoami --format {{.Identity}}";
 
@@ -21,17 +23,17 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
     // remains valid.
     let digest = line.split('/').nth(3).unwrap();
     let wrong_digest = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
-    refused(
+    assert_refused(
         alice.coffer(&wrong_digest),
         "its certificate was not issued by this cluster's API root",
     );
-    assert_eq!(alice.coffer("context ls -q").word(), "local");
+    assert_eq!(alice.coffer("context ls -q").assert_ok_trimmed(), "local");
     alice.coffer(&format!("login {line}")).assert_ok();
-    assert_eq!(alice.coffer(WHO).word(), "alice");
+    assert_eq!(alice.coffer(WHO).assert_ok_trimmed(), "alice");
     let (without_code, code) = line.rsplit_once('/').unwrap();
     for line in [&line, without_code] {
         let output =
-            refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
+            assert_refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
         assert!(!output.contains(code), "{output}");
     }
 }
@@ -51,7 +53,7 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     for file in ["cert.pem", "key.pem"] {
         fs::copy(dir.join(file), copy.join(file)).unwrap();
     }
-    assert_eq!(alice.coffer("logout").word(), "Logged out of work.");
+    assert_eq!(alice.coffer("logout").assert_ok_trimmed(), "Logged out of work.");
     fs::rename(copy, &dir).unwrap();
     assert_eq!(
         alice.coffer(WHO).code,
@@ -65,7 +67,7 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     context["Addresses"] = [dead_addr, api_addr(&node)].as_slice().into();
     fs::write(&file, context.to_string()).unwrap();
     alice.coffer("login").assert_ok();
-    assert_eq!(alice.coffer(WHO).word(), "alice");
+    assert_eq!(alice.coffer(WHO).assert_ok_trimmed(), "alice");
     assert!(alice.coffer("context env").assert_ok().contains(&api_addr(&node)));
 }
 
@@ -76,8 +78,8 @@ fn new_api_root_requires_a_new_login_line() {
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
     let line = as_root(&node, "access login-line --rotate --yes");
-    refused(alice.coffer("login"), "coffer access login-line");
-    refused(alice.coffer(&format!("login {line}")), "add '--name work'");
+    assert_refused(alice.coffer("login"), "coffer access login-line");
+    assert_refused(alice.coffer(&format!("login {line}")), "add '--name work'");
     alice.coffer(&format!("login {line} --name work")).assert_ok();
-    assert_eq!(alice.coffer(WHO).word(), "alice");
+    assert_eq!(alice.coffer(WHO).assert_ok_trimmed(), "alice");
 }

@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::people::{Person, api_addr, as_root, serving_nodes, words};
 use super::tenants::{MIB, developer};
-use crate::attacks::listeners::kib;
+use crate::attacks::listeners::proc_status_kib;
 
 const MEMORY_BUDGET: usize = 128 * MIB;
 const TASK_DATA_MEMORY: usize = 32 * MIB;
@@ -31,7 +31,7 @@ struct Attacker(Person);
 impl Attacker {
     fn run(&self, line: &str, extra_args: &[&str], input: &[u8]) -> Run {
         let mut command = self.0.command(Path::new("nice"));
-        Run::of(command.arg(binaries::coffer()).args(words(line)).args(extra_args), input)
+        Run::execute(command.arg(binaries::coffer()).args(words(line)).args(extra_args), input)
     }
 
     /// Creates services that put a constant load on the cluster without further calls.
@@ -40,9 +40,9 @@ impl Attacker {
         let bomb =
             format!("{{{{${name} := 1}}}}{{{{range 999999}}}}{{{{$_ := ${name}}}}}{{{{end}}}}");
         self.run("config create --template-driver golang shop-bomb -", &[], bomb.as_bytes())
-            .succeeded();
-        self.run("config create shop-big -", &[], &vec![b'x'; 1_000_000]).succeeded();
-        self.run("secret create shop-pw -", &[], b"value").succeeded();
+            .assert_success();
+        self.run("config create shop-big -", &[], &vec![b'x'; 1_000_000]).assert_success();
+        self.run("secret create shop-pw -", &[], b"value").assert_success();
         let grants: Vec<_> =
             (0..1_000).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
         for service in [
@@ -53,12 +53,12 @@ impl Attacker {
             "shop-loop --replicas 5000 -- false".to_owned(),
         ] {
             self.run(&format!("service create -d --restart-delay 0s --name {service}"), &[], b"")
-                .succeeded();
+                .assert_success();
         }
     }
 
     /// Runs one round of one kind of attack. Many of the calls are expected to be rejected.
-    fn round(&self, kind: usize, round: usize) {
+    fn run_round(&self, kind: usize, round: usize) {
         match kind {
             0 => {
                 let lines: Vec<_> =
@@ -107,7 +107,7 @@ impl Attacker {
 }
 
 /// Returns the calls that are most expensive to serve.
-fn reads() -> [(&'static str, Vec<u8>); 4] {
+fn expensive_reads() -> [(&'static str, Vec<u8>); 4] {
     let values = (0..1_000)
         .map(|number| v1::ReadValue { reference: format!("shop-S{number}"), ..Default::default() });
     [
@@ -173,12 +173,12 @@ fn noisy_neighbor_does_not_block_other_teams() {
     let root = &nodes[0];
     let alice = developer("alice", &nodes[1], "bank");
     let mallory = Attacker(developer("mallory", root, "shop"));
-    alice.coffer_reading("secret create bank-pw -", b"first").succeeded();
-    alice.coffer("service create --name bank-web --mode global --update-monitor 0s --secret bank-pw -- sleep 100000").succeeded();
+    alice.coffer_with_input("secret create bank-pw -", b"first").assert_success();
+    alice.coffer("service create --name bank-web --mode global --update-monitor 0s --secret bank-pw -- sleep 100000").assert_success();
     let wires = nodes.each_ref().map(|node| mallory.0.wire(node));
     let first_term = term(root);
     let is_over = AtomicBool::new(false);
-    let reads = reads();
+    let reads = expensive_reads();
     mallory.prepare();
     let listeners = nodes.each_ref().map(|node| mallory.0.wire(node));
     let streams = streams();
@@ -191,7 +191,7 @@ fn noisy_neighbor_does_not_block_other_teams() {
         let rounds = || (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
         for kind in 0..7 {
             let mallory = &mallory;
-            scope.spawn(move || rounds().for_each(|round| mallory.round(kind, round)));
+            scope.spawn(move || rounds().for_each(|round| mallory.run_round(kind, round)));
         }
         for (wire, (path, message)) in pairs(&wires, &reads) {
             for _ in 0..CALLS_AT_ONCE {
@@ -205,17 +205,20 @@ fn noisy_neighbor_does_not_block_other_teams() {
         let end = Instant::now() + Duration::from_secs(long_run_secs.unwrap_or(5));
         let rotations = (0..).take_while(|_| Instant::now() < end).map(|round: u32| {
             let command = "secret rotate --wait bank-pw -";
-            timed(|| alice.coffer_reading(command, round.to_string().as_bytes()).succeeded())
+            timed(|| {
+                alice.coffer_with_input(command, round.to_string().as_bytes()).assert_success()
+            })
         });
         let rotations: Vec<_> = rotations.collect();
         let root_latencies = ["service rm shop-loop shop-bomb", "access suspend mallory"]
-            .map(|line| timed(|| root.coffer(&words(line)).succeeded()));
+            .map(|line| timed(|| root.coffer(&words(line)).assert_success()));
         (rotations, root_latencies)
     });
 
     rotations.sort();
     let [median, p99] = [50, 99].map(|percent| rotations[rotations.len() * percent / 100]);
-    let peaks: Vec<_> = daemons.iter().map(|daemon| kib(daemon, "VmHWM") >> 10).collect();
+    let peaks: Vec<_> =
+        daemons.iter().map(|daemon| proc_status_kib(daemon, "VmHWM") >> 10).collect();
     let terms = [first_term, term(root)];
     println!(
         "{} rotations: median {median:?}, p99 {p99:?}; root: {root_latencies:?}; terms: {terms:?}; peaks: {peaks:?} MiB",

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use coffer_tests::hosts::command_on;
 use coffer_tests::node::clean_command;
-pub(crate) use coffer_tests::vault_api::{api_addr, serving};
+pub(crate) use coffer_tests::vault_api::{api_addr, with_api_port};
 use coffer_tests::{Node, Run, Scratch, binaries, engine, needs, wait_until};
 
 /// The exit code of `coffer` when its session is no longer valid.
@@ -15,7 +15,7 @@ pub(crate) const LOGIN_ENDED: Option<i32> = Some(4);
 
 /// Returns `COUNT` local nodes that serve the remote API.
 pub(crate) fn serving_nodes<const COUNT: usize>() -> [Node; COUNT] {
-    coffer_tests::cluster::nodes().map(serving)
+    coffer_tests::cluster::nodes().map(with_api_port)
 }
 
 /// Splits a command line on whitespace. Quoting is not supported.
@@ -26,12 +26,12 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 /// Runs `coffer` as root on a manager, asserts success, and returns the output.
 #[track_caller]
 pub(crate) fn as_root(node: &Node, line: &str) -> String {
-    node.coffer(&words(line)).word()
+    node.coffer(&words(line)).assert_ok_trimmed()
 }
 
 /// Asserts that a command failed with `text` in its error, and returns the whole error.
 #[track_caller]
-pub(crate) fn refused(run: Run, text: &str) -> String {
+pub(crate) fn assert_refused(run: Run, text: &str) -> String {
     assert!(run.code == Some(1) && run.stderr.contains(text), "expected {text:?}: {run:?}");
     run.stderr
 }
@@ -64,7 +64,7 @@ impl Person {
         fs::create_dir(person.home.path(".ssh")).unwrap();
         let mut keygen = person.command(Path::new("ssh-keygen"));
         keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(person.ssh_key());
-        Run::of(&mut keygen, b"").assert_ok();
+        Run::execute(&mut keygen, b"").assert_ok();
         person
     }
 
@@ -86,7 +86,8 @@ impl Person {
         agent.args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).stderr(Stdio::null());
         let person = Self { agent: Some(Background(agent.spawn().unwrap())), ..self };
         wait_until("the agent has the key", || {
-            Run::of(person.command(Path::new("ssh-add")).arg(person.ssh_key()), b"").code == Some(0)
+            Run::execute(person.command(Path::new("ssh-add")).arg(person.ssh_key()), b"").code
+                == Some(0)
         });
         fs::remove_dir_all(person.home.path(".ssh")).unwrap();
         person
@@ -97,7 +98,7 @@ impl Person {
     #[track_caller]
     pub(crate) fn invited(self, manager: &Node, flags: &str) -> Self {
         let line = as_root(manager, &format!("access invite -q {} {flags}", self.name));
-        let output = self.coffer_reading("login - --name work", line.as_bytes()).assert_ok();
+        let output = self.coffer_with_input("login - --name work", line.as_bytes()).assert_ok();
         assert!(output.starts_with(&format!("Logged in to work as {}, ", self.name)), "{output}");
         self
     }
@@ -142,12 +143,12 @@ impl Person {
 
     /// Runs `coffer` with nothing on standard input.
     pub(crate) fn coffer(&self, line: &str) -> Run {
-        self.coffer_reading(line, b"")
+        self.coffer_with_input(line, b"")
     }
 
     /// Runs `coffer` with `input` on standard input.
-    pub(crate) fn coffer_reading(&self, line: &str, input: &[u8]) -> Run {
-        Run::of(&mut self.coffer_command(line), input)
+    pub(crate) fn coffer_with_input(&self, line: &str, input: &[u8]) -> Run {
+        Run::execute(&mut self.coffer_command(line), input)
     }
 
     /// Runs Docker's client after `coffer context env`, as the guide describes. The caller must
@@ -156,6 +157,6 @@ impl Person {
         let docker = engine::docker();
         let mut shell = self.command(Path::new("sh"));
         shell.args(["-c", r#"eval "$("$0" context env)" && exec "$@""#]).arg(binaries::coffer());
-        Run::of(shell.arg(docker.get_program()).args(words(line)), input)
+        Run::execute(shell.arg(docker.get_program()).args(words(line)), input)
     }
 }

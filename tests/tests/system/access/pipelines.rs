@@ -9,12 +9,14 @@ use coffer_tests::{Node, Run, cluster, faketime, wait_for, wait_until};
 use serde_json::{Value, json};
 
 use crate::access::issuer::{BEARER, Behavior, Issuer};
-use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving, words};
+use crate::access::people::{
+    LOGIN_ENDED, Person, api_addr, as_root, assert_refused, with_api_port, words,
+};
 
 const WHO: &str = "whoami --format {{.Identity}}";
 
 /// Extracts the arguments of the `coffer login` command suggested in the output.
-fn login_in(output: &str) -> String {
+fn extract_login_args(output: &str) -> String {
     let rest = output.split_once("coffer login ").unwrap_or_else(|| panic!("{output}")).1;
     format!("login {} --name work", rest.lines().next().unwrap())
 }
@@ -26,11 +28,11 @@ fn word_after(output: &str, prefix: &str) -> String {
 
 impl Person {
     fn coffer_with(&self, line: &str, variables: &[(&str, &str)]) -> Run {
-        Run::of(self.coffer_command(line).envs(variables.iter().copied()), b"")
+        Run::execute(self.coffer_command(line).envs(variables.iter().copied()), b"")
     }
 
     /// Runs `coffer` as a GitHub Actions job with the given claims.
-    fn on_github(&self, line: &str, github: &Issuer, claims: Value) -> Run {
+    fn run_as_github_job(&self, line: &str, github: &Issuer, claims: Value) -> Run {
         github.state().job = claims;
         let url = format!("{}/job?api-version=2.0", github.url());
         let ca = github.ca();
@@ -47,26 +49,27 @@ impl Person {
 #[ignore = "needs Docker: run .ci/run"]
 fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     let hosts = Hosts::for_test(3);
-    let nodes = [0, 1].map(|index| serving(Node::for_test().on_host(&hosts, index)));
+    let nodes = [0, 1].map(|index| with_api_port(Node::for_test().on_host(&hosts, index)));
     let _daemons = cluster::form(&nodes);
-    let github = Issuer::at(&hosts.outside_address());
+    let github = Issuer::start_at(&hosts.outside_address());
     let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
     let leader = &nodes[leader_index];
     let follower = &nodes[1 - leader_index];
-    leader.secret("shop-db", b"shop's own");
-    leader.secret("shop-key", b"not for it");
+    leader.create_secret("shop-db", b"shop's own");
+    leader.create_secret("shop-key", b"not for it");
     as_root(leader, &format!("access issuer add github --kind github {}", github.flags()));
     let trust = "access trust ci-shop github repository_id=456789 environment=production";
-    let login = login_in(&as_root(follower, &format!("{trust} --role reader --names shop-db")));
+    let login =
+        extract_login_args(&as_root(follower, &format!("{trust} --role reader --names shop-db")));
     let job = Person::without_key("job").on_host(hosts.host(2));
     let claims = |repository: &str, environment: Option<&str>| json!({"repository_id": repository, "environment": environment, "jti": "run-17", "sub": "repo:shop/web\n"});
 
-    refused(job.coffer(&login), "give the job 'permissions: id-token: write'");
+    assert_refused(job.coffer(&login), "give the job 'permissions: id-token: write'");
     for (repository, environment) in
         [("45678", Some("production")), ("456789", Some("Production")), ("456789", None)]
     {
-        let output = refused(
-            job.on_github(&login, &github, claims(repository, environment)),
+        let output = assert_refused(
+            job.run_as_github_job(&login, &github, claims(repository, environment)),
             "matches no login of ci-shop",
         );
         assert!(
@@ -74,15 +77,16 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
             "{output}"
         );
     }
-    let output = job.on_github(&login, &github, claims("456789", Some("production"))).assert_ok();
+    let output =
+        job.run_as_github_job(&login, &github, claims("456789", Some("production"))).assert_ok();
     assert!(output.starts_with("Logged in to work as ci-shop, until "), "{output}");
     assert_eq!(job.coffer("secret read shop-db").assert_ok(), "shop's own");
-    assert_eq!(job.coffer("secret ls --format {{.Name}}").word(), "shop-db");
-    refused(job.coffer("secret read shop-key"), "not found, or not visible to ci-shop");
+    assert_eq!(job.coffer("secret ls --format {{.Name}}").assert_ok_trimmed(), "shop-db");
+    assert_refused(job.coffer("secret read shop-key"), "not found, or not visible to ci-shop");
     for line in
         ["secret rm shop-db", "node ls", "access issuer ls", "access token create ci-shop", trust]
     {
-        refused(job.coffer(line), "ci-shop may not");
+        assert_refused(job.coffer(line), "ci-shop may not");
     }
 
     let deploy =
@@ -109,30 +113,33 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
 
 #[test]
 fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
-    let [node] = cluster::nodes().map(serving);
+    let [node] = cluster::nodes().map(with_api_port);
     let _daemon = node.start_cluster();
-    let [gitlab, east, west] = [(); 3].map(|()| Issuer::at("127.0.0.1"));
+    let [gitlab, east, west] = [(); 3].map(|()| Issuer::start_at("127.0.0.1"));
     let job = Person::without_key("job");
     for (name, kind, issuer) in
         [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
     {
         let add_command =
             format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
-        node.coffer_reading(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
+        node.coffer_with_input(&words(&add_command), issuer.state().keys().as_bytes()).assert_ok();
     }
-    refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
+    assert_refused(
+        node.coffer(&words("access trust ci git project_id=42")),
+        "needs ref_protected=true",
+    );
     let main_branch = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
     let output = as_root(&node, &format!("access trust ci {main_branch}"));
-    let login = login_in(&output).replace(" --as ci", "");
+    let login = extract_login_args(&output).replace(" --as ci", "");
     let audience = word_after(&output, "aud: ");
     let claims = json!({"iss": "https://gitlab", "project_id": "42", "ref_protected": "true", "ref_path": "refs/heads/main", "ref": "main"});
     let on_gitlab = |line: &str, audience| {
         job.coffer_with(line, &[("COFFER_JWT", &gitlab.state().sign(audience, &claims))])
     };
-    refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
+    assert_refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
     on_gitlab(&login, &audience).assert_ok();
     as_root(&node, &format!("access trust second {main_branch} ref=main"));
-    refused(on_gitlab("login", &audience), "matches several identities: ci, second");
+    assert_refused(on_gitlab("login", &audience), "matches several identities: ci, second");
     assert!(on_gitlab("login --as second", &audience).assert_ok().contains(" as second, "));
     let other_project = main_branch.replace("42", "77");
     let output =
@@ -154,10 +161,10 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
         fs::write(&file, signer.state().sign(&audience, &claims) + "\n").unwrap();
         job.coffer_with("login", &[("COFFER_JWT_FILE", file.to_str().unwrap())])
     };
-    refused(in_pod(&east), "this JWT from east matches no login");
-    refused(in_pod(&gitlab), "key ID does not match any of the issuer's keys");
+    assert_refused(in_pod(&east), "this JWT from east matches no login");
+    assert_refused(in_pod(&gitlab), "key ID does not match any of the issuer's keys");
     assert!(in_pod(&west).assert_ok().contains(" as pod, "));
-    refused(node.coffer(&words("access issuer rm west")), "is used by pod");
+    assert_refused(node.coffer(&words("access issuer rm west")), "is used by pod");
     as_root(&node, "access issuer rm --force west");
     assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
 }
@@ -166,39 +173,45 @@ fn gitlab_jobs_and_pods_authenticate_with_static_issuer_keys() {
 #[ignore = "needs root: run .ci/run"]
 fn token_is_shown_once_network_bound_and_revocable() {
     let hosts = Hosts::for_test(3);
-    let node = serving(Node::for_test().on_host(&hosts, 0));
+    let node = with_api_port(Node::for_test().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
-    node.secret("db-main", b"value");
+    node.create_secret("db-main", b"value");
     let [program, thief] =
         [1, 2].map(|index| Person::without_key("program").on_host(hosts.host(index)));
     let create_command = format!(
         "access token create backup --role reader --names db-* --from {}",
         hosts.address(1)
     );
-    refused(node.coffer(&words(&format!("{create_command} --until never"))), "within a year");
+    assert_refused(
+        node.coffer(&words(&format!("{create_command} --until never"))),
+        "within a year",
+    );
     let output = as_root(&node, &create_command);
     let token = format!("coffer_{}", word_after(&output, "coffer_"));
-    let login = login_in(&output).replace("FILE", "-");
+    let login = extract_login_args(&output).replace("FILE", "-");
     let list_tokens = || as_root(&node, "access token ls --format json");
     assert!(list_tokens().contains(r#""LastUsed":"never""#));
 
-    let refusal = refused(
+    let refusal = assert_refused(
         program.coffer(&login.replace(" - ", &format!(" {token} "))),
         "not the token itself",
     );
-    refused(program.coffer_reading(&login, &token.as_bytes()[..42]), "invalid or mistyped token");
-    refused(
-        thief.coffer_reading(&login, token.as_bytes()),
+    assert_refused(
+        program.coffer_with_input(&login, &token.as_bytes()[..42]),
+        "invalid or mistyped token",
+    );
+    assert_refused(
+        thief.coffer_with_input(&login, token.as_bytes()),
         &format!("may not be used from {}", hosts.address(2)),
     );
-    program.coffer_reading(&login, token.as_bytes()).assert_ok();
+    program.coffer_with_input(&login, token.as_bytes()).assert_ok();
     assert_eq!(program.coffer("secret read db-main").assert_ok(), "value");
     let mut stolen = thief.coffer_command(WHO);
-    assert_eq!(Run::of(stolen.env("HOME", program.home().dir()), b"").code, LOGIN_ENDED);
+    assert_eq!(Run::execute(stolen.env("HOME", program.home().dir()), b"").code, LOGIN_ENDED);
 
     fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
         .unwrap();
-    refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
+    assert_refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
     let all_output =
         [refusal, list_tokens(), as_root(&node, "audit tail -n 1000 --format json")].concat();
     assert!(
@@ -207,7 +220,7 @@ fn token_is_shown_once_network_bound_and_revocable() {
     );
     as_root(&node, &format!("access token rm {}", word_after(&output, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
-    refused(program.coffer_reading(&login, token.as_bytes()), "is not registered");
+    assert_refused(program.coffer_with_input(&login, token.as_bytes()), "is not registered");
     program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).assert_ok();
 }
 
@@ -217,13 +230,16 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
     let hosts = Hosts::for_test(1);
     let node = Node::for_test().on_host(&hosts, 0);
     let _daemon = node.start_cluster();
-    let issuer = Issuer::at(&hosts.outside_address());
+    let issuer = Issuer::start_at(&hosts.outside_address());
     let add =
         |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
-    refused(add(&issuer.flags().replace("--private", "")), "is a private address");
-    refused(add(&format!("--url {} --private", issuer.url())), "cannot fetch the keys");
-    refused(add(&issuer.flags().replace("ca.pem", "key.pem")), "expected only PEM certificates");
-    refused(add("--url https://localhost --private"), "keys are never fetched");
+    assert_refused(add(&issuer.flags().replace("--private", "")), "is a private address");
+    assert_refused(add(&format!("--url {} --private", issuer.url())), "cannot fetch the keys");
+    assert_refused(
+        add(&issuer.flags().replace("ca.pem", "key.pem")),
+        "expected only PEM certificates",
+    );
+    assert_refused(add("--url https://localhost --private"), "keys are never fetched");
     assert_eq!(issuer.state().discovery_requests, 0);
     for (behavior, reason) in [
         (Behavior::Down, "the server responded with status 503"),
@@ -235,7 +251,7 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
         (Behavior::PointsAt("http://keys/"), "must use TLS"),
     ] {
         issuer.state().behavior = behavior;
-        refused(add(&issuer.flags()), reason);
+        assert_refused(add(&issuer.flags()), reason);
     }
     assert_eq!(as_root(&node, "access issuer ls -q"), "");
     issuer.state().behavior = Behavior::Honest;
@@ -252,13 +268,13 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
-    let issuer = Issuer::at(&hosts.outside_address());
+    let issuer = Issuer::start_at(&hosts.outside_address());
     as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
     let output = as_root(&node, "access trust job ci sub=job");
-    let login = login_in(&output).replace("FILE", "-");
+    let login = extract_login_args(&output).replace("FILE", "-");
     let job = Person::without_key("job");
     let sign = || issuer.state().sign(&word_after(&output, "audience "), &json!({"sub": "job"}));
-    let log_in = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
+    let log_in = |jwt: &str| job.coffer_with_input(&login, jwt.as_bytes());
     let first = sign();
     let start = Instant::now();
     log_in(&first).assert_ok();
@@ -267,7 +283,7 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     issuer.state().change_key();
     wait_until("the new key is fetched", || log_in(&sign()).code == Some(0));
     for _ in 0..5 {
-        refused(log_in(&first), "key ID does not match any of the issuer's keys");
+        assert_refused(log_in(&first), "key ID does not match any of the issuer's keys");
     }
     assert!(
         issuer.state().discovery_requests <= 2 + start.elapsed().as_secs() / 60,

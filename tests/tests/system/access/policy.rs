@@ -4,17 +4,17 @@ use std::fs;
 
 use coffer_tests::{Run, wait_until};
 
-use crate::access::people::{Person, as_root, refused, serving_nodes};
+use crate::access::people::{Person, as_root, assert_refused, serving_nodes};
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
 fn role_request_needs_another_approver_and_is_audited() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
-    node.secret("shop-db", b"value");
+    node.create_secret("shop-db", b"value");
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
     let dana = Person::new("dana").invited(&node, "--role admin --names lab-*");
-    refused(dana.coffer("secret read shop-db"), "not found");
+    assert_refused(dana.coffer("secret read shop-db"), "not found");
     let output =
         dana.coffer("access request reader shop-* --for 90m --reason incident-7").assert_ok();
     let id = output.split_whitespace().last().unwrap();
@@ -23,8 +23,14 @@ fn role_request_needs_another_approver_and_is_audited() {
         "{output}"
     );
 
-    refused(dana.coffer(&format!("access approve -y {id}")), "cannot approve your own request");
-    refused(node.coffer(&["access", "approve", "-y", id]), "grant dana reader 'shop-*' --for 90m");
+    assert_refused(
+        dana.coffer(&format!("access approve -y {id}")),
+        "cannot approve your own request",
+    );
+    assert_refused(
+        node.coffer(&["access", "approve", "-y", id]),
+        "grant dana reader 'shop-*' --for 90m",
+    );
     let listing = lea.coffer("access requests").assert_ok();
     assert!(
         listing.contains("incident-7") && listing.contains("secret/shop-* (today: shop-db)"),
@@ -38,10 +44,12 @@ fn role_request_needs_another_approver_and_is_audited() {
     let approved = lea.coffer(&format!("access approve -y {id}")).assert_ok();
     assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
     assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "value");
-    refused(dana.coffer("secret rm shop-db"), "coffer access request developer 'shop-db'");
+    assert_refused(dana.coffer("secret rm shop-db"), "coffer access request developer 'shop-db'");
 
     for (person, verb) in [(&lea, "deny"), (&dana, "withdraw")] {
-        let id = dana.coffer("access request -q admin shop-* --for 1h --reason more").word();
+        let id = dana
+            .coffer("access request -q admin shop-* --for 1h --reason more")
+            .assert_ok_trimmed();
         person.coffer(&format!("access {verb} {id}")).assert_ok();
     }
     let statuses = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").assert_ok();
@@ -68,19 +76,19 @@ fn role_request_needs_another_approver_and_is_audited() {
 fn policy_file_is_exported_tested_planned_and_applied() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
-    node.secret("shop-db", b"value");
+    node.create_secret("shop-db", b"value");
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
     let run_as_root = |line: &str, file: &str| {
-        node.coffer_reading(&crate::access::people::words(line), file.as_bytes())
+        node.coffer_with_input(&crate::access::people::words(line), file.as_bytes())
     };
     let policy = as_root(&node, "access export") + "\n";
     assert_eq!(
-        run_as_root("access plan --exit-code -", &policy).word(),
+        run_as_root("access plan --exit-code -", &policy).assert_ok_trimmed(),
         "No changes: access already matches the file."
     );
     let policy = policy + "group team ann bob\n";
     for expected in ["Applied.", "already matches the file."] {
-        assert!(run_as_root("access apply -", &policy).word().ends_with(expected));
+        assert!(run_as_root("access apply -", &policy).assert_ok_trimmed().ends_with(expected));
     }
 
     let exported = lea.coffer("access export").assert_ok();
@@ -110,7 +118,7 @@ fn policy_file_is_exported_tested_planned_and_applied() {
         "ann, bob gain see, read on secret/shop-* (today: shop-db)",
     );
 
-    let index = lea.coffer("access plan --format {{.Index}} shop.policy").word();
+    let index = lea.coffer("access plan --format {{.Index}} shop.policy").assert_ok_trimmed();
     as_root(&node, "access grant ann developer shop-db");
     assert_exit(
         lea.coffer(&format!("access apply -y --index {index} shop.policy")),

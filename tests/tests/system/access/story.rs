@@ -9,7 +9,9 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::{Node, Run, cluster, wait_for, wait_until};
 use serde_json::Value;
 
-use crate::access::people::{Background, LOGIN_ENDED, Person, api_addr, as_root, refused, serving};
+use crate::access::people::{
+    Background, LOGIN_ENDED, Person, api_addr, as_root, assert_refused, with_api_port,
+};
 
 const NAMES: &str = "secret ls --format {{.Name}}";
 const BY_DAEMON: &str = "Error response from daemon: ";
@@ -29,13 +31,13 @@ struct Team<'a> {
 #[ignore = "needs Docker: run .ci/run"]
 fn team_members_can_do_only_what_their_roles_allow() {
     let hosts = Hosts::for_test(4);
-    let nodes = [0, 1].map(|index| serving(Node::for_test().on_host(&hosts, index)));
+    let nodes = [0, 1].map(|index| with_api_port(Node::for_test().on_host(&hosts, index)));
     let _daemons = cluster::form(&nodes);
     let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
     let leader = &nodes[leader_index];
     let follower = &nodes[1 - leader_index];
-    leader.secret("shop-db", b"shop's own");
-    leader.secret("prod-db", b"production's own");
+    leader.create_secret("shop-db", b"shop's own");
+    leader.create_secret("prod-db", b"production's own");
     let person = |name, laptop| Person::new(name).on_host(hosts.host(laptop));
     let team = Team {
         leader,
@@ -69,7 +71,7 @@ fn team_members_can_do_only_what_their_roles_allow() {
 
 /// Asserts that the daemon refuses each of these commands.
 #[track_caller]
-fn all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
+fn assert_all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
     for line in lines {
         let run = run(line);
         assert!(run.code == Some(1) && run.stderr.contains(BY_DAEMON), "{line}: {run:?}");
@@ -79,7 +81,7 @@ fn all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
 impl Team<'_> {
     fn nobody_has_a_right_before_it_is_granted(&self) {
         assert_eq!(self.dana.coffer(NAMES).stdout, "");
-        refused(self.dana.coffer("secret read shop-db"), "may not read any secret");
+        assert_refused(self.dana.coffer("secret read shop-db"), "may not read any secret");
         let run = self.dana.coffer("can-i read secret/shop-db --explain");
         assert_eq!(run.code, Some(1), "{run:?}");
         assert!(run.stdout.ends_with("coffer access grant dana reader 'shop-db'\n"), "{run:?}");
@@ -101,14 +103,17 @@ impl Team<'_> {
             "swarm join-token manager",
             "audit tail",
         ];
-        all_refused(&lines, |line| self.lead.coffer(line));
-        refused(self.lead.coffer("access invite eve"), "Only root or an admin over '*'");
+        assert_all_refused(&lines, |line| self.lead.coffer(line));
+        assert_refused(self.lead.coffer("access invite eve"), "Only root or an admin over '*'");
         let listing = self.lead.coffer("access ls").assert_ok();
         assert!(
             listing.contains("developer over shop-*") && !listing.contains("auditor"),
             "{listing}"
         );
-        assert_eq!(self.lead.coffer("can-i write secret/shop-db --as omar").word(), "yes");
+        assert_eq!(
+            self.lead.coffer("can-i write secret/shop-db --as omar").assert_ok_trimmed(),
+            "yes"
+        );
     }
 
     fn a_developer_works_in_the_shop(&self) {
@@ -116,13 +121,21 @@ impl Team<'_> {
         let whoami = dana.coffer("whoami").assert_ok();
         assert!(whoami.contains("developer over shop-*, via group shop-team"), "{whoami}");
         assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "shop's own");
-        dana.coffer_reading("secret create shop-key -", b"one").assert_ok();
-        let edited =
-            Run::of(dana.coffer_command("secret edit shop-key").env("EDITOR", "echo two >"), b"");
-        assert_eq!(edited.word(), "shop-key version 2");
-        assert_eq!(self.omar.coffer("exec --secret KEY=shop-key -- printenv KEY").word(), "two");
+        dana.coffer_with_input("secret create shop-key -", b"one").assert_ok();
+        let edited = Run::execute(
+            dana.coffer_command("secret edit shop-key").env("EDITOR", "echo two >"),
+            b"",
+        );
+        assert_eq!(edited.assert_ok_trimmed(), "shop-key version 2");
+        assert_eq!(
+            self.omar.coffer("exec --secret KEY=shop-key -- printenv KEY").assert_ok_trimmed(),
+            "two"
+        );
         assert_eq!(self.omar.coffer("secret read shop-key@1").assert_ok(), "one");
-        assert_eq!(dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").word(), "two");
+        assert_eq!(
+            dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").assert_ok_trimmed(),
+            "two"
+        );
         let create_command =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
         dana.coffer(create_command).assert_ok();
@@ -130,7 +143,7 @@ impl Team<'_> {
         assert!(explanation.contains("would reach these services: shop-web."), "{explanation}");
         assert!(dana.coffer("service ps shop-web").assert_ok().contains("Running"));
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
-        assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");
+        assert_eq!(dana.coffer("complete -- secret read shop-d").assert_ok_trimmed(), "shop-db");
     }
 
     fn developer_cannot_see_outside_the_shop(&self) {
@@ -138,12 +151,12 @@ impl Team<'_> {
             assert_eq!(developer.coffer(NAMES).assert_ok(), "shop-db\nshop-key\n");
             let [hidden, missing] = ["prod-db", "prod-xy"].map(|name| {
                 let run = developer.coffer(&format!("secret read {name}"));
-                refused(run, "not found").replace(name, "NAME")
+                assert_refused(run, "not found").replace(name, "NAME")
             });
             assert_eq!(hidden, missing);
         }
         let add_secret = "service update -d --secret-add prod-db shop-web";
-        refused(self.dana.coffer(add_secret), "secret not found: prod-db");
+        assert_refused(self.dana.coffer(add_secret), "secret not found: prod-db");
         let lines = [
             "secret create prod-key -",
             "secret rotate prod-db -",
@@ -155,7 +168,7 @@ impl Team<'_> {
             "swarm join-token worker",
             "audit tail",
         ];
-        all_refused(&lines, |line| self.omar.coffer_reading(line, b"value"));
+        assert_all_refused(&lines, |line| self.omar.coffer_with_input(line, b"value"));
     }
 
     fn dockers_client_has_the_same_rights(&self) {
@@ -163,10 +176,13 @@ impl Team<'_> {
         docker("secret create shop-token -").assert_ok();
         assert_eq!(self.dana.coffer("secret read shop-token").assert_ok(), "by docker");
         assert_eq!(docker(NAMES).assert_ok(), "shop-db\nshop-key\nshop-token\n");
-        assert_eq!(docker("service ls --format {{.Name}}").word(), "shop-web");
+        assert_eq!(docker("service ls --format {{.Name}}").assert_ok_trimmed(), "shop-web");
         docker("service scale -d shop-web=0").assert_ok();
         docker("secret rm shop-token").assert_ok();
-        all_refused(&["secret create prod-key -", "swarm join-token --rotate worker"], docker);
+        assert_all_refused(
+            &["secret create prod-key -", "swarm join-token --rotate worker"],
+            docker,
+        );
         for line in ["secret inspect prod-db", "secret rm prod-db"] {
             assert_eq!(docker(line).code, Some(1), "{line}");
         }
@@ -179,9 +195,11 @@ impl Team<'_> {
             assert_eq!(run.assert_ok(), "prod-db\nshop-db\nshop-key\n");
         }
         let changes = ["secret create shop-x -", "secret rm shop-key", "service rm shop-web"];
-        all_refused(&changes, |line| auditor.coffer_reading(line, b"value"));
-        all_refused(&changes, |line| auditor.docker(line, b"value"));
-        all_refused(&["secret read shop-db", "service logs shop-web"], |line| auditor.coffer(line));
+        assert_all_refused(&changes, |line| auditor.coffer_with_input(line, b"value"));
+        assert_all_refused(&changes, |line| auditor.docker(line, b"value"));
+        assert_all_refused(&["secret read shop-db", "service logs shop-web"], |line| {
+            auditor.coffer(line)
+        });
         let readers = auditor.coffer("access who read secret/shop-db -q").assert_ok();
         for (name, can_read) in [("dana", true), ("lea", true), ("aude", false)] {
             assert_eq!(readers.lines().any(|line| line == name), can_read, "{name}: {readers}");
@@ -217,14 +235,14 @@ impl Team<'_> {
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
-        refused(leaver.coffer("login"), BY_DAEMON);
+        assert_refused(leaver.coffer("login"), BY_DAEMON);
         wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
         assert!(!fs::read_to_string(&events_file).unwrap().contains("prod-db"));
         // A new user with the same name inherits nothing from the old one.
         as_root(self.leader, "access rm leo");
         let namesake = Person::new("leo").invited(self.leader, "");
-        refused(namesake.coffer("secret read shop-db"), "may not read any secret");
-        refused(leaver.coffer("login"), BY_DAEMON);
+        assert_refused(namesake.coffer("secret read shop-db"), "may not read any secret");
+        assert_refused(leaver.coffer("login"), BY_DAEMON);
     }
 
     fn revocation_applies_on_every_manager(&self) {
@@ -236,14 +254,15 @@ impl Team<'_> {
             ),
             "{output}"
         );
-        refused(
+        assert_refused(
             self.lead.coffer("access revoke dana developer shop-*"),
             "but the group shop-team does",
         );
-        let output = self.lead.coffer("access revoke shop-team developer shop-*").word();
+        let output =
+            self.lead.coffer("access revoke shop-team developer shop-*").assert_ok_trimmed();
         assert_eq!(output, "shop-team is no longer developer over shop-*.");
         for developer in [&self.dana, &self.omar] {
-            refused(developer.coffer("secret read shop-db"), "may not read any secret");
+            assert_refused(developer.coffer("secret read shop-db"), "may not read any secret");
             assert_eq!(developer.docker(NAMES, b"").stdout, "");
         }
     }

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use coffer_tests::{Node, cluster, needs, wait_until};
 use serde_json::Value;
 
-use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
-use crate::attacks::listeners::kib;
+use crate::access::people::{
+    Background, Person, api_addr, as_root, assert_refused, serving_nodes, words,
+};
+use crate::attacks::listeners::proc_status_kib;
 
 pub(super) const MIB: usize = 1 << 20;
 
@@ -37,7 +39,7 @@ fn create_large_services(person: &Person, count: usize) {
         for variable in 0..9 {
             command.args(["-e", &format!("V{variable}={}", "x".repeat(100_000))]);
         }
-        coffer_tests::Run::of(command.args(["--", "true"]), b"").succeeded();
+        coffer_tests::Run::execute(command.args(["--", "true"]), b"").assert_success();
     }
 }
 
@@ -52,15 +54,15 @@ fn expensive_templates_are_refused_and_other_services_start() {
     let name = "n".repeat(200_000);
     let bomb = format!("{{{{${name} := 1}}}}{{{{range 999999}}}}{{{{$_ := ${name}}}}}{{{{end}}}}");
     mallory
-        .coffer_reading("config create --template-driver golang shop-bomb -", bomb.as_bytes())
-        .succeeded();
+        .coffer_with_input("config create --template-driver golang shop-bomb -", bomb.as_bytes())
+        .assert_success();
     mallory
         .coffer("service create -d --name shop-bomb --replicas 30 --config shop-bomb -- true")
-        .succeeded();
+        .assert_success();
     alice
         .coffer("service create -d --name bank-web -e NAME={{.Service.Name}} -- printenv NAME")
-        .succeeded();
-    node.logs_with("bank-web", "bank-web");
+        .assert_success();
+    node.wait_for_logs("bank-web", "bank-web");
     wait_until("the template is refused", || errors(node, "shop-bomb").contains("MiB of work"));
     as_root(node, "service rm shop-bomb bank-web");
 }
@@ -82,16 +84,16 @@ fn task_data_limit_leaves_room_for_other_teams() {
     let node = node_with("COFFERD_TASKS_MEMORY", 256 * MIB);
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
-    mallory.coffer_reading("config create shop-big -", &vec![b'x'; 1_000_000]).succeeded();
+    mallory.coffer_with_input("config create shop-big -", &vec![b'x'; 1_000_000]).assert_success();
     let grants = (0..300).map(|number| format!("--config source=shop-big,target=f{number}"));
     let grants = grants.collect::<Vec<_>>().join(" ");
     let create_command =
         format!("service create -d --name shop-big --isolation memory {grants} -- sleep 1000");
-    mallory.coffer(&create_command).succeeded();
+    mallory.coffer(&create_command).assert_success();
     wait_until("the task is rejected", || errors(&node, "shop-big").contains("--task-data-memory"));
-    node.secret("pw", b"works");
-    node.service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
-    node.logs_with("bank-web", "works");
+    node.create_secret("pw", b"works");
+    node.create_service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
+    node.wait_for_logs("bank-web", "works");
     daemon.stop();
 }
 
@@ -103,15 +105,15 @@ fn each_prefix_is_limited_to_a_quarter_of_capacity() {
     let mallory = developer("mallory", &node, "shop");
     let alice = developer("alice", &node, "bank");
     let create = |person: &Person, name: &str| {
-        person.coffer_reading(&format!("config create {name} -"), &vec![b'x'; 900_000])
+        person.coffer_with_input(&format!("config create {name} -"), &vec![b'x'; 900_000])
     };
-    create(&mallory, "shop-1").succeeded();
-    create(&mallory, "shop-2").succeeded();
-    refused(create(&mallory, "shop-3"), "raise --prefix-share");
-    create(&alice, "bank-1").succeeded();
+    create(&mallory, "shop-1").assert_success();
+    create(&mallory, "shop-2").assert_success();
+    assert_refused(create(&mallory, "shop-3"), "raise --prefix-share");
+    create(&alice, "bank-1").assert_success();
     let flags = "--replicas 10000 --constraint node.hostname==none -- true";
-    mallory.coffer(&format!("service create -d --name shop-a {flags}")).succeeded();
-    refused(
+    mallory.coffer(&format!("service create -d --name shop-a {flags}")).assert_success();
+    assert_refused(
         mallory.coffer(&format!("service create -d --name shop-b {flags}")),
         "the limit for the prefix is 12500",
     );
@@ -126,7 +128,7 @@ fn docker_listings_of_large_services_use_bounded_memory() {
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     create_large_services(&mallory, 12);
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     thread::scope(|scope| {
         for _ in 0..16 {
             // Ignore the results, because some calls may be rejected after waiting behind the
@@ -134,7 +136,7 @@ fn docker_listings_of_large_services_use_bounded_memory() {
             scope.spawn(|| mallory.docker("service ps -q shop-11", b""));
         }
     });
-    let growth_mib = (kib(&daemon, "VmHWM") - before) >> 10;
+    let growth_mib = (proc_status_kib(&daemon, "VmHWM") - before) >> 10;
     assert!(growth_mib < 128, "{growth_mib} MiB");
     // The last service's template does not fit in the listing's cache, so it is fetched again.
     let mut socket = UnixStream::connect(node.socket()).unwrap();
@@ -156,7 +158,7 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
     let marker = node.scratch().name().to_owned();
     let script = "trap '' TERM; echo ready; while cat /run/secrets/pw >/dev/null && test -s /run/secrets/pw; do sleep 0.2; done";
     for (name, isolation) in [("removed", "shared"), ("updated", "memory")] {
-        node.secret(name, b"value");
+        node.create_secret(name, b"value");
         let create_command = format!(
             "service create -d --name {name} --isolation {isolation} --secret source={name},target=pw --stop-grace-period 168h -- sh -c"
         );
@@ -164,10 +166,10 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
             &[&words(&create_command)[..], &[&format!("{script} # {name}-{marker}")]].concat(),
         )
         .assert_ok();
-        node.logs_with(name, "ready");
+        node.wait_for_logs(name, "ready");
     }
     let tasks = ["removed", "updated"].map(|name| {
-        coffer_tests::processes::first_with_argument(&format!("{name}-{marker}")).unwrap()
+        coffer_tests::processes::find_oldest_by_argument(&format!("{name}-{marker}")).unwrap()
     });
     as_root(&node, "service rm removed");
     as_root(&node, "service update -d --secret-rm updated updated");
@@ -182,7 +184,7 @@ fn manager_without_quorum_closes_remote_streams() {
     let nodes = serving_nodes::<2>();
     let mut daemons = cluster::form(&nodes);
     let alice = developer("alice", &nodes[0], "bank");
-    nodes[0].service("bank-web", &[], "while sleep 0.2; do echo line; done");
+    nodes[0].create_service("bank-web", &[], "while sleep 0.2; do echo line; done");
     let mut follow = alice.coffer_command("service logs -f bank-web");
     let mut follow =
         Background(follow.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
@@ -198,7 +200,7 @@ fn manager_without_quorum_closes_remote_streams() {
 fn secret_requested_repeatedly_in_one_call_is_audited_once() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let variables: Vec<_> = (0..50).map(|number| format!("--secret V{number}=pw")).collect();
     as_root(&node, &format!("exec {} -- echo done", variables.join(" ")));
     let records = || node.coffer(&["audit", "--call", "Secrets/Read"]).stdout;
@@ -217,16 +219,20 @@ fn stuck_tasks_are_reported_and_root_can_kill_them() {
         let mark = format!("{name}-{}", node.scratch().name());
         let line = format!("service create -d --name {name} --stop-grace-period 168h -- sh -c");
         let script = format!("trap '' TERM; echo ready; while :; do sleep 1; done # {mark}");
-        let id = coffer_tests::Run::of(mallory.coffer_command(&line).arg(script), b"").word();
-        node.logs_with(name, "ready");
-        (id, coffer_tests::processes::first_with_argument(&mark).unwrap())
+        let id = coffer_tests::Run::execute(mallory.coffer_command(&line).arg(script), b"")
+            .assert_ok_trimmed();
+        node.wait_for_logs(name, "ready");
+        (id, coffer_tests::processes::find_oldest_by_argument(&mark).unwrap())
     });
-    refused(node.coffer(&words("service kill shop-scaled")), "no task of shop-scaled is stopping");
+    assert_refused(
+        node.coffer(&words("service kill shop-scaled")),
+        "no task of shop-scaled is stopping",
+    );
     as_root(&node, "service rm --kill shop-killed");
     as_root(&node, "service scale -d shop-scaled=0");
     as_root(&node, "service rm shop-removed");
     wait_until("the task removed with --kill exits", || !killed.1.is_alive());
-    refused(mallory.coffer("service kill shop-scaled"), "only root and admins");
+    assert_refused(mallory.coffer("service kill shop-scaled"), "only root and admins");
     wait_until("status lists both tasks", || {
         let status = node.coffer(&["status"]).stdout;
         let warning =
@@ -247,7 +253,7 @@ fn open_old_revisions_count_against_the_node_budget() {
     let node = node_with("COFFERD_TASK_DATA_MEMORY", 64 * MIB);
     let daemon = node.start_cluster();
     let value = |number: u8| vec![number; 1_000_000];
-    node.coffer_reading(&words("config create big -"), &value(1)).succeeded();
+    node.coffer_with_input(&words("config create big -"), &value(1)).assert_success();
     let create_command = "service create -d --name hoard --isolation memory --config big \
         --config source=big,target=b --config source=big,target=c -- sh -c";
     let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
@@ -261,7 +267,7 @@ fn open_old_revisions_count_against_the_node_budget() {
         wait_until("the task holds the revision, or did not get it", || {
             has_revision() || is_refused()
         });
-        node.coffer_reading(&words("config rotate big -"), &value(number + 1)).succeeded();
+        node.coffer_with_input(&words("config rotate big -"), &value(number + 1)).assert_success();
         !is_refused()
     });
     assert!((4..12).contains(&rotations.count()), "{}", daemon.log());
@@ -275,19 +281,20 @@ fn audit_flood_does_not_evict_other_callers_records() {
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
     let alice = developer("alice", &node, "bank");
-    alice.coffer_reading("secret create bank-pw -", b"value").succeeded();
-    alice.coffer("secret rm bank-pw").succeeded();
+    alice.coffer_with_input("secret create bank-pw -", b"value").assert_success();
+    alice.coffer("secret rm bank-pw").assert_success();
     let records = || node.coffer(&words("audit --changes --since 1h --who alice"));
-    let flood =
-        || mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).succeeded();
+    let flood = || {
+        mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).assert_success()
+    };
     // The audit record of a service update lists every granted secret, so each record here is 25
     // kB.
-    mallory.coffer_reading("secret create shop-pw -", b"value").succeeded();
+    mallory.coffer_with_input("secret create shop-pw -", b"value").assert_success();
     let grants: Vec<_> =
         (0..999).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
     let create_command =
         format!("service create -d --name shop-web --replicas 0 {} -- true", grants.join(" "));
-    mallory.coffer(&create_command).succeeded();
+    mallory.coffer(&create_command).assert_success();
     (0..6).for_each(|_| flood());
     wait_until("the log is full", || {
         flood();
@@ -314,7 +321,7 @@ fn teams_with_a_common_prefix_get_separate_memory_limits() {
         let grants: Vec<_> = (0..files)
             .map(|number| {
                 let create_command = format!("config create {team}-{number} -");
-                person.coffer_reading(&create_command, &vec![b'x'; 900_000]).succeeded();
+                person.coffer_with_input(&create_command, &vec![b'x'; 900_000]).assert_success();
                 format!("--config {team}-{number}")
             })
             .collect();
@@ -322,9 +329,9 @@ fn teams_with_a_common_prefix_get_separate_memory_limits() {
             "service create -d --name {team}-web --constraint node.role==worker {} -- sh -c",
             grants.join(" ")
         );
-        coffer_tests::Run::of(person.coffer_command(&line).arg("echo runs; sleep 1000"), b"")
-            .succeeded();
-        manager.logs_with(&format!("{team}-web"), "runs");
+        coffer_tests::Run::execute(person.coffer_command(&line).arg("echo runs; sleep 1000"), b"")
+            .assert_success();
+        manager.wait_for_logs(&format!("{team}-web"), "runs");
     }
 }
 
@@ -337,7 +344,7 @@ fn objects_with_many_labels_can_still_be_listed() {
     let variables: Vec<_> = (0..30).map(|number| format!("S{number}=value\n")).collect();
     for part in variables.chunks(3) {
         let import_command = format!("import env {} -", labels.join(" "));
-        node.coffer_reading(&words(&import_command), part.concat().as_bytes()).succeeded();
+        node.coffer_with_input(&words(&import_command), part.concat().as_bytes()).assert_success();
     }
     assert_eq!(as_root(&node, "secret ls -q").lines().count(), 30);
     daemon.stop();
@@ -362,8 +369,8 @@ fn canary_result_is_audited_under_its_initiator() {
     let [node] = serving_nodes();
     let daemon = node.start_cluster();
     let alice = developer("alice", &node, "bank");
-    alice.coffer_reading("secret create bank-pw -", b"old").succeeded();
-    alice.coffer_reading("secret rotate --canary 1 bank-pw -", b"new").succeeded();
+    alice.coffer_with_input("secret create bank-pw -", b"old").assert_success();
+    alice.coffer_with_input("secret rotate --canary 1 bank-pw -", b"new").assert_success();
     wait_until("the canary's result appears in Alice's records", || {
         node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
     });

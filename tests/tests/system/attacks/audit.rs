@@ -10,7 +10,7 @@ use tonic::Code;
 
 use super::wait_settled;
 
-fn verified(node: &Node) -> coffer_tests::Run {
+fn run_audit_verify(node: &Node) -> coffer_tests::Run {
     node.coffer(&["audit", "verify"])
 }
 
@@ -21,12 +21,12 @@ fn verified(node: &Node) -> coffer_tests::Run {
 fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     let node = Node::for_test();
     let mut daemon = node.start_cluster();
-    node.secret("before", b"value");
+    node.create_secret("before", b"value");
     daemon.signal(Signal::HUP);
     wait_until("the daemon logs the signal", || daemon.log().contains("SIGHUP"));
-    node.secret("after", b"value");
+    node.create_secret("after", b"value");
     assert!(!daemon.has_exited());
-    assert!(verified(&node).assert_ok().contains("chain intact"));
+    assert!(run_audit_verify(&node).assert_ok().contains("chain intact"));
     daemon.stop();
     let dir = node.state_dir().join("cluster/audit");
     let moved_dir = node.scratch().path("moved");
@@ -40,7 +40,7 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     }
     fs::rename(&moved_dir, &dir).unwrap();
     let daemon = node.start();
-    assert!(verified(&node).assert_ok().contains("chain intact"));
+    assert!(run_audit_verify(&node).assert_ok().contains("chain intact"));
     daemon.stop();
 }
 
@@ -51,7 +51,7 @@ fn manager_description_cannot_inject_log_lines() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
-    let impostor = Impostor::of(&nodes[1]);
+    let impostor = Impostor::from_node(&nodes[1]);
     let addr = nodes[1].address().unwrap().to_owned();
     for (hostname, version) in [
         ("host\nERROR the disk is gone", "1"),

@@ -2,7 +2,7 @@
 //! CA key.
 
 use coffer_pki::Credentials;
-use coffer_tests::cluster::{form, id, nodes, wait_listed};
+use coffer_tests::cluster::{form, id, nodes, wait_for_listed_status};
 use coffer_tests::impostor::credentials;
 use coffer_tests::{Impostor, Node, wait_until};
 use tonic::Code;
@@ -18,10 +18,10 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     let nodes = nodes::<3>();
     let _managers = form(&nodes);
     let copied = credentials(&nodes[2]);
-    let impostor = Impostor::with(&nodes[2], &copied);
+    let impostor = Impostor::with_credentials(&nodes[2], &copied);
     let list = || impostor.call(&nodes[0], "/coffer.v1.Managers/List", &super::Empty {});
     list().expect("the copied certificate is still valid");
-    let peer = Impostor::of(&nodes[2]);
+    let peer = Impostor::from_node(&nodes[2]);
     let fetch_keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
     assert!(nodes[..2].iter().any(|node| fetch_keyring(node).is_ok()), "the copy has the peer key");
     let rotated = nodes[0].coffer(&["cluster", "ca", "--rotate", "--compromised"]);
@@ -29,7 +29,7 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     // Give the attacker the new root certificate, which is public.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
-        let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
+        let impostor = Impostor::with_credentials(&nodes[2], &copied).by_key_only();
         let refused = request_certificate(&impostor, manager, &new_csr(), "")
             .expect_err("the old key is no longer accepted");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
@@ -58,10 +58,10 @@ fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     managers.pop().expect("three daemons were started").kill();
     let try_demote = |node: &Node| node.coffer(&["node", "demote", &node_id]).code == Some(0);
     wait_until("the manager is demoted", || try_demote(&nodes[0]));
-    wait_listed(&nodes[0], &node_id, "Down");
+    wait_for_listed_status(&nodes[0], &node_id, "Down");
     assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate"]).code, Some(0));
     let try_rejoin = || {
-        let impostor = Impostor::with(&nodes[2], &copied).by_key_only();
+        let impostor = Impostor::with_credentials(&nodes[2], &copied).by_key_only();
         request_certificate(&impostor, &nodes[0], &new_csr(), "")
     };
     let refused = try_rejoin().expect_err("a former manager needs reenrollment");

@@ -37,8 +37,8 @@ fn send(impostor: &Impostor, to: &Node, request: &AppendRequest) -> Result<Appen
 fn compromise_manager<'a>(nodes: &'a [Node; 3]) -> (Impostor, Vec<Daemon<'a>>) {
     let mut daemons = form(nodes);
     wait_settled(nodes);
-    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
-    let impostor = Impostor::of(&nodes[2]);
+    nodes[0].coffer_with_input(&["config", "create", "before", "-"], b"value").assert_ok();
+    let impostor = Impostor::from_node(&nodes[2]);
     daemons.pop().expect("three daemons were started").kill();
     (impostor, daemons)
 }

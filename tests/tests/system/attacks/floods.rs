@@ -5,17 +5,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_CONNECTION_TTL, STRANGERS_MAX};
-use coffer_tests::cluster::{form, id, join, leader, nodes, token, wait_listed};
+use coffer_tests::cluster::{form, id, join, leader, nodes, token, wait_for_listed_status};
 use coffer_tests::http2::{calls, flood_with_data};
 use coffer_tests::stranger::{
-    ISSUE, Stranger, UNAUTHENTICATED_CALLS, port, raise_descriptor_limit,
+    ISSUE, Stranger, UNAUTHENTICATED_CALLS, node_port_addr, raise_descriptor_limit,
 };
 use coffer_tests::{Daemon, needs, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::listeners::kib;
+use super::listeners::proc_status_kib;
 use super::wait_settled;
 
 /// The maximum growth of a manager's memory during all the attacks.
@@ -26,7 +26,7 @@ const HALF_OPEN: usize = 3_000;
 /// limits would buffer all of it.
 const LARGE: (usize, usize) = (16, 64 << 20);
 
-fn descriptors(daemon: &Daemon) -> usize {
+fn descriptor_count(daemon: &Daemon) -> usize {
     fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count)
 }
 
@@ -34,7 +34,7 @@ fn descriptors(daemon: &Daemon) -> usize {
 fn baseline_usage(daemon: &Daemon) -> (u64, usize) {
     fs::write(format!("/proc/{}/clear_refs", daemon.pid()), "5")
         .expect("the test owns the process");
-    (kib(daemon, "VmRSS"), descriptors(daemon))
+    (proc_status_kib(daemon, "VmRSS"), descriptor_count(daemon))
 }
 
 /// Opens three connections, each with many concurrent calls as large as a manager may send.
@@ -85,7 +85,7 @@ async fn send_without_reading(addr: SocketAddr) {
 }
 
 /// Keeps thousands of silent connections open from one address, and reopens any that are closed.
-async fn storm(addr: SocketAddr) {
+async fn flood_with_connections(addr: SocketAddr) {
     let mut clients = JoinSet::new();
     for _ in 0..HALF_OPEN {
         clients.spawn(reconnect_forever(addr));
@@ -119,29 +119,30 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = runtime.expect("the runtime starts");
     for index in targets {
-        runtime.block_on(send_large_calls(port(&nodes[index])));
-        runtime.block_on(send_without_reading(port(&nodes[index])));
-        runtime.block_on(open_idle_connections(port(&nodes[index])));
+        runtime.block_on(send_large_calls(node_port_addr(&nodes[index])));
+        runtime.block_on(send_without_reading(node_port_addr(&nodes[index])));
+        runtime.block_on(open_idle_connections(node_port_addr(&nodes[index])));
     }
     // When the leader closes a forwarded connection, the follower must close its side too.
     wait_until("the follower hangs up", || {
-        descriptors(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
+        descriptor_count(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
     });
-    let storm_task = runtime.spawn(storm(port(&nodes[leader])));
-    wait_until("the flood is under way", || descriptors(&daemons[leader]) > before[0].1 + 200);
+    let storm_task = runtime.spawn(flood_with_connections(node_port_addr(&nodes[leader])));
+    wait_until("the flood is under way", || descriptor_count(&daemons[leader]) > before[0].1 + 200);
     let _fourth = nodes[3].start();
     let token = token(&nodes[leader], "manager");
     let joined = join(&nodes[3], &nodes[leader], &token);
     assert_eq!(joined.code, Some(0), "the first join attempt should succeed: {joined:?}");
-    let growth_kib =
-        [0, 1].map(|index| kib(&daemons[targets[index]], "VmHWM").saturating_sub(before[index].0));
+    let growth_kib = [0, 1].map(|index| {
+        proc_status_kib(&daemons[targets[index]], "VmHWM").saturating_sub(before[index].0)
+    });
     println!("leader and follower grew by {growth_kib:?} KiB");
     assert!(growth_kib.into_iter().all(|growth| growth < GROWTH_KIB), "{growth_kib:?} KiB");
     // A restarted manager can also reconnect.
     let follower_id = id(&nodes[follower]);
     daemons.remove(follower).kill();
-    wait_listed(&nodes[leader], &follower_id, "Down Unreachable");
+    wait_for_listed_status(&nodes[leader], &follower_id, "Down Unreachable");
     let _restarted = nodes[follower].start();
-    wait_listed(&nodes[leader], &follower_id, "Ready Reachable");
+    wait_for_listed_status(&nodes[leader], &follower_id, "Ready Reachable");
     storm_task.abort();
 }

@@ -10,7 +10,7 @@ use coffer_core::limits::PEER_MESSAGE_BYTES_MAX;
 use coffer_tests::cluster::{form, join, nodes, token};
 use coffer_tests::http2::{Frames, PREFACE, flood_with_data, floods, frame};
 use coffer_tests::impostor::{credentials, membership};
-use coffer_tests::wire::{field, number, varint};
+use coffer_tests::wire::{field, varint, varint_field};
 use coffer_tests::{Daemon, Impostor, Node, StolenRoot};
 use coffer_tls::Tls;
 use tokio::io::AsyncWriteExt;
@@ -22,7 +22,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::Code;
 
-use super::listeners::kib;
+use super::listeners::proc_status_kib;
 use super::{assert_serving, wait_settled};
 
 /// The number of frames in one flood.
@@ -71,10 +71,10 @@ fn frame_floods_use_little_memory_and_block_no_one() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let credentials = credentials(&nodes[2]);
     let configs = [
-        coffer_tls::joining(&credentials.roots).expect("the root CA is valid"),
+        coffer_tls::joining_client_config(&credentials.roots).expect("the root CA is valid"),
         Tls::new(&credentials).expect("the credentials are valid").client(),
     ];
-    let before = kib(&daemons[0], "VmHWM");
+    let before = proc_status_kib(&daemons[0], "VmHWM");
     for (attacker, config) in ["an unauthenticated client", "a manager"].into_iter().zip(configs) {
         for (label, first, next) in floods() {
             let flood = send_flood(&nodes[0], Arc::clone(&config), &first, &next);
@@ -95,7 +95,7 @@ fn frame_floods_use_little_memory_and_block_no_one() {
         assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
         drop(stalled);
     }
-    let growth_kib = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemons[0], "VmHWM").saturating_sub(before);
     println!("peak memory growth: {growth_kib} KiB");
     assert!(growth_kib < MEMORY_KIB, "{growth_kib} KiB");
     assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
@@ -122,8 +122,8 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
-    let impostor = Impostor::of(&nodes[2]);
-    let before = kib(&daemons[0], "VmHWM");
+    let impostor = Impostor::from_node(&nodes[2]);
+    let before = proc_status_kib(&daemons[0], "VmHWM");
     let start = varint(1000 << 3 | 3);
     let end = varint(1000 << 3 | 4);
     let nested_groups = |depth| [start.repeat(depth), end.repeat(depth)].concat();
@@ -135,7 +135,7 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
         ("invalid UTF-8", false, text),
         ("many fields", false, field(3, b"").repeat(30_000)),
         ("a million fields", false, field(3, b"").repeat(1 << 20)),
-        ("a million numbers", false, number(99, 1).repeat(1 << 20)),
+        ("a million numbers", false, varint_field(99, 1).repeat(1 << 20)),
         ("noise", true, vec![0xff; 4096]),
         ("too long", true, vec![0x78; PEER_MESSAGE_BYTES_MAX + 1]),
     ];
@@ -161,7 +161,7 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
             assert!(!is_broken || code != Code::Ok, "{path}, {label}");
         }
     }
-    let growth_kib = kib(&daemons[0], "VmHWM").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemons[0], "VmHWM").saturating_sub(before);
     println!("peak memory growth: {growth_kib} KiB");
     assert!(growth_kib < MEMORY_KIB, "{growth_kib} KiB");
     assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
@@ -184,10 +184,11 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     join(worker, manager, &token(manager, "worker")).assert_ok();
     let membership = membership(manager);
     let unknown_node = NodeId::from_entropy([9; 17]);
-    let stolen = StolenRoot::of(manager);
+    let stolen = StolenRoot::install(manager);
     let cluster = membership.cluster.as_str();
-    let forged = stolen.manager(cluster, unknown_node.as_str());
-    let short_lived = stolen.manager_for(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
+    let forged = stolen.forge_manager(cluster, unknown_node.as_str());
+    let short_lived =
+        stolen.forge_expiring_manager(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
     let admit_path = "/coffer.v1.Managers/Admit";
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (attacker, credentials, path, length, max_kib) in [
@@ -207,7 +208,7 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
             128 << 10,
         ),
     ] {
-        let before = kib(&daemon, "VmRSS");
+        let before = proc_status_kib(&daemon, "VmRSS");
         let config = Tls::new(&credentials).expect("the credentials are valid").client();
         let accepted = runtime.block_on(async {
             let stream = connect_tls(manager, config).await;
@@ -217,10 +218,10 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
             timeout(Duration::from_secs(5), flood_with_data(stream, path, 150, length, 600 << 20))
                 .await
         });
-        let growth_kib = kib(&daemon, "VmHWM").saturating_sub(before);
+        let growth_kib = proc_status_kib(&daemon, "VmHWM").saturating_sub(before);
         println!("{attacker}: {accepted:?} bytes accepted, memory grew by {growth_kib} KiB");
         assert!(growth_kib < max_kib, "{attacker}: {growth_kib} KiB");
     }
-    manager.secret("after", b"value");
+    manager.create_secret("after", b"value");
     assert_no_panics(&[daemon]);
 }

@@ -2,7 +2,7 @@
 //! permissions.
 
 use coffer_core::access::{CALLS, CallRule};
-use coffer_tests::cluster::{form, listed, nodes, voters, wait_listed};
+use coffer_tests::cluster::{form, listed_status, nodes, voters, wait_for_listed_status};
 use coffer_tests::{Impostor, Node, wait_until};
 use tonic::{Code, Status};
 
@@ -34,7 +34,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
-    let impostor = Impostor::of(&nodes[2]);
+    let impostor = Impostor::from_node(&nodes[2]);
     // Even a current manager may not make the calls that are reserved for users.
     assert_denied(
         &impostor,
@@ -46,7 +46,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
     for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
         // A read brings this manager up to date.
-        listed(node, &impostor.id());
+        listed_status(node, &impostor.id());
     }
     assert_denied(
         &impostor,
@@ -58,10 +58,10 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
         assert_eq!(admit_code, Code::PermissionDenied);
     }
     daemons.pop().expect("three daemons were started").kill();
-    wait_listed(&nodes[0], &impostor.id(), "Down");
+    wait_for_listed_status(&nodes[0], &impostor.id(), "Down");
     nodes[0].coffer(&["node", "rm", &impostor.id()]).assert_ok();
     for node in remaining {
-        assert!(listed(node, &impostor.id()).is_empty());
+        assert!(listed_status(node, &impostor.id()).is_empty());
     }
     assert_denied(&impostor, &remaining, &[CallRule::AnyPeer]);
 }
@@ -72,8 +72,8 @@ fn claimed_sender_must_match_the_certificate() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
-    let impostor = Impostor::of(&nodes[2]);
-    let other = Impostor::of(&nodes[1]);
+    let impostor = Impostor::from_node(&nodes[2]);
+    let other = Impostor::from_node(&nodes[1]);
     let honest = impostor.envelope(&nodes[0]);
     let read_index =
         |envelope| impostor.call_as(&nodes[0], envelope, "/coffer.v1.Raft/ReadIndex", &Empty {});
@@ -89,7 +89,7 @@ fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     wait_settled(&nodes);
-    let impostor = Impostor::of(&nodes[2]);
+    let impostor = Impostor::from_node(&nodes[2]);
     let honest = impostor.envelope(&nodes[0]);
     let altered = |change: fn(&mut coffer_tests::impostor::Envelope)| {
         let mut envelope = honest.clone();

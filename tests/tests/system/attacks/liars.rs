@@ -6,7 +6,7 @@ use std::time::Instant;
 use coffer_core::limits::START_PROBE_MAX;
 use coffer_tests::cluster::{form, id, leader, nodes, wait_for_write};
 use coffer_tests::impostor::{FakeManager, membership, peer_keys};
-use coffer_tests::wire::{field, number};
+use coffer_tests::wire::{field, varint_field};
 use coffer_tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
 use tonic::Code;
 
@@ -16,8 +16,8 @@ const FORCE: [&str; 4] = ["cluster", "init", "--force-new-cluster", "--yes"];
 
 fn remove(manager: &Node, node_id: &str) {
     wait_for_write(manager);
-    manager.coffer(&["node", "demote", node_id]).succeeded();
-    manager.coffer(&["node", "rm", "--force", node_id]).succeeded();
+    manager.coffer(&["node", "demote", node_id]).assert_success();
+    manager.coffer(&["node", "rm", "--force", node_id]).assert_success();
 }
 
 /// Removes managers 3 and up while manager 2 is down and managers 0 and 1 keep running. The removed
@@ -28,7 +28,7 @@ fn start_with_liars(
 ) -> (Vec<Daemon<'_>>, Vec<(Impostor, FakeManager)>) {
     let mut daemons = form(nodes);
     wait_settled(nodes);
-    let stolen: Vec<_> = nodes[3..].iter().map(Impostor::of).collect();
+    let stolen: Vec<_> = nodes[3..].iter().map(Impostor::from_node).collect();
     daemons.remove(2).kill();
     let liars = stolen.into_iter().zip(&nodes[3..]).map(|(impostor, node)| {
         remove(&nodes[0], &impostor.id());
@@ -44,12 +44,12 @@ fn start_with_liars(
 }
 
 fn recovery_epoch(epoch: u32) -> Vec<u8> {
-    number(3, epoch.into())
+    varint_field(3, epoch.into())
 }
 
 /// Returns the fields of a probe reply that reports these managers as removed.
-fn accusing(nodes: &[Node]) -> Vec<u8> {
-    let removed = nodes.iter().flat_map(|node| number(5, membership(node).raft_id));
+fn removal_claim_fields(nodes: &[Node]) -> Vec<u8> {
+    let removed = nodes.iter().flat_map(|node| varint_field(5, membership(node).raft_id));
     removed.chain(recovery_epoch(membership(&nodes[0]).recovery_epoch)).collect()
 }
 
@@ -63,7 +63,7 @@ fn read_index(impostor: &Impostor, to: &Node) -> Code {
 #[ignore = "slow: run .ci/run"]
 fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
     let nodes = nodes::<5>();
-    let (_daemons, liars) = start_with_liars(&nodes, || accusing(&nodes[..2]));
+    let (_daemons, liars) = start_with_liars(&nodes, || removal_claim_fields(&nodes[..2]));
     let victim = &nodes[2];
     let daemon = victim.start();
     wait_until("status reports the dispute", || {
@@ -88,7 +88,7 @@ fn lying_managers_cannot_lead_or_trigger_forced_recovery() {
 #[ignore = "slow: run .ci/run"]
 fn lying_manager_cannot_shorten_the_startup_probe() {
     let nodes = nodes::<4>();
-    let (daemons, liars) = start_with_liars(&nodes, || accusing(&nodes[..2]));
+    let (daemons, liars) = start_with_liars(&nodes, || removal_claim_fields(&nodes[..2]));
     daemons.into_iter().for_each(Daemon::kill);
     let start = Instant::now();
     let _daemon = nodes[2].start();
@@ -118,26 +118,26 @@ fn planted_data_key_is_unused_after_manager_removal() {
     let daemons = form(&nodes);
     wait_settled(&nodes);
     let victim = &nodes[0];
-    let impostor = Impostor::of(&nodes[1]);
-    victim.secret("before", b"value");
+    let impostor = Impostor::from_node(&nodes[1]);
+    victim.create_secret("before", b"value");
     let planted_key = [7; 32];
-    let vote = field(1, &[number(2, impostor.raft_id()), number(3, 1)].concat());
-    let key = field(5, &[number(1, u32::MAX.into()), field(2, &planted_key)].concat());
+    let vote = field(1, &[varint_field(2, impostor.raft_id()), varint_field(3, 1)].concat());
+    let key = field(5, &[varint_field(1, u32::MAX.into()), field(2, &planted_key)].concat());
     impostor.exchange(victim, "/coffer.v1.Raft/Append", vec![[vote, key].concat()]).unwrap();
-    let newest = KeyFiles::of(victim).keyring.newest().epoch;
+    let newest = KeyFiles::read(victim).keyring.newest().epoch;
     assert_eq!(newest.0, u32::MAX, "the key was planted");
     let other_epochs = || {
-        let keyring = KeyFiles::of(victim).keyring;
+        let keyring = KeyFiles::read(victim).keyring;
         let epochs =
             keyring.epochs().filter(|epoch| keyring.key(*epoch).unwrap().bytes != &planted_key);
         epochs.collect::<Vec<_>>()
     };
     let is_replaced = |old: &[_]| matches!(&other_epochs()[..], [new] if !old.contains(new));
     let old = other_epochs();
-    victim.coffer(&["node", "demote", &impostor.id()]).succeeded();
+    victim.coffer(&["node", "demote", &impostor.id()]).assert_success();
     wait_until("the removal generates a new data key", || is_replaced(&old));
     let old = other_epochs();
-    victim.coffer(&["cluster", "rotate-keys"]).succeeded();
+    victim.coffer(&["cluster", "rotate-keys"]).assert_success();
     wait_until("a rotation on a single manager generates a new data key", || is_replaced(&old));
     daemons.into_iter().for_each(Daemon::kill);
     let _daemon = victim.start();
@@ -150,12 +150,13 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let _daemons = form(&nodes);
     wait_settled(&nodes);
     let leader_index = leader(&nodes.each_ref());
-    let impostor = Impostor::of(&nodes[(leader_index + 1) % 3]);
+    let impostor = Impostor::from_node(&nodes[(leader_index + 1) % 3]);
     let victim = &nodes[(leader_index + 2) % 3];
     let old = peer_keys(victim).unwrap().current.pin().0;
     let new = [7; 32];
     let keys = [field(1, &old), field(2, &new)].concat();
-    let seat = [field(1, id(victim).as_bytes()), number(2, membership(victim).raft_id)].concat();
+    let seat =
+        [field(1, id(victim).as_bytes()), varint_field(2, membership(victim).raft_id)].concat();
     let admit = field(3, &keys);
     let add_key = field(4, &keys);
     let confirm_key = field(5, &new);

@@ -23,7 +23,7 @@ const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
 const DESCRIPTORS: usize = 96;
 
 /// Returns a field of `/proc/PID/status`, in KiB.
-pub(crate) fn kib(daemon: &Daemon, field: &str) -> u64 {
+pub(crate) fn proc_status_kib(daemon: &Daemon, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid()))
         .expect("the daemon is running");
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -33,7 +33,7 @@ pub(crate) fn kib(daemon: &Daemon, field: &str) -> u64 {
 
 /// Returns the number of connections to open, and raises the descriptor limit for the test and its
 /// daemons to match.
-fn storm() -> usize {
+fn prepare_flood_size() -> usize {
     let Some(count) = std::env::var(STORM_VARIABLE).ok() else { return STORM };
     let count: usize = count.parse().expect("a number of connections");
     raise_descriptor_limit(u64::try_from(count).expect("the count fits in u64") + 1_000);
@@ -56,12 +56,12 @@ fn connect_nonblocking(address: SocketAddrV4) -> TcpStream {
 #[test]
 fn half_open_connections_exhaust_neither_memory_nor_slots() {
     let nodes = nodes::<4>();
-    let connections = storm();
+    let connections = prepare_flood_size();
     let mut daemons = form(&nodes[..3]);
     wait_settled(&nodes[..3]);
     let address =
         nodes[0].address().expect("the node has an address").parse().expect("the address is valid");
-    let before = kib(&daemons[0], "VmRSS");
+    let before = proc_status_kib(&daemons[0], "VmRSS");
     let streams: Vec<_> = (0..connections).map(|_| connect_nonblocking(address)).collect();
     for (index, stream) in streams.iter().enumerate() {
         if index % 2 == 1 {
@@ -71,7 +71,7 @@ fn half_open_connections_exhaust_neither_memory_nor_slots() {
         }
     }
     println!("{} half-open connections", streams.len());
-    let growth_kib = kib(&daemons[0], "VmRSS").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemons[0], "VmRSS").saturating_sub(before);
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     // Connected managers are unaffected, and a new one can join.
     let managers = [&nodes[0], &nodes[1], &nodes[2]];
@@ -123,6 +123,6 @@ fn daemon_recovers_from_descriptor_exhaustion() {
     wait_until("the daemon serves requests again", || {
         node.coffer(&["config", "ls"]).code == Some(0)
     });
-    node.secret("after", b"value");
+    node.create_secret("after", b"value");
     daemon.stop();
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_storage::peer::PeerKey;
 use coffer_tests::cluster::{
-    demote, form, id, join, leader, nodes, status, token, voters, wait_listed,
+    demote, form, id, join, leader, nodes, status, token, voters, wait_for_listed_status,
 };
 use coffer_tests::impostor::{Envelope, credentials, membership};
 use coffer_tests::peers::{AppendRequest, Vote};
@@ -64,19 +64,19 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
-    let stolen = StolenRoot::of(&nodes[0]);
+    let stolen = StolenRoot::install(&nodes[0]);
     let membership = membership(&nodes[0]);
     let unknown_node = NodeId::from_entropy([5; 17]);
     let other_cluster = ClusterId::from_entropy([6; 17]);
     let forged = [
-        stolen.manager(membership.cluster.as_str(), unknown_node.as_str()),
+        stolen.forge_manager(membership.cluster.as_str(), unknown_node.as_str()),
         // A certificate from the same root CA for a manager of a different cluster.
-        stolen.manager(other_cluster.as_str(), membership.node.as_str()),
+        stolen.forge_manager(other_cluster.as_str(), membership.node.as_str()),
     ];
     for (credentials, raft_id) in forged.iter().zip([77, membership.raft_id]) {
-        let impostor = Impostor::with(&nodes[1], credentials);
-        let on_peer_link =
-            Impostor::with(&nodes[1], credentials).with_peer_key(&PeerKey::generate().unwrap());
+        let impostor = Impostor::with_credentials(&nodes[1], credentials);
+        let on_peer_link = Impostor::with_credentials(&nodes[1], credentials)
+            .with_peer_key(&PeerKey::generate().unwrap());
         for node in &nodes[1..] {
             assert_all_calls_denied(&impostor, node, raft_id);
             assert_all_calls_denied(&on_peer_link, node, raft_id);
@@ -88,7 +88,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
     // A manager that was offline does not trust the attacker either.
     daemons.pop().expect("three daemons were started").stop();
     let _daemon = nodes[2].start();
-    let impostor = Impostor::with(&nodes[1], &forged[0]).without_forwarding();
+    let impostor = Impostor::with_credentials(&nodes[1], &forged[0]).without_forwarding();
     assert_all_calls_denied(&impostor, &nodes[2], 77);
     wait_until("the restarted manager is a voter again", || voters(&nodes[2]) == 3);
     assert_all_calls_denied(&impostor, &nodes[2], 77);
@@ -107,13 +107,13 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     wait_settled(&nodes);
     let offline = &nodes[2];
     let removed = &nodes[3];
-    let impostor = Impostor::of(removed);
+    let impostor = Impostor::from_node(removed);
     let removed_id = id(removed);
     let stolen = credentials(removed);
     daemons[2].take().expect("the daemon is running").kill();
     demote(&nodes[0], &removed_id);
     daemons[3].take().expect("the daemon is running").kill();
-    wait_listed(&nodes[0], &removed_id, "Down");
+    wait_for_listed_status(&nodes[0], &removed_id, "Down");
     nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
     // The attacker's server implements no calls, so it looks like a manager that runs an older
     // version.
@@ -134,7 +134,7 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
         voters(offline) == 3
     });
     assert!(tries > 0 && term(offline) < FAR_TERM);
-    offline.secret("after", b"value");
+    offline.create_secret("after", b"value");
 }
 
 /// The removed manager's certificate remains valid for weeks.
@@ -182,21 +182,21 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let suggests_rotation =
         |node: &Node| node.coffer(&["status"]).stdout.contains("coffer cluster ca --rotate");
-    let stolen = StolenRoot::of(&nodes[0]);
+    let stolen = StolenRoot::install(&nodes[0]);
     assert!(!suggests_rotation(&nodes[0]));
     let removed = &nodes[1];
     let membership = membership(&nodes[0]);
     let removed_id = id(removed);
-    let disk_thief = Impostor::of(removed);
+    let disk_thief = Impostor::from_node(removed);
     demote(&nodes[0], &removed_id);
     managers.pop().expect("two daemons were started").kill();
-    wait_listed(&nodes[0], &removed_id, "Down");
+    wait_for_listed_status(&nodes[0], &removed_id, "Down");
     nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
     assert!(suggests_rotation(&nodes[0]), "status should recommend a rotation until one is done");
     assert_eq!(nodes[0].coffer(&["cluster", "ca", "--rotate", "-q"]).code, Some(0));
     assert!(!suggests_rotation(&nodes[0]));
-    let forged = stolen.manager(membership.cluster.as_str(), membership.node.as_str());
-    for impostor in [&disk_thief, &Impostor::with(&nodes[0], &forged)] {
+    let forged = stolen.forge_manager(membership.cluster.as_str(), membership.node.as_str());
+    for impostor in [&disk_thief, &Impostor::with_credentials(&nodes[0], &forged)] {
         // The TLS handshake must fail, before the call is even checked for permission.
         let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("the call is rejected");
         assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");

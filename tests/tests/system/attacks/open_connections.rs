@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use coffer_pki::Credentials;
-use coffer_tests::cluster::{form, id, nodes, wait_listed};
+use coffer_tests::cluster::{form, id, nodes, wait_for_listed_status};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, impostor, wait_until};
 use coffer_tls::{PEER_LINK, Tls};
@@ -97,7 +97,7 @@ fn demotion_and_removal_close_connections_on_every_manager() {
         );
     }
     daemons.pop().expect("three daemons were started").kill();
-    wait_listed(remaining[0], &node_id, "Down");
+    wait_for_listed_status(remaining[0], &node_id, "Down");
     wait_until("the node is removed", || {
         remaining[0].coffer(&["node", "rm", &node_id]).code == Some(0)
     });

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use coffer_tests::cluster::{form, leader, leader_of, nodes};
+use coffer_tests::cluster::{find_leader, form, leader, nodes};
 use coffer_tests::{Daemon, Node, wait_until};
 
 use super::{assert_serving, wait_settled};
@@ -47,7 +47,7 @@ fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     daemons[offline].take().unwrap().kill();
     let remaining = [(offline + 1) % 3, (offline + 2) % 3];
     for number in 0..SECRETS {
-        nodes[remaining[0]].secret(&format!("secret-{number}"), &vec![b'v'; SECRET_BYTES]);
+        nodes[remaining[0]].create_secret(&format!("secret-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
     let leader_index = remaining[leader(&remaining.map(|index| &nodes[index]))];
     let follower = (leader_index + offline) * 2 % 3;
@@ -57,7 +57,7 @@ fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     let mut has_exited = false;
     wait_until("the leader exits or is replaced", || {
         has_exited = damaged.has_exited();
-        has_exited || leader_of(&[&nodes[follower]]).is_some()
+        has_exited || find_leader(&[&nodes[follower]]).is_some()
     });
     let log = damaged.log();
     if !has_exited && !log.contains("Raft stopped unexpectedly") {

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 
-use coffer_tests::cluster::{form, id, join, nodes, token, wait_listed};
+use coffer_tests::cluster::{form, id, join, nodes, token, wait_for_listed_status};
 use coffer_tests::{Node, Operator, needs, wait_until};
 
 #[track_caller]
@@ -39,7 +39,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     let worker = id(&worker[0]);
     // Try both the leader and a follower, which forwards calls.
     for node in managers {
-        let operator = Operator::of(node);
+        let operator = Operator::new(node);
         for args in [
             &["swarm", "join-token", "-q", "manager"][..],
             &["swarm", "join-token", "-q", "--rotate", "manager"],
@@ -66,7 +66,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
 
         // Commands that cannot escalate privileges are still allowed.
         assert_eq!(
-            operator.coffer(&["cluster", "join-token", "-q", "worker"]).word(),
+            operator.coffer(&["cluster", "join-token", "-q", "worker"]).assert_ok_trimmed(),
             worker_token
         );
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
@@ -74,7 +74,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     }
     assert_eq!(token(&managers[0], "manager"), manager_token, "the token should be unchanged");
     let role = managers[0].coffer(&["node", "inspect", "--format", "{{.Spec.Role}}", &worker]);
-    assert_eq!(role.word(), "worker");
+    assert_eq!(role.assert_ok_trimmed(), "worker");
 }
 
 #[test]
@@ -88,15 +88,15 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     let worker_id = id(worker);
     let hostname =
         manager.coffer(&["node", "inspect", "--format", "{{.Description.Hostname}}", &manager_id]);
-    let hostname = hostname.word();
-    wait_listed(manager, &worker_id, "Ready");
+    let hostname = hostname.assert_ok_trimmed();
+    wait_for_listed_status(manager, &worker_id, "Ready");
 
     let refused = manager.coffer(&["node", "promote", &hostname]);
     let mentions_both =
         [&manager_id, &worker_id].iter().all(|id| refused.stderr.contains(id.as_str()));
     assert!(refused.code == Some(1) && mentions_both, "{refused:?}");
 
-    manager.secret("pw", b"value");
+    manager.create_secret("pw", b"value");
     manager.coffer(&["node", "update", "--availability", "drain", &manager_id]).assert_ok();
     let constraint = format!("node.hostname=={hostname}");
     let create_args = ["service", "create", "--detach", "--name", "db", "--secret", "pw"];
@@ -108,7 +108,7 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     assert_eq!(manager.coffer(&["node", "ps", "-q", &worker_id]).assert_ok(), "");
     let output = manager.coffer(&["node", "confirm", &worker_id]).assert_ok();
     assert_eq!(output, format!("Node {worker_id} is confirmed as {hostname}.\n"));
-    manager.logs_with("db", "value");
+    manager.wait_for_logs("db", "value");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn only_root_can_reach_the_proxied_docker_engine() {
     let host = ("COFFERD_DOCKER_HOST".to_owned(), format!("unix://{}", socket.display()));
     let node = node.with_environment(vec![host]);
     let _daemon = node.start_cluster();
-    let operator = Operator::of(&node);
+    let operator = Operator::new(&node);
     for path in ["/v1.41/containers/json", "/containers/json", "/images/../volumes", "/exec/a/json"]
     {
         assert!(docker(&node, path).ends_with("engine"), "{path}");

@@ -35,7 +35,7 @@ struct Member {
 }
 
 /// Reads a node's newest snapshot.
-fn newest(node: &Node) -> Vec<u8> {
+fn read_newest_snapshot(node: &Node) -> Vec<u8> {
     let dir = node.state_dir().join("cluster/snapshots");
     let files = fs::read_dir(dir)
         .expect("the snapshot directory exists")
@@ -46,14 +46,14 @@ fn newest(node: &Node) -> Vec<u8> {
     fs::read(newest.expect("a snapshot exists")).expect("the snapshot is readable")
 }
 
-fn drafts(node: &Node) -> usize {
+fn incoming_snapshot_count(node: &Node) -> usize {
     let dir = node.state_dir().join("cluster/snapshots");
     let entries = fs::read_dir(dir).expect("the snapshot directory exists").flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().contains("incoming")).count()
 }
 
 /// Builds a snapshot header that would replace the entire state of any manager that accepted it.
-fn head(impostor: &Impostor, nodes: &[Node]) -> SnapshotPiece {
+fn snapshot_header(impostor: &Impostor, nodes: &[Node]) -> SnapshotPiece {
     let memberships = nodes.iter().map(coffer_tests::impostor::membership);
     let members = memberships.zip(nodes).map(|(membership, node)| {
         let addr = node.address().expect("the node has an address").to_owned();
@@ -86,16 +86,16 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
     let mut daemons = form(&nodes);
     wait_settled(&nodes);
     // Each manager writes a snapshot after a key rotation.
-    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "before", "-"], b"value").assert_ok();
     nodes[0].coffer(&["cluster", "rotate-keys"]).assert_ok();
     let foreign_daemon = foreign.start_cluster();
     foreign.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    let snapshot = newest(&nodes[2]);
-    let foreign = newest(&foreign);
+    let snapshot = read_newest_snapshot(&nodes[2]);
+    let foreign = read_newest_snapshot(&foreign);
     drop(foreign_daemon);
-    let impostor = Impostor::of(&nodes[2]);
+    let impostor = Impostor::from_node(&nodes[2]);
     daemons.pop().expect("three daemons were started").kill();
-    let head = head(&impostor, &nodes);
+    let head = snapshot_header(&impostor, &nodes);
     let half = snapshot.len() / 2;
     let mut changed = snapshot.clone();
     changed[half] ^= 1;
@@ -125,7 +125,7 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
         let mut running: Vec<_> = daemons.iter_mut().collect();
         assert_serving(&[&nodes[0], &nodes[1]], &mut running, "after");
         assert_eq!(
-            drafts(&nodes[0]) + drafts(&nodes[1]),
+            incoming_snapshot_count(&nodes[0]) + incoming_snapshot_count(&nodes[1]),
             0,
             "{label}: the partial snapshot should be deleted"
         );

@@ -114,9 +114,9 @@ fn third_party_tools_accept_manager_certificates_and_tls() {
     check_with_gnutls(&tls_tools);
     check_with_nss(&tls_tools);
     check_with_python(&tls_tools);
-    sslyze_finds_nothing(&tls_tools);
+    check_with_sslyze(&tls_tools);
     end_scan(&tls_tools, scan);
-    cfssl_signs(&tls_tools);
+    check_with_cfssl(&tls_tools);
 }
 
 fn check_with_gnutls(tls_tools: &TlsTools<'_>) {
@@ -167,7 +167,7 @@ fn check_with_python(tls_tools: &TlsTools<'_>) {
     assert!(unexpected.is_empty(), "{unexpected:?}\n{text}");
 }
 
-fn sslyze_finds_nothing(tls_tools: &TlsTools<'_>) {
+fn check_with_sslyze(tls_tools: &TlsTools<'_>) {
     let versions = ["--sslv2", "--sslv3", "--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3"];
     let checks = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
     let target_args = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
@@ -258,7 +258,7 @@ impl Drop for ServerProcess {
 }
 
 /// Uses the real CFSSL server as an external CA.
-fn cfssl_signs(tls_tools: &TlsTools<'_>) {
+fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
     const MAKE: &str = r#"set -e
         openssl ecparam -name prime256v1 -genkey -noout -out ca.key
         openssl req -x509 -new -key ca.key -days 3650 -subj /CN=external -out ca.pem \

@@ -39,7 +39,7 @@ struct IssueResponse {
 pub(super) fn new_csr() -> Vec<u8> {
     let random = coffer_os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
-    csr::make(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
+    csr::create(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
 }
 
 /// Requests a node certificate from a manager and returns the node ID. With a token, the caller's
@@ -57,7 +57,7 @@ pub(super) fn request_certificate(
 
 fn create(node: &Node, extra_args: &[&str]) -> String {
     let args = ["swarm", "join-token", "create", "--role", "manager", "-q"];
-    node.coffer(&[&args[..], extra_args].concat()).word()
+    node.coffer(&[&args[..], extra_args].concat()).assert_ok_trimmed()
 }
 
 fn list_tokens(node: &Node, format: &str) -> String {
@@ -82,12 +82,12 @@ fn token_use_limit_holds_under_concurrent_requests() {
         let token = &token;
         let calls = keys.iter().flat_map(|csr| nodes.iter().map(move |node| (csr, node)));
         let calls = calls.map(|(csr, node)| {
-            scope.spawn(move || request_certificate(&Impostor::of(node), node, csr, token))
+            scope.spawn(move || request_certificate(&Impostor::from_node(node), node, csr, token))
         });
         let calls: Vec<_> = calls.collect();
         calls.into_iter().map(|call| call.join().expect("no panic")).collect()
     });
-    let impostor = Impostor::of(&nodes[1]);
+    let impostor = Impostor::from_node(&nodes[1]);
     let mut admitted = BTreeSet::new();
     for (csr, responses) in keys.iter().zip(responses.chunks(2)) {
         // Repeat the request after the token is used up.
@@ -117,7 +117,7 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let nodes = nodes::<1>();
     let [node] = &nodes;
     let daemon = node.start_cluster();
-    let impostor = Impostor::of(node);
+    let impostor = Impostor::from_node(node);
     let assert_rejected = |text: &str, reason| {
         assert_no_token(request_certificate(&impostor, node, &new_csr(), text), reason)
     };
@@ -172,7 +172,7 @@ fn no_certificate_is_issued_without_a_majority() {
     wait_settled(&nodes);
     let token = token(&nodes[0], "manager");
     let leader_index = leader(&nodes.each_ref());
-    let impostor = Impostor::of(&nodes[leader_index]);
+    let impostor = Impostor::from_node(&nodes[leader_index]);
     let csr = new_csr();
     let others = [(leader_index + 1) % 3, (leader_index + 2) % 3];
     for other in others {

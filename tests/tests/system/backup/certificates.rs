@@ -4,7 +4,7 @@ use coffer_pki::pem::pem_to_der;
 use coffer_pki::workload::Serial;
 use coffer_tests::Node;
 
-use super::{IDENTITY, file, save, text};
+use super::{IDENTITY, save, text, write_file};
 use crate::access::people::{as_root, words};
 use crate::canary::search::{Marker, files_with};
 
@@ -22,16 +22,16 @@ fn restore_recovers_the_workload_ca_and_its_records() {
     let create_args = words("service create -d --name web --cert web -- sh -c");
     let script = "cat /run/secrets/web/key.pem; exec sleep 1000";
     old.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
-    let (key, _) = old.logs_with("web", "END PRIVATE KEY");
+    let (key, _) = old.wait_for_logs("web", "END PRIVATE KEY");
     let line = key.lines().nth(2).and_then(|line| line.split(' ').next_back()).unwrap();
     old.coffer(&["cluster", "rotate-keys"]).assert_ok();
-    assert_eq!(files_with(&[Marker::of(line.as_bytes())], &old.state_dir()).0, [""; 0]);
+    assert_eq!(files_with(&[Marker::from_bytes(line.as_bytes())], &old.state_dir()).0, [""; 0]);
 
     let backup = text(&save(&old, "cluster.age"));
     let _new = new.start();
-    let identity = file(&new, "key.txt", IDENTITY.as_bytes());
+    let identity = write_file(&new, "key.txt", IDENTITY.as_bytes());
     new.coffer(&["backup", "restore", "-i", &identity, &backup]).assert_ok();
-    new.logs_with("web", line);
+    new.wait_for_logs("web", line);
     for line in ["cert roots", "cert ls -a --format {{.Serial}}:{{.Status}}"] {
         assert_eq!(new.coffer(&words(line)).assert_ok(), old.coffer(&words(line)).assert_ok());
     }

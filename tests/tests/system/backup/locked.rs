@@ -3,18 +3,18 @@
 use coffer_tests::wire::Wire;
 use coffer_tests::{Node, wait_until};
 
-use super::{IDENTITY, file, save, text};
+use super::{IDENTITY, save, text, write_file};
 use crate::lock::run_with_closed_stdout;
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]
-fn key_in(output: &str) -> String {
+fn extract_unlock_key(output: &str) -> String {
     let key = output.split_whitespace().find(|word| word.starts_with("SWMKEY-1-"));
     key.unwrap_or_else(|| panic!("no unlock key in {output:?}")).to_owned()
 }
 
 fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
-    node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes())
+    node.coffer_with_input(&["cluster", "unlock"], format!("{key}\n").as_bytes())
 }
 
 #[test]
@@ -22,16 +22,16 @@ fn restored_cluster_gets_a_new_unlock_key() {
     let old = Node::for_test();
     let new = Node::for_test();
     let daemon = old.start_cluster();
-    old.secret("pw", b"behind a lock");
-    let old_key = key_in(&old.coffer(&["cluster", "update", "--autolock=true"]).stdout);
+    old.create_secret("pw", b"behind a lock");
+    let old_key = extract_unlock_key(&old.coffer(&["cluster", "update", "--autolock=true"]).stdout);
     let backup = text(&save(&old, "locked.age"));
     daemon.stop();
-    let key = file(&new, "key.txt", IDENTITY.as_bytes());
+    let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
 
     let new_daemon = new.start();
     let output = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
     assert!(output.contains("The unlock key has also been rotated."), "{output}");
-    let new_key = key_in(&output);
+    let new_key = extract_unlock_key(&output);
     assert_ne!(new_key, old_key);
     assert_eq!(new.coffer(&["cluster", "unlock-key", "-q"]).assert_ok().trim(), new_key);
     new_daemon.stop();
@@ -48,9 +48,9 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let old = Node::for_test();
     let new = Node::for_test();
     let _old = old.start();
-    let old_key = key_in(&old.coffer(&["cluster", "init", "--autolock"]).assert_ok());
+    let old_key = extract_unlock_key(&old.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     let backup = text(&save(&old, "locked.age"));
-    let key = file(&new, "key.txt", IDENTITY.as_bytes());
+    let key = write_file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
     run_with_closed_stdout(&new, &["backup", "restore", "-i", &key, &backup]);
     Wire::of(&new).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disk settles");
@@ -58,5 +58,5 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let _daemon = new.start();
     new.coffer(&["secret", "ls"]).assert_ok();
     assert!(new.coffer(&["status"]).stdout.contains("a new unlock key is pending"));
-    assert_ne!(key_in(&new.coffer(&["cluster", "unlock-key"]).stdout), old_key);
+    assert_ne!(extract_unlock_key(&new.coffer(&["cluster", "unlock-key"]).stdout), old_key);
 }

@@ -9,7 +9,7 @@ use coffer_tests::cluster::{form, id, leader, nodes, status, text};
 use coffer_tests::{Node, faketime, wait_for, wait_until};
 use serde_json::Value;
 
-use super::{IDENTITY, OTHER_IDENTITY, RECIPIENT, file};
+use super::{IDENTITY, OTHER_IDENTITY, RECIPIENT, write_file};
 
 const UPDATE: [&str; 6] =
     ["cluster", "update", "--backup-every", "2s", "--backup-recipient", RECIPIENT];
@@ -59,7 +59,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
     let _daemons = form(&nodes);
     let dir = nodes[0].scratch().path("backups");
     let dir_arg = dir.to_str().unwrap();
-    nodes[0].secret("pw", b"a secret that is saved");
+    nodes[0].create_secret("pw", b"a secret that is saved");
     let flags = ["--backup-keep", "2", "--backup-dir", dir_arg];
     nodes[1].coffer(&[&UPDATE[..], &flags[..]].concat()).assert_ok();
     let leader_index = leader(&[&nodes[0], &nodes[1]]);
@@ -83,8 +83,8 @@ fn follower_takes_backups_and_keeps_the_newest() {
     // Each file is an ordinary backup with mode 0600, and only the recipient's key opens it.
     let newest = dir.join(files(&dir).last().unwrap());
     assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
-    let key = file(&nodes[0], "key.txt", IDENTITY.as_bytes());
-    let other_key = file(&nodes[0], "other.txt", OTHER_IDENTITY.as_bytes());
+    let key = write_file(&nodes[0], "key.txt", IDENTITY.as_bytes());
+    let other_key = write_file(&nodes[0], "other.txt", OTHER_IDENTITY.as_bytes());
     let newest = newest.to_str().unwrap();
     let output = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
     assert!(output.contains("1 secret,"), "{output}");

@@ -31,16 +31,16 @@ fn unreachable_daemon_error_includes_socket_and_hint() {
     let message = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
     };
-    node.coffer(&["secret", "ls"]).refused(&message("no such socket", start_hint));
+    node.coffer(&["secret", "ls"]).assert_refused(&message("no such socket", start_hint));
     node.start_cluster().kill();
-    node.coffer(&["secret", "ls"]).refused(&message("connection refused", start_hint));
+    node.coffer(&["secret", "ls"]).assert_refused(&message("connection refused", start_hint));
     fs::remove_file(node.socket()).unwrap();
     fs::write(node.socket(), "").unwrap();
     let socket_hint = "pass the path to cofferd's socket with -H";
-    node.coffer(&["secret", "ls"]).refused(&message("it is not a socket", socket_hint));
+    node.coffer(&["secret", "ls"]).assert_refused(&message("it is not a socket", socket_hint));
     fs::remove_file(node.socket()).unwrap();
     node.start().stop();
-    node.coffer(&["secret", "ls"]).refused(&message("no such socket", start_hint));
+    node.coffer(&["secret", "ls"]).assert_refused(&message("no such socket", start_hint));
 }
 
 // Covers case 36 in docs/attacks.md.
@@ -105,7 +105,7 @@ fn state_path_must_be_a_directory() {
 fn state_directory_locked_by_another_daemon_is_rejected() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let path = node.state_dir().display().to_string();
     let text = format!("{path} is held by another cofferd (process {})", daemon.pid());
     assert_start_fails(&node, node.cofferd(), &text);
@@ -152,7 +152,7 @@ fn state_directory_owned_by_another_user_is_rejected() {
 #[test]
 fn unprivileged_daemon_suggests_rootless_mode() {
     let scratch = coffer_tests::Scratch::new();
-    let (_, cofferd) = binaries::installed(&scratch);
+    let (_, cofferd) = binaries::install_binaries(&scratch);
     let mut command = coffer_tests::node::clean_command(&cofferd);
     if is_root() {
         command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
@@ -160,7 +160,7 @@ fn unprivileged_daemon_suggests_rootless_mode() {
     let state = scratch.path("state");
     let run = scratch.path("run");
     command.arg("--state-dir").arg(&state).arg("--run-dir").arg(&run);
-    let Run { code, stdout, stderr } = Run::of(&mut command, b"");
+    let Run { code, stdout, stderr } = Run::execute(&mut command, b"");
     assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");
     assert!(stderr.contains("cofferd must run as root or be started with --rootless"), "{stderr}");
     assert!(!state.exists() && !run.exists());
@@ -178,7 +178,8 @@ fn invalid_command_line_exits_with_125() {
         (&["--log-level", "loud"], "[possible values: error, warn, info, debug, trace]"),
         (&["--state-dir"], "--state-dir <DIR>"),
     ] {
-        let run = Run::of(coffer_tests::node::clean_command(&binaries::cofferd()).args(args), b"");
+        let run =
+            Run::execute(coffer_tests::node::clean_command(&binaries::cofferd()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -187,7 +188,8 @@ fn invalid_command_line_exits_with_125() {
         (&["bogus"], "unrecognized subcommand 'bogus'"),
         (&["service", "create", "--name", "n", "--replicas", "some", "true"], "--replicas <N>"),
     ] {
-        let run = Run::of(coffer_tests::node::clean_command(&binaries::coffer()).args(args), b"");
+        let run =
+            Run::execute(coffer_tests::node::clean_command(&binaries::coffer()).args(args), b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(125), ""), "{args:?}: {run:?}");
         assert!(run.stderr.contains(text), "{args:?}: {run:?}");
     }
@@ -196,7 +198,7 @@ fn invalid_command_line_exits_with_125() {
 #[test]
 fn invalid_environment_variable_exits_with_125() {
     let mut command = coffer_tests::node::clean_command(&binaries::cofferd());
-    let run = Run::of(command.env("COFFERD_LOG_LEVEL", "loud"), b"");
+    let run = Run::execute(command.env("COFFERD_LOG_LEVEL", "loud"), b"");
     assert_eq!(run.code, Some(125), "{run:?}");
     assert!(run.stderr.contains("--log-level"), "{run:?}");
 }

@@ -8,7 +8,7 @@ use coffer_tests::node::clean_command;
 use coffer_tests::{Daemon, Node, needs};
 
 /// Wraps a command in a new mount namespace, where the `layout` script first populates `/run`.
-fn on_another_host(layout: &str, command: &Command) -> Command {
+fn with_run_layout(layout: &str, command: &Command) -> Command {
     let mut unshare = clean_command(Path::new("unshare"));
     let script = format!("set -e; mount -t tmpfs tmpfs /run; {layout}; exec \"$0\" \"$@\"");
     unshare.args(["--mount", "--propagation", "private", "sh", "-c", &script]);
@@ -35,16 +35,16 @@ fn host_symlinks_do_not_redirect_secrets() {
     .into_iter()
     .enumerate()
     {
-        let daemon = Daemon::start(&node, on_another_host(&layout, &node.cofferd()));
+        let daemon = Daemon::start(&node, with_run_layout(&layout, &node.cofferd()));
         if index == 0 {
             node.coffer(&["cluster", "init"]).assert_ok();
-            node.secret("pw", b"the value");
+            node.create_secret("pw", b"the value");
         }
         let name = format!("web-{index}");
         let script =
             "stat -c %F /run/secrets /run/secrets/pw; cat /run/secrets/pw; echo; sleep 100";
-        node.service(&name, &["pw"], script);
-        let (out, _) = node.logs_with(&name, "the value");
+        node.create_service(&name, &["pw"], script);
+        let (out, _) = node.wait_for_logs(&name, "the value");
         assert!(out.contains("directory") && out.contains("regular file"), "{layout}: {out}");
         node.coffer(&["service", "rm", &name]).assert_ok();
         assert_eq!(fs::read_to_string(victim.join("pw")).unwrap(), "as it was", "{layout}");

@@ -23,9 +23,9 @@ fn check_modes_with_umask(umask: &str) {
     let node = Node::for_test();
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("pw", b"value");
-    node.service("web", &["pw"], "umask; exec sleep 1000");
-    node.logs_with("web", "0022");
+    node.create_secret("pw", b"value");
+    node.create_service("web", &["pw"], "umask; exec sleep 1000");
+    node.wait_for_logs("web", "0022");
     assert_all_private(&node);
     daemon.kill();
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));

@@ -30,7 +30,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     let value = |index: usize| markers[index].text().as_bytes();
     let mut output = Vec::new();
     let mut run = |args: &[&str], index: usize| {
-        let run = node.coffer_reading(args, value(index));
+        let run = node.coffer_with_input(args, value(index));
         output.push(run.stdout);
         output.push(run.stderr);
         run.code
@@ -63,7 +63,7 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     assert!(markers.iter().all(|marker| !marker.is_in(combined.as_bytes())));
     assert_no_leaks(node, markers, "after rotating");
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
-    let keyring = || KeyFiles::of(node).keyring;
+    let keyring = || KeyFiles::read(node).keyring;
     wait_until("one epoch is left", || keyring().epochs().map(|epoch| epoch.0).eq([2]));
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
     assert_no_leaks(node, markers, "after all values were re-encrypted");
@@ -77,22 +77,23 @@ fn tokens_and_keys_do_not_leak() {
     let node = Node::for_test();
     let daemon = start_with_trace_logs(&node, "json");
     node.coffer(&["cluster", "init"]).assert_ok();
-    let token = |role| node.coffer(&["cluster", "join-token", "-q", role]).word();
-    let secret = |token: &str| token.rsplit('-').next().map(str::as_bytes).map(Marker::of).unwrap();
+    let token = |role| node.coffer(&["cluster", "join-token", "-q", role]).assert_ok_trimmed();
+    let secret =
+        |token: &str| token.rsplit('-').next().map(str::as_bytes).map(Marker::from_bytes).unwrap();
     let mut markers = vec![secret(&token("worker")), secret(&token("manager"))];
-    let before = KeyFiles::of(&node);
-    markers.push(Marker::of(before.keyring.newest().bytes));
+    let before = KeyFiles::read(&node);
+    markers.push(Marker::from_bytes(before.keyring.newest().bytes));
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
-        KeyFiles::of(&node).keyring.epochs().map(|epoch| epoch.0).eq([2])
+        KeyFiles::read(&node).keyring.epochs().map(|epoch| epoch.0).eq([2])
     });
-    markers.push(Marker::of(KeyFiles::of(&node).keyring.newest().bytes));
+    markers.push(Marker::from_bytes(KeyFiles::read(&node).keyring.newest().bytes));
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
     assert!(audit.contains("Swarm/JoinTokens"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(audit.as_bytes())));
     assert_no_leaks(&node, &markers, "after tokens were shown and the data key rotated");
     // The disk key is stored unencrypted in exactly one file.
-    let disk_key = [Marker::of(before.disk_key.expose())];
+    let disk_key = [Marker::from_bytes(before.disk_key.expose())];
     let (files, _) = search::files_with(&disk_key, node.scratch().dir());
     let key_path = node.state_dir().join("cluster/disk.key");
     assert_eq!(files, [key_path.display().to_string()]);

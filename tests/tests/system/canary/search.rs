@@ -21,12 +21,12 @@ impl Marker {
     /// Generates a unique marker.
     pub(crate) fn new() -> Self {
         let text = format!("canary-{}{}", random_name(), random_name());
-        Self { forms: forms_of(text.as_bytes()), text }
+        Self { forms: all_encodings(text.as_bytes()), text }
     }
 
     /// Creates a marker from existing bytes, such as a key or a token's secret.
-    pub(crate) fn of(bytes: &[u8]) -> Self {
-        Self { forms: forms_of(bytes), text: String::from_utf8_lossy(bytes).into_owned() }
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
+        Self { forms: all_encodings(bytes), text: String::from_utf8_lossy(bytes).into_owned() }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -34,7 +34,7 @@ impl Marker {
     }
 
     /// Returns the marker as raw bytes, as hex, and as base64 at each of the three alignments.
-    pub(crate) fn forms(&self) -> &[Vec<u8>] {
+    pub(crate) fn encodings(&self) -> &[Vec<u8>] {
         &self.forms
     }
 
@@ -44,7 +44,7 @@ impl Marker {
     }
 }
 
-fn forms_of(bytes: &[u8]) -> Vec<Vec<u8>> {
+fn all_encodings(bytes: &[u8]) -> Vec<Vec<u8>> {
     let lower: String = HEXLOWER.encode(bytes);
     let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
     for url_safe in [false, true] {

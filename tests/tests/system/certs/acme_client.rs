@@ -28,11 +28,11 @@ pub(super) struct Eab {
 impl Eab {
     #[track_caller]
     pub(super) fn create(node: &Node, flags: &str) -> Self {
-        Self::of(node.coffer(&words(&format!("cert acme create {flags}"))))
+        Self::from_output(node.coffer(&words(&format!("cert acme create {flags}"))))
     }
 
     #[track_caller]
-    pub(super) fn of(run: Run) -> Self {
+    pub(super) fn from_output(run: Run) -> Self {
         let output = run.assert_ok();
         let field = |name| output.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
         let [directory, id, hmac] = ["Directory:", "Key ID:", "HMAC key:"].map(field);
@@ -89,7 +89,7 @@ pub(super) struct Server {
 
 impl Server {
     /// Waits until the manager serves ACME.
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn for_node(node: &Node) -> Self {
         let ca = as_root(node, "cluster api --ca") + "\n";
         let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&ca).unwrap().remove(0).into()).unwrap();

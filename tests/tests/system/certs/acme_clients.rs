@@ -72,7 +72,7 @@ impl Clients {
 
     #[track_caller]
     fn run(&self, script: &str) {
-        Run::of(&mut self.command(script), b"").succeeded();
+        Run::execute(&mut self.command(script), b"").assert_success();
     }
 
     /// Runs Caddy until it logs `message`. It renews when `ratio` of the lifetime is left.
@@ -96,13 +96,13 @@ impl Clients {
                  -untrusted chain.pem -verify_hostname {name}.example chain.pem"
             ));
             let chain = fs::read_to_string(self.home.path("chain.pem")).unwrap();
-            Summary::of_pem(&chain).unwrap().serial.unwrap().to_string()
+            Summary::from_pem(&chain).unwrap().serial.unwrap().to_string()
         })
     }
 }
 
 fn is_revoked(node: &Node, serial: &str) -> bool {
-    node.coffer(&["cert", "inspect", "-f", "{{.Status}}", serial]).word() == "revoked"
+    node.coffer(&["cert", "inspect", "-f", "{{.Status}}", serial]).assert_ok_trimmed() == "revoked"
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn clients_issue_renew_and_revoke_across_a_leader_change() {
     let leader = cluster::leader(&nodes.each_ref());
     let node = &nodes[(leader + 1) % 3];
     as_root(node, "cert profile create web --dns .example");
-    fs::write(home.path("api.pem"), Server::of(node).ca).unwrap();
+    fs::write(home.path("api.pem"), Server::for_node(node).ca).unwrap();
     fs::write(home.path("roots.pem"), as_root(node, "cert roots")).unwrap();
     let eab = Eab::create(node, "--profile web --dns *.example --uses 4");
     let clients = Clients { path, home, eab };
@@ -135,7 +135,7 @@ fn clients_issue_renew_and_revoke_across_a_leader_change() {
     daemons.remove(leader).kill();
     cluster::wait_for_write(node);
     // certbot is not forced to renew. It learns of the revocation from the renewal information.
-    node.coffer(&["cert", "revoke", &issued[0]]).succeeded();
+    node.coffer(&["cert", "revoke", &issued[0]]).assert_success();
     clients.run(
         "certbot renew --no-random-sleep-on-renew
          lego renew --days 100 --no-random-sleep

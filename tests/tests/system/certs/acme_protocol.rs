@@ -13,7 +13,7 @@ use rcgen::KeyPair;
 use serde_json::{Value, json};
 
 use super::acme_client::{Client, Eab, Server, csr, identifiers, jwk};
-use crate::access::people::{Person, api_addr, as_root, refused, serving_nodes, words};
+use crate::access::people::{Person, api_addr, as_root, assert_refused, serving_nodes, words};
 
 const WWW: &[&str] = &["www.shop.example"];
 const SHOP: &str = "--profile web --dns shop.example --dns .shop.example --ip 10.1.0.0/16";
@@ -21,7 +21,7 @@ const SHOP: &str = "--profile web --dns shop.example --dns .shop.example --ip 10
 /// Creates a profile, and a key that allows some of its names.
 fn prepare(node: &Node) -> (Server, Eab) {
     as_root(node, "cert profile create web --dns .example --ip 10.0.0.0/8 --wildcards");
-    (Server::of(node), Eab::create(node, &format!("{SHOP} --uses 10")))
+    (Server::for_node(node), Eab::create(node, &format!("{SHOP} --uses 10")))
 }
 
 fn with_server(test: impl FnOnce(&Node, &Server, &Eab)) {
@@ -42,7 +42,7 @@ fn race(request: impl Fn() -> u16 + Sync) -> [u16; 4] {
 }
 
 fn certificate_id(chain: &[Vec<u8>]) -> String {
-    let [leaf, issuer] = [0, 1].map(|index| Summary::of_der(&chain[index]).unwrap());
+    let [leaf, issuer] = [0, 1].map(|index| Summary::from_der(&chain[index]).unwrap());
     format!("{}.{}", encode_url(&issuer.key_id), encode_url(leaf.serial.unwrap().bytes()))
 }
 
@@ -100,7 +100,7 @@ fn requests_signed_for_another_server_cannot_be_relayed() {
         let key = self_signed.signing_key.serialize_pem();
         let request = v1::AcmeRequest { url, jws: jws.to_string().into() }.encode_to_vec();
         for wire in [Wire::remote(&api_addr(node), &server.ca, &cert, &key), Wire::of(node)] {
-            let code = wire.code("/coffer.v1.Acme/Submit", request.clone());
+            let code = wire.call_for_code("/coffer.v1.Acme/Submit", request.clone());
             assert_eq!(code, tonic::Code::PermissionDenied);
         }
     });
@@ -235,7 +235,7 @@ fn finalize_issues_one_certificate_for_the_ordered_names() {
         let in_days = |days: u64| clock::now().plus(days * 86_400_000_000_000);
         let not_after = in_days(90);
         let (chain, _) = client.issue(WWW, json!({"notAfter": not_after.to_second()}));
-        assert_eq!(Summary::of_der(&chain[0]).unwrap().not_after_secs, not_after.secs());
+        assert_eq!(Summary::from_der(&chain[0]).unwrap().not_after_secs, not_after.secs());
         for (field, days) in [("notAfter", 91), ("notAfter", 0), ("notBefore", 1)] {
             client.order(WWW, json!({field: in_days(days).to_second()})).problem(400, "malformed");
         }
@@ -261,7 +261,7 @@ fn only_the_owner_can_revoke_or_replace_a_certificate() {
         // An attacker presents a certificate with the same serial number and its own key.
         let stranger = Client::new(server);
         let mut forged = rcgen::CertificateParams::default();
-        let serial = Summary::of_der(&chain[0]).unwrap().serial.unwrap();
+        let serial = Summary::from_der(&chain[0]).unwrap().serial.unwrap();
         forged.serial_number = Some(serial.bytes().to_vec().into());
         stranger.revoke(forged.self_signed(&stranger.key).unwrap().der(), 0).json(403);
         stranger.revoke(&chain[0], 0).problem(403, "unauthorized");
@@ -298,17 +298,17 @@ fn key_never_exceeds_the_rights_of_its_creator() {
     with_server(|node, server, root_eab| {
         let pat = Person::new("pat").invited(node, "--role admin --names shop-*");
         let create = |flags: &str| pat.coffer(&format!("cert acme create {flags}"));
-        refused(create(SHOP), "may not");
-        refused(create("--service bank --dns bank.coffer.internal"), "may not");
-        refused(create("--dns .coffer.internal"), "");
-        let eab = Eab::of(create("--service shop-web --dns .coffer.internal --uses 2"));
+        assert_refused(create(SHOP), "may not");
+        assert_refused(create("--service bank --dns bank.coffer.internal"), "may not");
+        assert_refused(create("--dns .coffer.internal"), "");
+        let eab = Eab::from_output(create("--service shop-web --dns .coffer.internal --uses 2"));
         let client = Client::registered(server, &eab);
         let names = ["shop-web.coffer.internal"];
         client.order(&["bank.coffer.internal"], json!({})).problem(400, "rejectedIdentifier");
         client.issue(&names, json!({}));
         let listing = pat.coffer("cert acme ls").assert_ok();
         assert!(listing.contains(&eab.id) && !listing.contains(&root_eab.id), "{listing}");
-        refused(pat.coffer(&format!("cert acme rm {}", root_eab.id)), "not found");
+        assert_refused(pat.coffer(&format!("cert acme rm {}", root_eab.id)), "not found");
 
         let order = client.order(&names, json!({})).json(201);
         as_root(node, "access revoke pat admin shop-*");
@@ -318,7 +318,7 @@ fn key_never_exceeds_the_rights_of_its_creator() {
         assert!(as_root(node, "cert acme ls").contains("suspended"));
 
         let client = Client::registered(server, root_eab);
-        refused(node.coffer(&words("cert profile rm web")), &root_eab.id);
+        assert_refused(node.coffer(&words("cert profile rm web")), &root_eab.id);
         as_root(node, &format!("cert acme rm {}", root_eab.id));
         client.order(WWW, json!({})).problem(400, "accountDoesNotExist");
         as_root(node, "cert profile rm web");
@@ -351,11 +351,11 @@ fn state_survives_key_rotation_and_restart() {
     let order = server.post("new-order", &request).json(201);
     let nonce = server.nonce();
     // The rotation writes a snapshot before it destroys the old key.
-    node.coffer(&words("cluster rotate-keys")).succeeded();
+    node.coffer(&words("cluster rotate-keys")).assert_success();
     cluster::wait_for_newer_key(&[&node], 1);
     daemon.stop();
     let _daemon = node.start();
-    Client::registered(&Server::of(&node), &eab);
+    Client::registered(&Server::for_node(&node), &eab);
     server.post("new-order", &request).problem(400, "badNonce");
     client.send(client.account.as_ref().unwrap(), "", json!({"nonce": nonce})).json(200);
     client.finalize(&order, &csr(WWW, &KeyPair::generate().unwrap())).json(200);
@@ -378,7 +378,7 @@ fn nonces_and_accounts_work_on_every_manager() {
 
     daemons.remove(leader_index).kill();
     cluster::wait_for_write(survivor);
-    client.server = Server::of(survivor);
+    client.server = Server::for_node(survivor);
     client.send("new-order", &payload, spent).problem(400, "badNonce");
     client.send("new-order", &payload, unused).json(201);
     let account = client.account.clone().unwrap();

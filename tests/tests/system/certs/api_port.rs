@@ -9,7 +9,7 @@ use coffer_tests::http::http_get;
 use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use crate::access::people::{Person, api_addr, as_root, refused, words};
+use crate::access::people::{Person, api_addr, as_root, assert_refused, words};
 
 const NAME: &str = "vault.example";
 
@@ -24,7 +24,7 @@ fn curl(node: &Node, ca: &str, args: &str) -> Run {
     fs::write(&ca_file, ca).unwrap();
     let mut curl = clean_command(Path::new("curl"));
     curl.args(["-sS", "--noproxy", "*", "--connect-to", &format!("{NAME}:443:{}", api_addr(node))]);
-    Run::of(curl.arg("--cacert").arg(ca_file).args(words(args)), b"")
+    Run::execute(curl.arg("--cacert").arg(ca_file).args(words(args)), b"")
 }
 
 /// Returns whether the node serves a certificate from `ca`, and refuses an anonymous API call.
@@ -53,18 +53,18 @@ fn every_manager_follows_the_api_port_setting() {
     let [first, second, third] = &nodes;
     let _daemons = (cluster::form(&nodes[..2]), third.start());
     let worker = cluster::add_worker(third, first);
-    first.service("web", &[], "echo started; exec sleep 1000");
-    first.logs_with("web", "started");
+    first.create_service("web", &[], "echo started; exec sleep 1000");
+    first.wait_for_logs("web", "started");
     let tasks = as_root(first, "service ps -q web");
     assert!(!nodes.iter().any(is_open));
-    refused(first.coffer(&words("cluster api --ca")), "coffer cluster update --api-addr");
-    refused(first.coffer(&words("access invite alice")), "coffer cluster update --api-addr");
+    assert_refused(first.coffer(&words("cluster api --ca")), "coffer cluster update --api-addr");
+    assert_refused(first.coffer(&words("access invite alice")), "coffer cluster update --api-addr");
 
     let other_program = TcpListener::bind(api_addr(second)).unwrap();
     let problem = format!("cannot listen on {}", api_addr(second));
     let update = first.coffer(&["cluster", "update", "--api-addr", "2376", "--api-name", NAME]);
     assert!(update.stdout.contains(&api_addr(first)), "{update:?}");
-    refused(update, &problem);
+    assert_refused(update, &problem);
     let ca = as_root(first, "cluster api --ca");
     assert!(serves(first, &ca));
     wait_until("both managers warn", || {
@@ -79,7 +79,10 @@ fn every_manager_follows_the_api_port_setting() {
     cluster::demote(first, &worker);
     wait_until("the demoted manager stops listening", || !is_open(third));
 
-    refused(first.coffer(&words("cluster update --api-addr 203.0.113.9:2376")), "cannot listen");
+    assert_refused(
+        first.coffer(&words("cluster update --api-addr 203.0.113.9:2376")),
+        "cannot listen",
+    );
     assert!(serves(first, &ca), "a mistake must not close the old address");
     let new_addr = api_addr(first).replace(":2376", ":2375");
     assert!(as_root(second, "cluster update --api-addr 2375").contains(&new_addr));
@@ -101,7 +104,7 @@ fn api_port_opens_after_init_and_after_unlocking() {
     daemon.stop();
     let _daemon = node.start();
     assert!(!is_open(&node));
-    node.coffer_reading(&words("cluster unlock"), key.as_bytes()).succeeded();
+    node.coffer_with_input(&words("cluster unlock"), key.as_bytes()).assert_success();
     wait_until("the unlocked manager listens", || serves(&node, &ca));
     as_root(&node, "cluster update --api-name none");
     assert!(is_open(&node) && !serves(&node, &ca));
@@ -115,25 +118,25 @@ fn operators_certificate_is_reloaded_when_rotated() {
     let (old_cert, old_key) = self_signed_pair();
     let (new_cert, new_key) = self_signed_pair();
     for (name, value) in [("cert", &old_cert), ("key", &old_key), ("other", &new_key)] {
-        node.secret(name, value.as_bytes());
+        node.create_secret(name, value.as_bytes());
     }
     let update = |flags| node.coffer(&words(&format!("cluster update --api-addr 2376 {flags}")));
-    refused(update("--api-cert cert --api-key other"), "does not match");
-    refused(update("--api-cert cert"), "PEM key");
-    refused(update("--api-cert missing"), "not found");
+    assert_refused(update("--api-cert cert --api-key other"), "does not match");
+    assert_refused(update("--api-cert cert"), "PEM key");
+    assert_refused(update("--api-cert missing"), "not found");
     let mut expired = rcgen::CertificateParams::default();
     expired.not_after = rcgen::date_time_ymd(2000, 1, 1);
     let expired = expired.self_signed(&rcgen::KeyPair::from_pem(&old_key).unwrap()).unwrap();
-    node.secret("expired", expired.pem().as_bytes());
-    refused(update("--api-cert expired --api-key key"), "has expired");
+    node.create_secret("expired", expired.pem().as_bytes());
+    assert_refused(update("--api-cert expired --api-key key"), "has expired");
     assert!(!is_open(&node));
     update("--api-cert cert --api-key key").assert_ok();
     assert_eq!(as_root(&node, "cluster api --ca"), old_cert.trim());
     assert!(serves(&node, &old_cert));
-    refused(node.coffer(&words("secret rm key")), "in use by the API port");
+    assert_refused(node.coffer(&words("secret rm key")), "in use by the API port");
 
     let rotate = |name, value: &str| {
-        node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).succeeded();
+        node.coffer_with_input(&["secret", "rotate", name, "-"], value.as_bytes()).assert_success();
     };
     rotate("cert", &new_cert);
     wait_until("status warns", || has_warning(&node, "does not match"));
@@ -150,7 +153,7 @@ fn operators_certificate_is_reloaded_when_rotated() {
 
     update("--api-cert none --api-name vault.example").assert_ok();
     assert!(serves(&node, &as_root(&node, "cluster api --ca")) && !serves(&node, &new_cert));
-    node.coffer(&words("secret rm key")).succeeded();
+    node.coffer(&words("secret rm key")).assert_success();
 }
 
 #[test]
@@ -159,15 +162,21 @@ fn only_admins_can_change_the_api_port() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     let bundle = || <[String; 2]>::from(self_signed_pair()).concat().into_bytes();
-    node.secret("tls", &bundle());
+    node.create_secret("tls", &bundle());
     as_root(&node, "cluster update --api-addr 2376 --api-cert tls");
     let admin = Person::new("alice").invited(&node, "--role admin --names * --yes");
     let developer = Person::new("bob").invited(&node, "--role developer --names tls");
-    admin.coffer_reading("secret rotate tls -", &bundle()).succeeded();
-    refused(developer.coffer_reading("secret rotate tls -", &bundle()), "API port's certificate");
-    refused(developer.coffer("secret rollback tls"), "API port's certificate");
-    refused(developer.coffer("secret destroy tls --version 1 --yes"), "API port's certificate");
-    refused(developer.coffer("cluster update --api-addr none"), "may");
+    admin.coffer_with_input("secret rotate tls -", &bundle()).assert_success();
+    assert_refused(
+        developer.coffer_with_input("secret rotate tls -", &bundle()),
+        "API port's certificate",
+    );
+    assert_refused(developer.coffer("secret rollback tls"), "API port's certificate");
+    assert_refused(
+        developer.coffer("secret destroy tls --version 1 --yes"),
+        "API port's certificate",
+    );
+    assert_refused(developer.coffer("cluster update --api-addr none"), "may");
     // The connection outlives the port for long enough to deliver the result.
     assert!(admin.coffer("cluster update --api-addr none").assert_ok().contains("off"));
     assert!(!is_open(&node));
@@ -228,13 +237,14 @@ fn roots_and_revocation_lists_are_public() {
     as_root(&node, &format!("cert revoke {serial}"));
     let after = http_get(&addr, "/certs/crl.pem").body;
     assert!(after != before && after.matches("BEGIN X509 CRL").count() == 2, "{after}");
-    let issuer = node.coffer(&["cert", "inspect", "--format", "{{.Issuer}}", &serial]).word();
+    let issuer =
+        node.coffer(&["cert", "inspect", "--format", "{{.Issuer}}", &serial]).assert_ok_trimmed();
     let file = node.scratch().path("crl.der");
     curl(&node, &ca, &format!("-o {} http://{addr}/certs/crl/{issuer}.der", file.display()))
         .assert_ok();
     let mut openssl = clean_command(Path::new("openssl"));
     openssl.args(words("crl -inform DER -noout -text -in")).arg(file);
-    assert!(Run::of(&mut openssl, b"").assert_ok().contains(&serial.to_uppercase()));
+    assert!(Run::execute(&mut openssl, b"").assert_ok().contains(&serial.to_uppercase()));
     assert_eq!(http_get(&addr, "/certs/crl/other.der").status, 404);
 }
 

@@ -26,22 +26,22 @@ const NAME: &str = "www.corp.example";
 
 /// Issues a certificate into a directory, along with the current roots. Returns its serial number.
 fn issue(sh: &Shell<'_>, directory: &str) -> String {
-    sh.ok(&format!("coffer cert issue -q --profile corp -o {directory} {NAME}"))
+    sh.run_ok(&format!("coffer cert issue -q --profile corp -o {directory} {NAME}"))
 }
 
 fn shell(node: &Node) -> Shell<'_> {
-    Shell(node).ok("coffer cert profile create corp --dns .example --wildcards");
+    Shell(node).run_ok("coffer cert profile create corp --dns .example --wildcards");
     Shell(node)
 }
 
 fn phase(sh: &Shell<'_>) -> String {
-    let status: Value = serde_json::from_str(&sh.ok("coffer cert ca --format json")).unwrap();
+    let status: Value = serde_json::from_str(&sh.run_ok("coffer cert ca --format json")).unwrap();
     cluster::text(&status, "Phase")
 }
 
 /// Returns whether the roots in one directory verify the certificate in another.
 #[track_caller]
-fn connects(sh: &Shell<'_>, client: &str, server: &str) -> bool {
+fn can_verify(sh: &Shell<'_>, client: &str, server: &str) -> bool {
     sh.trusts(&format!("{client}/ca.pem"), &format!("{server}/cert.pem"), NAME)
 }
 
@@ -53,30 +53,32 @@ fn old_and_new_bundles_verify_in_every_phase() {
     let _daemons = cluster::form(&nodes);
     let sh = shell(&nodes[1 - cluster::leader(&nodes.each_ref())]);
     let first = issue(&sh, "before");
-    sh.prints("coffer cert ca rotate --root", "coffer cert ca rotate --continue");
-    sh.prints("coffer cert ca", "Phase 1 of 2");
-    sh.fails("coffer cert ca rotate --root", "already in progress");
-    sh.fails("coffer cert ca rotate --finish -y", "--continue first");
+    sh.assert_prints("coffer cert ca rotate --root", "coffer cert ca rotate --continue");
+    sh.assert_prints("coffer cert ca", "Phase 1 of 2");
+    sh.assert_fails("coffer cert ca rotate --root", "already in progress");
+    sh.assert_fails("coffer cert ca rotate --finish -y", "--continue first");
     let second = issue(&sh, "distributing");
     assert_eq!(sh.certificates("distributing/ca.pem").len(), 2);
 
-    sh.prints("coffer cert ca rotate --continue", "coffer cert ca rotate --finish");
-    sh.fails("coffer cert ca rotate --abort", "already in use");
-    sh.fails("coffer cert ca rotate --finish", "--yes");
+    sh.assert_prints("coffer cert ca rotate --continue", "coffer cert ca rotate --finish");
+    sh.assert_fails("coffer cert ca rotate --abort", "already in use");
+    sh.assert_fails("coffer cert ca rotate --finish", "--yes");
     issue(&sh, "reissuing");
-    sh.ok("coffer cert roots --crl > crl.pem");
+    sh.run_ok("coffer cert roots --crl > crl.pem");
     let phases = ["before", "distributing", "reissuing"];
     for (client, server) in phases.iter().flat_map(|client| phases.map(|server| (client, server))) {
-        assert!(connects(&sh, client, server), "{client} to {server}");
-        sh.ok(&format!("verify {server}/cert.pem {client}/ca.pem -crl_check_all -CRLfile crl.pem"));
+        assert!(can_verify(&sh, client, server), "{client} to {server}");
+        sh.run_ok(&format!(
+            "verify {server}/cert.pem {client}/ca.pem -crl_check_all -CRLfile crl.pem"
+        ));
     }
 
     assert_eq!(phase(&sh), "reissuing");
-    sh.ok(&format!("coffer cert revoke --reason superseded {first} {second}"));
+    sh.run_ok(&format!("coffer cert revoke --reason superseded {first} {second}"));
     wait_until("the rotation ends by itself", || phase(&sh) == "none");
     issue(&sh, "after");
-    assert_eq!(phases.map(|client| connects(&sh, client, "after")), [true; 3]);
-    assert_eq!(phases.map(|server| connects(&sh, "after", server)), [false, false, true]);
+    assert_eq!(phases.map(|client| can_verify(&sh, client, "after")), [true; 3]);
+    assert_eq!(phases.map(|server| can_verify(&sh, "after", server)), [false, false, true]);
 }
 
 #[test]
@@ -86,22 +88,24 @@ fn new_signer_and_aborted_rotation_keep_the_root() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let sh = shell(&node);
-    sh.prints("coffer cert ca", "no CA for workloads yet");
-    let old_roots = sh.ok("coffer cert roots");
-    sh.prints("coffer cert ca", "in 10 years");
-    sh.prints("coffer cert ca rotate --root", "The rotation has ended");
-    assert_ne!(sh.ok("coffer cert roots"), old_roots);
+    sh.assert_prints("coffer cert ca", "no CA for workloads yet");
+    let old_roots = sh.run_ok("coffer cert roots");
+    sh.assert_prints("coffer cert ca", "in 10 years");
+    sh.assert_prints("coffer cert ca rotate --root", "The rotation has ended");
+    assert_ne!(sh.run_ok("coffer cert roots"), old_roots);
 
     let serial = issue(&sh, "old");
-    sh.ok("coffer cert ca rotate; coffer cert ca rotate --root -d; coffer cert ca rotate --abort");
-    sh.fails("coffer cert ca rotate --continue", "no root rotation is in progress");
+    sh.run_ok(
+        "coffer cert ca rotate; coffer cert ca rotate --root -d; coffer cert ca rotate --abort",
+    );
+    sh.assert_fails("coffer cert ca rotate --continue", "no root rotation is in progress");
     issue(&sh, "new");
     assert_eq!(sh.read("old/ca.pem"), sh.read("new/ca.pem"));
     assert_ne!(sh.certificates("old/cert.pem")[1], sh.certificates("new/cert.pem")[1]);
-    assert!(connects(&sh, "old", "new"));
+    assert!(can_verify(&sh, "old", "new"));
     // The retired signing CA still publishes revocations.
-    sh.ok(&format!("coffer cert revoke {serial}; coffer cert roots --crl > crl.pem"));
-    sh.fails(
+    sh.run_ok(&format!("coffer cert revoke {serial}; coffer cert roots --crl > crl.pem"));
+    sh.assert_fails(
         "verify old/cert.pem new/ca.pem -crl_check_all -CRLfile crl.pem",
         "certificate revoked",
     );
@@ -115,16 +119,16 @@ fn a_compromised_workload_root_is_dropped_at_once() {
     let _daemon = node.start_cluster();
     let sh = shell(&node);
     issue(&sh, "old");
-    sh.ok("coffer cert ca rotate --root -d; coffer cert ca rotate --continue -d");
+    sh.run_ok("coffer cert ca rotate --root -d; coffer cert ca rotate --continue -d");
     issue(&sh, "next");
-    sh.fails("coffer cert ca rotate --compromised", "--yes");
-    sh.ok("coffer cert ca rotate --compromised -y");
+    sh.assert_fails("coffer cert ca rotate --compromised", "--yes");
+    sh.run_ok("coffer cert ca rotate --compromised -y");
     let serial = issue(&sh, "new");
     assert_eq!(
-        ["old", "next", "new"].map(|server| connects(&sh, "new", server)),
+        ["old", "next", "new"].map(|server| can_verify(&sh, "new", server)),
         [false, false, true]
     );
-    assert_eq!((phase(&sh), sh.ok("coffer cert ls -q")), ("none".to_owned(), serial));
+    assert_eq!((phase(&sh), sh.run_ok("coffer cert ls -q")), ("none".to_owned(), serial));
 }
 
 #[test]
@@ -135,24 +139,30 @@ fn an_imported_ca_signs_within_its_constraints() {
     let _daemon = node.start_cluster();
     let sh = shell(&node);
     issue(&sh, "own");
-    sh.ok(ORGANIZATION);
+    sh.run_ok(ORGANIZATION);
     let import = |files, key| format!("cat {files} | coffer cert ca import --key {key} -");
-    sh.fails(&import("issuing.pem", "issuing.key"), "append its issuers");
-    sh.fails(&import("issuing.pem root.pem", "root.key"), "does not match");
-    sh.fails(&import("issuing.pem root.pem root.key", "issuing.key"), "contains a private key");
-    sh.prints(&import("issuing.pem root.pem", "issuing.key"), "Phase 1 of 2");
-    sh.ok("coffer cert ca rotate --continue; coffer cert ca rotate --finish -y");
+    sh.assert_fails(&import("issuing.pem", "issuing.key"), "append its issuers");
+    sh.assert_fails(&import("issuing.pem root.pem", "root.key"), "does not match");
+    sh.assert_fails(
+        &import("issuing.pem root.pem root.key", "issuing.key"),
+        "contains a private key",
+    );
+    sh.assert_prints(&import("issuing.pem root.pem", "issuing.key"), "Phase 1 of 2");
+    sh.run_ok("coffer cert ca rotate --continue; coffer cert ca rotate --finish -y");
 
     let serial = issue(&sh, "corp");
     assert_eq!(sh.read("corp/ca.pem"), sh.read("root.pem"));
-    assert!(connects(&sh, "corp", "corp") && connects(&sh, "own", "corp"));
+    assert!(can_verify(&sh, "corp", "corp") && can_verify(&sh, "own", "corp"));
     let request = |rest| format!("coffer cert issue --profile corp -o other {rest}");
-    sh.fails(&request("bank.example"), "name constraints allow only corp.example");
-    sh.fails(&request("'*.corp.example'"), "name constraints exclude hr.corp.example");
-    sh.prints(&request("--ttl 30d corp.example 2>&1"), "expires early");
-    sh.ok(&format!("coffer cert revoke {serial}; coffer cert roots --crl > crl.pem"));
-    sh.fails("verify corp/cert.pem root.pem -crl_check -CRLfile crl.pem", "certificate revoked");
-    sh.fails("coffer cert ca rotate", "coffer cert ca request");
+    sh.assert_fails(&request("bank.example"), "name constraints allow only corp.example");
+    sh.assert_fails(&request("'*.corp.example'"), "name constraints exclude hr.corp.example");
+    sh.assert_prints(&request("--ttl 30d corp.example 2>&1"), "expires early");
+    sh.run_ok(&format!("coffer cert revoke {serial}; coffer cert roots --crl > crl.pem"));
+    sh.assert_fails(
+        "verify corp/cert.pem root.pem -crl_check -CRLfile crl.pem",
+        "certificate revoked",
+    );
+    sh.assert_fails("coffer cert ca rotate", "coffer cert ca request");
 }
 
 #[test]
@@ -162,7 +172,7 @@ fn an_organization_signs_and_replaces_the_signing_ca() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let sh = shell(&node);
-    sh.ok(&format!(
+    sh.run_ok(&format!(
         "{ORGANIZATION}
         coffer cert ca request > coffer.csr
         certify coffer issuing
@@ -174,13 +184,13 @@ fn an_organization_signs_and_replaces_the_signing_ca() {
     daemon.stop();
     let _daemon = node.start();
     cluster::wait_for_write(&node);
-    sh.ok("cat coffer.pem issuing.pem root.pem | coffer cert ca import -");
+    sh.run_ok("cat coffer.pem issuing.pem root.pem | coffer cert ca import -");
     issue(&sh, "first");
-    sh.ok("cat next.pem root.pem | coffer cert ca import --key next.key -");
+    sh.run_ok("cat next.pem root.pem | coffer cert ca import --key next.key -");
     issue(&sh, "second");
     assert_eq!(sh.read("second/ca.pem"), sh.read("root.pem"));
     assert_eq!(sh.certificates("second/cert.pem")[1..], sh.certificates("next.pem"));
-    assert!(connects(&sh, "first", "second") && connects(&sh, "second", "first"));
+    assert!(can_verify(&sh, "first", "second") && can_verify(&sh, "second", "first"));
 }
 
 #[test]
@@ -191,9 +201,12 @@ fn a_chain_under_the_node_root_is_refused() {
     let _daemon = node.start_cluster();
     let sh = Shell(&node);
     // The nodes' root cannot have domain components in its name.
-    sh.ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
-    sh.ok("coffer cluster ca --rotate -d --ca-cert root.pem --ca-key root.key");
-    sh.fails("cat issuing.pem root.pem | coffer cert ca import --key issuing.key -", "nodes' root");
+    sh.run_ok(&ORGANIZATION.replace("/DC=example/DC=corp", ""));
+    sh.run_ok("coffer cluster ca --rotate -d --ca-cert root.pem --ca-key root.key");
+    sh.assert_fails(
+        "cat issuing.pem root.pem | coffer cert ca import --key issuing.key -",
+        "nodes' root",
+    );
 }
 
 #[test]
@@ -204,9 +217,9 @@ fn import_that_would_break_a_service_is_refused() {
     let _daemon = node.start_cluster();
     let sh = Shell(&node);
     let import = "cat issuing.pem root.pem | coffer cert ca import -d --key issuing.key -";
-    sh.ok(ORGANIZATION);
-    sh.ok("coffer service create --name web --cert web -- sleep 1000");
-    sh.fails(import, "could not renew the certificate of service web");
-    sh.ok("coffer service rm web");
-    sh.ok(import);
+    sh.run_ok(ORGANIZATION);
+    sh.run_ok("coffer service create --name web --cert web -- sleep 1000");
+    sh.assert_fails(import, "could not renew the certificate of service web");
+    sh.run_ok("coffer service rm web");
+    sh.run_ok(import);
 }

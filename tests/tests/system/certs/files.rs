@@ -8,8 +8,8 @@ use coffer_pki::workload::{Summary, key_matches};
 use coffer_proto::{swarmkit, v1};
 use coffer_tests::engine::Engine;
 use coffer_tests::{
-    Daemon, Impostor, Node, Wire, cluster, faketime, holds_for, needs, processes, supervisor,
-    wait_for, wait_until,
+    Daemon, Impostor, Node, Wire, assert_holds_for, cluster, faketime, needs, processes,
+    supervisor, wait_for, wait_until,
 };
 use prost::Message as _;
 use rustix::process::Signal;
@@ -33,11 +33,11 @@ pub(super) fn program(setup: &str) -> String {
 #[track_caller]
 pub(super) fn serial_of(key: &str, chain: &str) -> String {
     assert!(key_matches(key, chain, &entropy::source()), "the key does not match: {chain}");
-    Summary::of_pem(chain).unwrap().serial.unwrap().to_string()
+    Summary::from_pem(chain).unwrap().serial.unwrap().to_string()
 }
 
 /// Returns the serial of each pair that `show` printed.
-pub(super) fn serials_in(log: &str) -> Vec<String> {
+pub(super) fn parse_serials(log: &str) -> Vec<String> {
     let to_serial = |(_, pair): (&str, &str)| {
         let pair = pair.replace('|', "\n");
         let (key, chain) = pair.split_at(pair.find("-----BEGIN CERTIFICATE").expect(log));
@@ -47,7 +47,7 @@ pub(super) fn serials_in(log: &str) -> Vec<String> {
 }
 
 fn reads(node: &Node, service: &str) -> Vec<String> {
-    serials_in(&node.coffer(&["service", "logs", service]).stdout)
+    parse_serials(&node.coffer(&["service", "logs", service]).stdout)
 }
 
 #[track_caller]
@@ -93,7 +93,7 @@ fn marker(node: &Node, service: &str) -> String {
 }
 
 fn signal(node: &Node, service: &str, signal: Signal) {
-    processes::first_with_argument(&marker(node, service)).unwrap().signal(signal).unwrap();
+    processes::find_oldest_by_argument(&marker(node, service)).unwrap().signal(signal).unwrap();
 }
 
 #[track_caller]
@@ -116,7 +116,7 @@ fn every_delivery_mode_sets_owners_and_renews() {
         create(&node, mode, "web,signal=HUP", &["--isolation", mode, "--"], &setup);
     }
     for mode in modes {
-        node.logs_with(mode, "both.pem:400 ca.pem:444 cert.pem:444 key.pem:400");
+        node.wait_for_logs(mode, "both.pem:400 ca.pem:444 cert.pem:444 key.pem:400");
         wait_for_reads(&node, mode, 1);
         renew(&node, mode);
         let serials = wait_for_reads(&node, mode, 2);
@@ -130,7 +130,7 @@ fn every_delivery_mode_sets_owners_and_renews() {
         &["--"],
         "stat -Lc %u:%g:%a /run/secrets/web/key.pem",
     );
-    node.logs_with("owned", "7:8:440");
+    node.wait_for_logs("owned", "7:8:440");
     wait_until("the opens are audited", || {
         node.coffer(&["audit", "opens"]).stdout.contains("/cat")
     });
@@ -175,7 +175,7 @@ fn worker_cannot_fetch_another_nodes_certificate() {
     let [manager, worker] = cluster::nodes();
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
-    let thief = Impostor::of(&worker);
+    let thief = Impostor::from_node(&worker);
     for (role, expected) in [("worker", Ok(())), ("manager", Err(Code::PermissionDenied))] {
         create(&manager, role, "web", &["--constraint", &format!("node.role=={role}"), "--"], ":");
         let task_id = wait_for_status(&manager, role, is_settled).remove(0).task_id;
@@ -210,7 +210,7 @@ fn worker_gets_its_address_only_over_a_direct_connection() {
         ..Default::default()
     };
     let path = "/docker.swarmkit.v1.Dispatcher/TaskCertificate";
-    let refused = Impostor::of(worker).call(follower, path, &request).unwrap_err();
+    let refused = Impostor::from_node(worker).call(follower, path, &request).unwrap_err();
     assert!(refused.message().contains("address is unknown"), "{refused:?}");
 }
 
@@ -299,7 +299,7 @@ fn task_waits_while_its_certificate_is_rate_limited() {
 fn renewal_waits_for_the_handler_and_keeps_pinned_secrets() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let setup = r#"reload() { show; echo "pw $(cat /run/secrets/pw)"; }; trap 'trap reload HUP' USR1; show"#;
     create(
         &node,
@@ -310,11 +310,11 @@ fn renewal_waits_for_the_handler_and_keeps_pinned_secrets() {
     );
     let first = wait_for_reads(&node, "web", 1).remove(0);
     let task = wait_for_status(&node, "web", is_settled).remove(0).task_id;
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     renew(&node, "web");
     wait_for_status(&node, "web", |cert| cert.serial != first && !cert.is_loaded);
     signal(&node, "web", Signal::USR1);
-    node.logs_with("web", "pw one");
+    node.wait_for_logs("web", "pw one");
     assert_eq!(wait_for_status(&node, "web", is_settled)[0].task_id, task);
 }
 
@@ -331,7 +331,7 @@ fn files_do_not_change_while_the_command_runs() {
     let second =
         wait_for_status(&node, "web", |cert| cert.is_current && !cert.is_loaded).remove(0).serial;
     renew(&node, "web");
-    holds_for("the files are unchanged", Duration::from_secs(1), || {
+    assert_holds_for("the files are unchanged", Duration::from_secs(1), || {
         let cert = wait_for_status(&node, "web", |_| true).remove(0);
         cert.serial == second && cert.error.is_empty()
     });
@@ -358,13 +358,13 @@ fn key_and_failed_command_survive_a_killed_daemon() {
     let before = wait_for_status(&manager, "web", |cert| !cert.is_loaded).remove(0);
 
     manager_daemon.kill();
-    let old_daemon = supervisor::daemon(&worker);
+    let old_daemon = supervisor::wait_for_daemon(&worker);
     old_daemon.signal(Signal::KILL).unwrap();
     wait_until("a new daemon runs", || {
-        supervisor::daemon(&worker) != old_daemon && cluster::status(&worker).is_some()
+        supervisor::wait_for_daemon(&worker) != old_daemon && cluster::status(&worker).is_some()
     });
     signal(&manager, "web", Signal::USR2);
-    wait_for("a read without a manager", || processes::first_with_argument(&done_marker));
+    wait_for("a read without a manager", || processes::find_oldest_by_argument(&done_marker));
     signal(&manager, "web", Signal::USR1);
     let _manager_daemon = manager.start();
     assert_eq!(wait_for_status(&manager, "web", is_settled)[0].task_id, before.task_id);

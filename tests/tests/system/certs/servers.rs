@@ -145,7 +145,7 @@ impl Server {
                 response.escape_ascii()
             )));
         }
-        let leaf = Summary::of_der(&stream.conn.peer_certificates().unwrap()[0]).unwrap();
+        let leaf = Summary::from_der(&stream.conn.peer_certificates().unwrap()[0]).unwrap();
         Ok(leaf.serial.unwrap().to_string())
     }
 }
@@ -200,7 +200,7 @@ impl Drop for LogsOnFailure<'_> {
     }
 }
 
-fn serves_throughout(server: &Server) {
+fn assert_serves_during_renewal(server: &Server) {
     let node = Node::for_test();
     let root = debian_image(server.image.0, server.image.1);
     let daemon = start_with_mount(&node, root.to_str().unwrap());
@@ -260,23 +260,23 @@ fn renew_and_rotate(node: &Node, clients: &[Load; 2], mut serial: String) -> Str
 #[test]
 #[ignore = "needs nginx: run .ci/interop certificates"]
 fn nginx_serves_through_renewals_and_root_rotation() {
-    serves_throughout(&NGINX);
+    assert_serves_during_renewal(&NGINX);
 }
 
 #[test]
 #[ignore = "needs HAProxy: run .ci/interop certificates"]
 fn haproxy_serves_through_renewals_and_root_rotation() {
-    serves_throughout(&HAPROXY);
+    assert_serves_during_renewal(&HAPROXY);
 }
 
 #[test]
 #[ignore = "needs PostgreSQL: run .ci/run"]
 fn postgres_serves_through_renewals_and_root_rotation() {
-    serves_throughout(&POSTGRES);
+    assert_serves_during_renewal(&POSTGRES);
 }
 
 #[test]
 #[ignore = "needs Redis: run .ci/interop certificates"]
 fn redis_serves_through_renewals_and_root_rotation() {
-    serves_throughout(&REDIS);
+    assert_serves_during_renewal(&REDIS);
 }

@@ -28,25 +28,25 @@ impl Shell<'_> {
         shell.env("COFFER_HOST", format!("unix://{}", self.0.socket().display()));
         shell.env("COFFER", binaries::coffer());
         shell.args(["-ec", &[PRELUDE, script].concat()]).current_dir(self.path("."));
-        Run::of(&mut shell, b"")
+        Run::execute(&mut shell, b"")
     }
 
     /// Asserts that a script succeeds, and returns its trimmed output.
     #[track_caller]
-    pub fn ok(&self, script: &str) -> String {
+    pub fn run_ok(&self, script: &str) -> String {
         let run = self.run(script);
         assert_eq!(run.code, Some(0), "{script}: {run:?}");
         run.stdout.trim().to_owned()
     }
 
     #[track_caller]
-    pub fn prints(&self, script: &str, expected: &str) {
-        let output = self.ok(script);
+    pub fn assert_prints(&self, script: &str, expected: &str) {
+        let output = self.run_ok(script);
         assert!(output.contains(expected), "{script}: {output}");
     }
 
     #[track_caller]
-    pub fn fails(&self, script: &str, expected: &str) {
+    pub fn assert_fails(&self, script: &str, expected: &str) {
         let run = self.run(script);
         assert!(run.code != Some(0) && run.stderr.contains(expected), "{script}: {run:?}");
     }

@@ -32,9 +32,9 @@ fn update_and_rollback_change_a_services_certificates() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     create(&node, "a");
-    node.logs_with("web", "has a/key.pem .");
+    node.wait_for_logs("web", "has a/key.pem .");
     coffer(&node, "service update -d --cert-rm a --cert-add b --cert-add c web").assert_ok();
-    node.logs_with("web", "has b/key.pem c/key.pem .");
+    node.wait_for_logs("web", "has b/key.pem c/key.pem .");
     let refused = coffer(&node, "service update -d --cert-add b,dns=bank.example web");
     assert!(
         refused.code != Some(0) && refused.stderr.contains("bank.example"),
@@ -60,14 +60,14 @@ services:
       certs: [{ target: tls, dns: "api.{{.Service.Name}}.coffer.internal", exec: "touch /tmp/a,b" }]
 "#;
     let deploy =
-        || node.coffer_reading(&["stack", "deploy", "-d", "-c", "-", "shop"], file.as_bytes());
+        || node.coffer_with_input(&["stack", "deploy", "-d", "-c", "-", "shop"], file.as_bytes());
     deploy().assert_ok();
-    node.logs_with("shop_web", "key.pem");
+    node.wait_for_logs("shop_web", "key.pem");
     let listing = coffer(&node, "cert ls").assert_ok();
     assert!(listing.contains("api.shop_web.coffer.internal"), "{listing}");
     deploy().assert_ok();
     coffer(&node, "cert renew shop_web").assert_ok();
-    node.logs_with("shop_web", "reloaded");
+    node.wait_for_logs("shop_web", "reloaded");
     assert_eq!(coffer(&node, "service ps -q shop_web").assert_ok().lines().count(), 1);
     daemon.stop();
 }
@@ -82,7 +82,7 @@ fn docker_client_updates_keep_certificates() {
         let mut docker = docker();
         docker.env("DOCKER_CONFIG", node.scratch().path("client"));
         docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
-        Run::of(docker.args(line.split(' ')), b"").assert_ok();
+        Run::execute(docker.args(line.split(' ')), b"").assert_ok();
         let output = coffer(&node, "service inspect --pretty web").assert_ok();
         assert!(output.contains("Certificate   tls,per=task,signal=SIGHUP\n"), "{line}: {output}");
     }

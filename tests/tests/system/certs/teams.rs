@@ -2,7 +2,7 @@
 
 use coffer_tests::{Node, wait_until};
 
-use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
@@ -17,17 +17,20 @@ fn teams_get_only_their_own_names_and_share() {
     as_root(&node, "cert profile create bank-tls --dns bank.test");
     as_root(&node, "cert profile update default --per-hour 1");
 
-    refused(issue(&shop, "bank-web"), "may not use cert/bank-web");
-    refused(issue(&shop, "shop-web bank-web"), "does not allow the name bank-web");
-    refused(issue(&shop, "www.example.com"), "does not allow the name www.example.com");
-    refused(issue(&shop, "--profile bank-tls"), "may not use cert/bank-tls");
-    refused(shop.coffer("cert profile create shop-tls --dns bank.test"), "admin role over '*'");
-    let shop_serial = issue(&shop, "shop-web").word();
-    refused(issue(&shop, "shop-api"), "user shop has reached the limit of 1");
-    let bank_serial = issue(&bank, "bank-web").word();
-    assert_eq!(shop.coffer("cert ls -q").word(), shop_serial);
-    assert_eq!(shop.coffer("cert profile ls -q").word(), "default");
-    refused(shop.coffer(&format!("cert revoke {bank_serial}")), "not found");
+    assert_refused(issue(&shop, "bank-web"), "may not use cert/bank-web");
+    assert_refused(issue(&shop, "shop-web bank-web"), "does not allow the name bank-web");
+    assert_refused(issue(&shop, "www.example.com"), "does not allow the name www.example.com");
+    assert_refused(issue(&shop, "--profile bank-tls"), "may not use cert/bank-tls");
+    assert_refused(
+        shop.coffer("cert profile create shop-tls --dns bank.test"),
+        "admin role over '*'",
+    );
+    let shop_serial = issue(&shop, "shop-web").assert_ok_trimmed();
+    assert_refused(issue(&shop, "shop-api"), "user shop has reached the limit of 1");
+    let bank_serial = issue(&bank, "bank-web").assert_ok_trimmed();
+    assert_eq!(shop.coffer("cert ls -q").assert_ok_trimmed(), shop_serial);
+    assert_eq!(shop.coffer("cert profile ls -q").assert_ok_trimmed(), "default");
+    assert_refused(shop.coffer(&format!("cert revoke {bank_serial}")), "not found");
 
     bank.coffer(&format!("cert revoke {bank_serial}")).assert_ok();
     bank.coffer("service create -d --name bank-api --cert tls -- sleep 1000").assert_ok();
@@ -48,15 +51,15 @@ fn teams_get_only_their_own_names_and_share() {
 fn refused_renewal_blocks_neither_new_tasks_nor_roots() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let run = |line: &str| node.coffer(&words(line)).succeeded();
+    let run = |line: &str| node.coffer(&words(line)).assert_success();
     let root = || node.coffer(&["cert", "roots"]).stdout.lines().nth(1).unwrap().to_owned();
     run("cert profile update default --per-hour 1");
     let create_args = words("service create -d --name web --cert web -- sh -c");
     let script = "while sed -n 2p /run/secrets/web/ca.pem; do sleep 0.5; done";
     node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
-    node.logs_with("web", &root());
+    node.wait_for_logs("web", &root());
     run("cert renew -d web");
     run("service scale web=2");
     run("cert ca rotate --compromised -y -d");
-    node.logs_with("web", &root());
+    node.wait_for_logs("web", &root());
 }

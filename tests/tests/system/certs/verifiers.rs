@@ -34,25 +34,28 @@ fn four_verifiers_accept_workload_certificates_and_crls() {
     let modules = python("linters");
     let _daemon = node.start_cluster();
     let sh = Shell(&node);
-    sh.ok(ISSUE);
+    sh.run_ok(ISSUE);
     let certtool = programs.join("usr/bin/certtool");
     let gnutls =
         |roots: &str, rest: &str| format!("{certtool:?} --load-ca-certificate {roots} {rest}");
     for chain in ["p256", "p384", "ed25519", "rsa"].map(|kind| format!("{kind}/cert.pem")) {
         for roots in ["old.pem", "roots.pem"] {
             assert!(sh.trusts(roots, &chain, "www.example.com"), "{roots} {chain}");
-            sh.ok(&gnutls(roots, &format!("--verify --verify-hostname www.example.com < {chain}")));
+            sh.run_ok(&gnutls(
+                roots,
+                &format!("--verify --verify-hostname www.example.com < {chain}"),
+            ));
         }
     }
-    sh.ok("verify p256/cert.pem roots.pem -verify_ip fd00::1");
-    sh.ok("verify p384/cert.pem roots.pem -purpose sslclient");
+    sh.run_ok("verify p256/cert.pem roots.pem -verify_ip fd00::1");
+    sh.run_ok("verify p384/cert.pem roots.pem -purpose sslclient");
     // The second list belongs to the first signing CA, and contains the revocations.
-    sh.ok("sed '1,/-END/d' a/cert.pem > signer.pem; sed '1,/-END/d' crl.pem > signer.crl");
-    sh.ok(&gnutls("old.pem", "--verify-crl < crl.pem"));
-    sh.ok(&gnutls("signer.pem", "--verify-crl < signer.crl"));
+    sh.run_ok("sed '1,/-END/d' a/cert.pem > signer.pem; sed '1,/-END/d' crl.pem > signer.crl");
+    sh.run_ok(&gnutls("old.pem", "--verify-crl < crl.pem"));
+    sh.run_ok(&gnutls("signer.pem", "--verify-crl < signer.crl"));
 
     node.scratch().file("lint.py", include_bytes!("lint.py"));
     let findings =
-        sh.ok(&format!("PYTHONPATH={modules:?} python3 lint.py roots.pem crl.pem */cert.pem"));
+        sh.run_ok(&format!("PYTHONPATH={modules:?} python3 lint.py roots.pem crl.pem */cert.pem"));
     assert_eq!(findings, "checked 11 certificates and 4 CRLs");
 }

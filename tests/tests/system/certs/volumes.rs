@@ -3,19 +3,19 @@
 use coffer_tests::engine::Engine;
 use coffer_tests::wait_until;
 
-use super::files::{is_settled, program, renew, serial_of, serials_in, wait_for_status};
+use super::files::{is_settled, parse_serials, program, renew, serial_of, wait_for_status};
 use crate::end_to_end::credentials::{self, read_credential, request_credential};
 use crate::engine::consumers::{docker, remove, wait_for_consumers};
-use crate::engine::volumes::node_beside;
+use crate::engine::volumes::node_for_engine;
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn renewal_notifies_only_containers_that_opt_in() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
     node.coffer(&["volume", "create", "shop", "--cert", "web"]).assert_ok();
-    let reads = |name| serials_in(&docker(&engine, &["logs", name]).stdout);
+    let reads = |name| parse_serials(&docker(&engine, &["logs", name]).stdout);
     let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let script = program("trap show HUP; show");
     for (name, label) in [
@@ -52,7 +52,7 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
     command.env("PATH", "/nonexistent");
     let daemon = coffer_tests::Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).succeeded();
+    node.coffer(&["volume", "create", "shop", "--cert", "web,per=task"]).assert_success();
     let load = |id| read_credential(request_credential(&node, "shop.service", id));
     let renew_serial = || {
         renew(&node, "shop");

@@ -21,12 +21,12 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
     let leader_index = leader(&[&nodes[0], &nodes[1]]);
     let leader = &nodes[leader_index];
     let follower = &nodes[1 - leader_index];
-    ["db", "other"].iter().for_each(|name| drop(leader.secret(name, b"value")));
+    ["db", "other"].iter().for_each(|name| drop(leader.create_secret(name, b"value")));
     let create_command =
         "service create -q -d --name web --secret db --constraint node.role==worker -- sh -c";
     let script = "cat /run/secrets/db; echo; sleep 1000";
     leader.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
-    leader.logs_with("web", "value");
+    leader.wait_for_logs("web", "value");
     ["secret read db", "secret read other", "service rm web"]
         .iter()
         .for_each(|line| drop(coffer(leader, line).assert_ok()));
@@ -43,17 +43,20 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
         });
     }
     assert_eq!(
-        coffer(follower, "audit --log opens --who web --format {{.Source}}").word(),
+        coffer(follower, "audit --log opens --who web --format {{.Source}}").assert_ok_trimmed(),
         id(&nodes[2])
     );
-    assert_eq!(coffer(&nodes[2], "audit opens --format {{.Call}},{{.ObjectName}}").word(), "open,");
+    assert_eq!(
+        coffer(&nodes[2], "audit opens --format {{.Call}},{{.ObjectName}}").assert_ok_trimmed(),
+        "open,"
+    );
     worker.kill();
     let run = coffer(follower, query);
     assert!(
         run.code == Some(1) && run.stderr.contains("are missing") && run.stdout.contains("Read"),
         "{run:?}"
     );
-    coffer(follower, "audit reads never").refused_by_daemon(
+    coffer(follower, "audit reads never").assert_refused_by_daemon(
         "no current or removed secret, config, service or node is named never: try its full ID",
     );
 }
@@ -62,7 +65,8 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
 fn audit_paging_and_following_show_each_change_once() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
-    let create = |number: usize| drop(nodes[number % 2].secret(&format!("s{number}"), b"value"));
+    let create =
+        |number: usize| drop(nodes[number % 2].create_secret(&format!("s{number}"), b"value"));
     (0..5).for_each(create);
     // A read ensures that both managers have applied all the changes.
     nodes.iter().for_each(|node| drop(coffer(node, "secret ls").assert_ok()));

@@ -52,13 +52,13 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
         );
     }
     // An unresponsive CA times out, and the next one is used.
-    set_external_cas(&first, &[authority.spec("slow"), signing_spec.clone()]).word();
-    set_external_cas(&first, &[signing_spec]).word();
+    set_external_cas(&first, &[authority.spec("slow"), signing_spec.clone()]).assert_ok_trimmed();
+    set_external_cas(&first, &[signing_spec]).assert_ok_trimmed();
 
-    let before = authority.signed();
-    join(&second, &first, &token(&first, "worker")).word();
+    let before = authority.signed_count();
+    join(&second, &first, &token(&first, "worker")).assert_ok_trimmed();
     assert!(
-        authority.signed() > before,
+        authority.signed_count() > before,
         "the external CA should sign the joining node's certificate"
     );
     let joined_id = id(&second);

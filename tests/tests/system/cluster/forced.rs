@@ -1,6 +1,6 @@
 //! Tests `--force-new-cluster`, which creates a new cluster from one manager's state.
 
-use coffer_tests::cluster::{form, id, join, leader, listed, nodes, token, voters};
+use coffer_tests::cluster::{form, id, join, leader, listed_status, nodes, token, voters};
 use coffer_tests::{Daemon, wait_until};
 
 // Covers case 48 in docs/attacks.md.
@@ -11,7 +11,7 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let survivor_index = (leader(&nodes.each_ref()) + 1) % 3;
     let others = [(survivor_index + 1) % 3, (survivor_index + 2) % 3];
-    nodes[survivor_index].secret("kept", b"value");
+    nodes[survivor_index].create_secret("kept", b"value");
     let old_id = id(&nodes[others[0]]);
     for other in others {
         daemons[other].take().unwrap().kill();
@@ -30,7 +30,7 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     assert!(output.contains("is now a manager"), "{output}");
     let names = || survivor.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names(), "kept\n");
-    survivor.secret("new", b"value");
+    survivor.create_secret("new", b"value");
     assert_eq!(voters(survivor), 1);
     // An old manager returns. It has no majority on its own, and the new cluster ignores it.
     let old_manager = &nodes[others[0]];
@@ -38,13 +38,17 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     wait_until("the old manager reports no leader", || {
         old_manager.coffer(&["status"]).code == Some(2)
     });
-    assert!(listed(survivor, &old_id).starts_with("Down"), "{}", listed(survivor, &old_id));
+    assert!(
+        listed_status(survivor, &old_id).starts_with("Down"),
+        "{}",
+        listed_status(survivor, &old_id)
+    );
     assert_eq!(voters(survivor), 1);
     assert_eq!(
-        old_manager.coffer(&["cluster", "leave", "--force"]).word(),
+        old_manager.coffer(&["cluster", "leave", "--force"]).assert_ok_trimmed(),
         "Node left the cluster."
     );
-    let output = join(old_manager, survivor, &token(survivor, "manager")).word();
+    let output = join(old_manager, survivor, &token(survivor, "manager")).assert_ok_trimmed();
     assert_eq!(output, "This node joined a cluster as a manager.");
     assert_ne!(id(old_manager), old_id);
     assert_eq!(
@@ -70,5 +74,5 @@ fn leader_without_quorum_can_force_a_new_cluster() {
         nodes[leader_index].coffer(&["status"]).stdout.contains("no leader")
     });
     nodes[leader_index].coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_ok();
-    nodes[leader_index].secret("after", b"value");
+    nodes[leader_index].create_secret("after", b"value");
 }

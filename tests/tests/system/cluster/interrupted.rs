@@ -7,8 +7,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use coffer_tests::cluster::{form, nodes, status};
-use coffer_tests::processes::{Process, first_with_argument};
-use coffer_tests::{Node, holds_for, wait_for, wait_until};
+use coffer_tests::processes::{Process, find_oldest_by_argument};
+use coffer_tests::{Node, assert_holds_for, wait_for, wait_until};
 use rustix::process::Signal;
 
 /// Runs a command until it waits for the node's task to stop, then kills the client. Returns the
@@ -19,10 +19,10 @@ fn interrupt(node: &Node, args: &[&str]) -> Process {
         format!("trap 'echo stopping' TERM; echo up; while :; do sleep 0.05; done # {marker}");
     let create_args = ["service", "create", "--name", "web", "--stop-grace-period", "1m"];
     node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
-    node.logs_with("web", "up");
-    let task = wait_for("the task runs", || first_with_argument(&marker));
+    node.wait_for_logs("web", "up");
+    let task = wait_for("the task runs", || find_oldest_by_argument(&marker));
     let mut client = node.coffer_command(args).stdout(Stdio::null()).spawn().unwrap();
-    node.logs_with("web", "stopping");
+    node.wait_for_logs("web", "stopping");
     client.kill().unwrap();
     client.wait().unwrap();
     // One round trip gives the daemon time to notice the disconnect.
@@ -39,7 +39,7 @@ fn an_interrupted_force_new_cluster_finishes() {
     task.signal(Signal::KILL).unwrap();
     wait_until("the new cluster runs the service", || {
         let marker = format!("stubborn-{}", node.scratch().name());
-        !task.is_alive() && first_with_argument(&marker).is_some()
+        !task.is_alive() && find_oldest_by_argument(&marker).is_some()
     });
 }
 
@@ -52,11 +52,13 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     daemon.signal(Signal::TERM);
     // At shutdown, ordinary calls are aborted after two seconds, but the daemon must wait for this
     // one.
-    holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_exited());
+    assert_holds_for("the daemon waits for the leave", Duration::from_secs(3), || {
+        !daemon.has_exited()
+    });
     task.signal(Signal::KILL).unwrap();
     daemon.stop();
     let _daemon = node.start();
-    node.coffer(&["cluster", "leave"]).refused_by_daemon("This node is not part of a swarm");
+    node.coffer(&["cluster", "leave"]).assert_refused_by_daemon("This node is not part of a swarm");
 }
 
 /// The handler takes two steps: it looks up the service, and then removes it.
@@ -66,7 +68,7 @@ fn an_interrupted_docker_request_finishes() {
     let nodes = nodes::<2>();
     let daemons = form(&nodes);
     let node = &nodes[0];
-    node.service("web", &[], "exec sleep 1000");
+    node.create_service("web", &[], "exec sleep 1000");
     daemons[1].signal(Signal::STOP);
     let mut client = UnixStream::connect(node.socket()).unwrap();
     client.write_all(b"DELETE /services/web HTTP/1.1\r\nHost: d\r\n\r\n").unwrap();
@@ -74,7 +76,7 @@ fn an_interrupted_docker_request_finishes() {
     drop(client);
     // Wait long enough for the daemon to notice the disconnect, which it detects by polling.
     let has_no_majority = || node.coffer(&["status"]).code == Some(2);
-    holds_for("the request waits", Duration::from_secs(3), has_no_majority);
+    assert_holds_for("the request waits", Duration::from_secs(3), has_no_majority);
     daemons[1].signal(Signal::CONT);
     wait_until("the service is removed", || {
         let run = node.coffer(&["service", "ls", "-q"]);

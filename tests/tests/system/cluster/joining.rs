@@ -30,8 +30,8 @@ fn three_nodes_become_voting_managers() {
     let digest = JoinToken::parse(&token).expect("the token is valid").root;
     assert!(RootDigest::of(&root) == digest, "the root CA should match the token's digest: {root}");
     assert_eq!(nodes[2].coffer(&["cluster", "ca"]).assert_ok(), root);
-    join(&nodes[1], &nodes[0], &token).refused_by_daemon(text);
-    nodes[1].coffer(&["cluster", "init"]).refused_by_daemon(text);
+    join(&nodes[1], &nodes[0], &token).assert_refused_by_daemon(text);
+    nodes[1].coffer(&["cluster", "init"]).assert_refused_by_daemon(text);
     for daemon in daemons {
         daemon.stop();
     }
@@ -67,7 +67,7 @@ fn join_with_wrong_token_is_rejected() {
     let offline_node = Node::for_test().with_address();
     let run = join(new, &offline_node, &valid_token);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
-    let output = join(new, first, &token(first, "manager")).word();
+    let output = join(new, first, &token(first, "manager")).assert_ok_trimmed();
     assert_eq!(output, "This node joined a cluster as a manager.");
     wait_until("both managers are voters", || voters(first) == 2);
 }
@@ -111,14 +111,20 @@ fn managers_join_with_limited_tokens() {
     let _daemons = [first.start_cluster(), second.start(), third.start()];
     let create = |node: &Node, extra_args: &[&str]| {
         let args = ["cluster", "join-token", "create", "-q"];
-        node.coffer(&[&args[..], extra_args].concat()).word()
+        node.coffer(&[&args[..], extra_args].concat()).assert_ok_trimmed()
     };
     let single_use = create(first, &["--role", "manager", "--uses", "1"]);
-    assert_eq!(join(second, first, &single_use).word(), "This node joined a cluster as a manager.");
+    assert_eq!(
+        join(second, first, &single_use).assert_ok_trimmed(),
+        "This node joined a cluster as a manager."
+    );
     assert!(join(third, first, &single_use).stderr.contains(NO_TOKEN));
     create(second, &["--role", "worker", "--uses", "1"]);
     let hour_token = create(second, &["--role", "manager", "--ttl", "1h"]);
-    assert_eq!(join(third, second, &hour_token).word(), "This node joined a cluster as a manager.");
+    assert_eq!(
+        join(third, second, &hour_token).assert_ok_trimmed(),
+        "This node joined a cluster as a manager."
+    );
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
         let format = "{{.Role}} {{.Status}} {{.Uses}}";
@@ -144,7 +150,7 @@ fn nodes_can_join_through_any_manager() {
     let _third = nodes[2].start();
     let token = token(&nodes[1], "manager");
     let args = ["cluster", "join", "--token", "-", nodes[1].address().unwrap()];
-    nodes[2].coffer_reading(&args, token.as_bytes()).assert_ok();
+    nodes[2].coffer_with_input(&args, token.as_bytes()).assert_ok();
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
     }

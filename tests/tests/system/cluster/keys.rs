@@ -12,7 +12,7 @@ fn read_config(node: &Node) -> String {
 fn data_key_rotation_replaces_keys_on_every_manager() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut epoch = 1;
     for manager in &nodes {
         let output = manager.coffer(&["cluster", "rotate-keys"]).assert_ok();
@@ -50,7 +50,7 @@ fn rotation_names_the_manager_that_keeps_old_keys() {
 fn manager_offline_during_rotation_fetches_the_key() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let offline = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[offline].take().unwrap().kill();
     let online = [(offline + 1) % 3, (offline + 2) % 3];
@@ -59,7 +59,7 @@ fn manager_offline_during_rotation_fetches_the_key() {
     daemons[offline] = Some(nodes[offline].start());
     assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), new_epoch);
     assert_eq!(read_config(&nodes[offline]), "c2hvd24=\n");
-    nodes[offline].secret("after", b"value");
+    nodes[offline].create_secret("after", b"value");
 }
 
 /// Kills the leader repeatedly during key rotations. Every manager must still be able to open every
@@ -70,7 +70,7 @@ fn manager_offline_during_rotation_fetches_the_key() {
 fn key_rotation_converges_despite_killed_leaders() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut epoch = 1;
     for round in 0..4 {
         let old_leader = leader(&nodes.each_ref());
@@ -78,14 +78,14 @@ fn key_rotation_converges_despite_killed_leaders() {
         daemons[old_leader].take().unwrap().kill();
         let name = format!("c{round}");
         nodes[(old_leader + 1) % 3]
-            .coffer_reading(&["config", "create", &name, "-"], b"shown")
+            .coffer_with_input(&["config", "create", &name, "-"], b"shown")
             .assert_ok();
         daemons[old_leader] = Some(nodes[old_leader].start());
         epoch = wait_for_newer_key(&nodes.each_ref(), epoch);
         for node in &nodes {
             let args = ["config", "inspect", "--format", "{{.Spec.Data}}", &name];
             assert_eq!(
-                (read_config(node), node.coffer(&args).word()),
+                (read_config(node), node.coffer(&args).assert_ok_trimmed()),
                 ("c2hvd24=\n".into(), "c2hvd24=".into())
             );
         }

@@ -5,7 +5,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coffer_core::limits::LEADER_SILENT_MS;
-use coffer_tests::cluster::{form, leader, leader_of, listed, nodes, status, text, wait_for_write};
+use coffer_tests::cluster::{
+    find_leader, form, leader, listed_status, nodes, status, text, wait_for_write,
+};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -35,19 +37,19 @@ fn run_in_terminal(node: &Node, args: &str) -> String {
     let coffer = binaries::coffer();
     let socket = node.socket();
     let line = format!("'{}' -H 'unix://{}' {args}", coffer.display(), socket.display());
-    Run::of(Command::new("script").args(["-qec", &line, "/dev/null"]), b"").stdout
+    Run::execute(Command::new("script").args(["-qec", &line, "/dev/null"]), b"").stdout
 }
 
 #[test]
 fn killed_leader_is_replaced_and_catches_up_on_restart() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].secret("before", b"value");
+    nodes[0].create_secret("before", b"value");
     for round in 0..3 {
         let old_leader = leader(&nodes.each_ref());
         daemons[old_leader].take().unwrap().kill();
         let start = Instant::now();
-        nodes[(old_leader + 1) % 3].secret(&format!("after-{round}"), b"value");
+        nodes[(old_leader + 1) % 3].create_secret(&format!("after-{round}"), b"value");
         let gap = start.elapsed();
         assert!(gap < ELECTION_TIMEOUT, "the first write took {gap:?}");
         println!("round {round}: a write succeeded {gap:?} after the leader was killed");
@@ -69,7 +71,7 @@ fn idle_managers_keep_reporting_the_leader() {
     let quiet_since = Instant::now();
     // Only read for a while. Reads append nothing to the log, so followers receive only heartbeats.
     while quiet_since.elapsed() < SILENCE + SILENCE / 2 {
-        leader_of(&[&nodes[0]]);
+        find_leader(&[&nodes[0]]);
     }
     wait_until("every manager reports the same leader", || {
         let leader_id = |node: &Node| status(node).map(|status| text(&status, "LeaderID"));
@@ -89,7 +91,7 @@ fn redials_to_a_dead_manager_are_rate_limited() {
     // Take over the address, and close every incoming connection.
     let listener = TcpListener::bind(nodes[dead].address().unwrap()).unwrap();
     listener.set_nonblocking(true).unwrap();
-    nodes[leader].secret("there-is-something-to-send", b"value");
+    nodes[leader].create_secret("there-is-something-to-send", b"value");
     let start = Instant::now();
     let mut calls = 0;
     while start.elapsed() < Duration::from_secs(2) || calls <= 5 {
@@ -121,7 +123,8 @@ fn writes_continue_while_the_leader_shuts_down() {
             let mut writes = 0;
             while !shutdown.is_finished() || writes < 5 {
                 let start = Instant::now();
-                nodes[(old_leader + 1) % 3].secret(&format!("during-{round}-{writes}"), b"value");
+                nodes[(old_leader + 1) % 3]
+                    .create_secret(&format!("during-{round}-{writes}"), b"value");
                 longest = longest.max(start.elapsed());
                 writes += 1;
             }
@@ -147,7 +150,7 @@ fn frozen_leader_serves_no_stale_reads() {
         let old_leader = leader(&nodes.each_ref());
         signal(&daemons[old_leader], Signal::STOP);
         let name = format!("while-frozen-{round}");
-        nodes[(old_leader + 1) % 3].secret(&name, b"value");
+        nodes[(old_leader + 1) % 3].create_secret(&name, b"value");
         signal(&daemons[old_leader], Signal::CONT);
         assert!(names(&nodes[old_leader]).contains(&name), "a stale read in round {round}");
     }
@@ -165,7 +168,7 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
     }
     let run_timed = |args: &[&str], input: &[u8]| {
         let start = Instant::now();
-        let run = nodes[leader_index].coffer_reading(args, input);
+        let run = nodes[leader_index].coffer_with_input(args, input);
         assert!(start.elapsed() < NO_QUORUM_TIMEOUT, "{:?} for {args:?}", start.elapsed());
         run
     };
@@ -192,7 +195,7 @@ fn calls_without_quorum_time_out_and_are_not_replayed() {
         );
     });
     daemons[others[0]] = Some(nodes[others[0]].start());
-    nodes[others[0]].secret("again", b"value");
+    nodes[others[0]].create_secret("again", b"value");
     let names = names(&nodes[leader_index]);
     assert!(names.contains("again\n") && !names.contains("refused"), "{names}");
 }
@@ -203,7 +206,7 @@ fn killing_all_managers_loses_no_data() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     for round in 0..3 {
-        nodes[round].secret(&format!("s{round}"), b"value");
+        nodes[round].create_secret(&format!("s{round}"), b"value");
         daemons.into_iter().for_each(Daemon::kill);
         daemons = nodes.iter().map(Node::start).collect();
         let expected: String = (0..=round).map(|n| format!("s{n}\n")).collect();
@@ -217,17 +220,19 @@ fn resumed_leader_does_not_report_others_as_down() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
     let old_leader = leader(&nodes.each_ref());
-    let id = nodes[old_leader].coffer(&["node", "inspect", "self", "--format", "{{.ID}}"]).word();
+    let id = nodes[old_leader]
+        .coffer(&["node", "inspect", "self", "--format", "{{.ID}}"])
+        .assert_ok_trimmed();
     let other = &nodes[(old_leader + 1) % 3];
     daemons[old_leader].signal(Signal::STOP);
-    wait_until("the old leader is down", || listed(other, &id).starts_with("Down"));
+    wait_until("the old leader is down", || listed_status(other, &id).starts_with("Down"));
     let failures = || {
         let events = other.coffer(&["events", "--since", "0", "--no-follow"]).assert_ok();
         events.matches("state.new=down").count()
     };
     let before = failures();
     daemons[old_leader].signal(Signal::CONT);
-    wait_until("it is back", || listed(other, &id).starts_with("Ready"));
+    wait_until("it is back", || listed_status(other, &id).starts_with("Ready"));
     wait_for_write(&nodes[old_leader]);
     assert_eq!(failures(), before);
 }

@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{
-    form, id, join, leader, listed, nodes, token, voters, wait_for_newer_key, wait_for_write,
-    wait_listed,
+    form, id, join, leader, listed_status, nodes, token, voters, wait_for_listed_status,
+    wait_for_newer_key, wait_for_write,
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
 fn check_demotion(is_leader: bool, is_self_demotion: bool) {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let old_tokens = ["worker", "manager"].map(|role| token(&nodes[0], role));
     let leader_index = leader(&nodes.each_ref());
     let demoted_index = if is_leader { leader_index } else { (leader_index + 1) % 3 };
@@ -23,14 +23,18 @@ fn check_demotion(is_leader: bool, is_self_demotion: bool) {
     let demoted_id = id(demoted);
     for node in remaining {
         let node_id = id(node);
-        wait_until("all nodes are ready", || listed(remaining[0], &node_id).starts_with("Ready"));
+        wait_until("all nodes are ready", || {
+            listed_status(remaining[0], &node_id).starts_with("Ready")
+        });
     }
-    wait_until("all nodes are ready", || listed(remaining[0], &demoted_id).starts_with("Ready"));
+    wait_until("all nodes are ready", || {
+        listed_status(remaining[0], &demoted_id).starts_with("Ready")
+    });
     let requester = if is_self_demotion { demoted } else { remaining[0] };
     let start = Instant::now();
-    let output = requester.coffer(&["node", "demote", &demoted_id]).word();
+    let output = requester.coffer(&["node", "demote", &demoted_id]).assert_ok_trimmed();
     assert_eq!(output, format!("Manager {demoted_id} demoted in the swarm."));
-    remaining[1].secret("right-after", b"value");
+    remaining[1].create_secret("right-after", b"value");
     println!("the demotion and the next write took {:?}", start.elapsed());
     for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
@@ -42,14 +46,17 @@ fn check_demotion(is_leader: bool, is_self_demotion: bool) {
     });
     wait_for_newer_key(&remaining, 1);
     // The demoted manager can no longer read or write, and does not request the new key.
-    let refused = demoted.coffer_reading(&["secret", "create", "by-the-demoted", "-"], b"value");
+    let refused = demoted.coffer_with_input(&["secret", "create", "by-the-demoted", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
     let names = remaining[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "right-after\n");
 
     // The node continues as a worker.
-    wait_listed(remaining[0], &demoted_id, "Ready");
-    assert_eq!(remaining[0].coffer(&["node", "rm", "--force", &demoted_id]).word(), demoted_id);
+    wait_for_listed_status(remaining[0], &demoted_id, "Ready");
+    assert_eq!(
+        remaining[0].coffer(&["node", "rm", "--force", &demoted_id]).assert_ok_trimmed(),
+        demoted_id
+    );
     assert!(!remaining[0].coffer(&["node", "ls", "-q"]).assert_ok().contains(&demoted_id));
 }
 
@@ -79,7 +86,7 @@ fn a_leader_demotes_itself() {
 fn manager_leaves_and_rejoins_with_a_new_id() {
     let nodes = nodes::<3>();
     let daemons = form(&nodes);
-    nodes[0].secret("kept", b"value");
+    nodes[0].create_secret("kept", b"value");
     let leaving_index = leader(&nodes.each_ref());
     let remaining = [(leaving_index + 1) % 3, (leaving_index + 2) % 3].map(|index| &nodes[index]);
     let leaving = &nodes[leaving_index];
@@ -89,25 +96,30 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     }
     for node in &nodes {
         let node_id = id(node);
-        wait_until("all nodes are ready", || listed(remaining[0], &node_id).starts_with("Ready"));
+        wait_until("all nodes are ready", || {
+            listed_status(remaining[0], &node_id).starts_with("Ready")
+        });
     }
     let refused = leaving.coffer(&["cluster", "leave"]);
     assert!(refused.stderr.contains("participating as a manager"), "{refused:?}");
     let start = Instant::now();
-    assert_eq!(leaving.coffer(&["cluster", "leave", "--force"]).word(), "Node left the cluster.");
+    assert_eq!(
+        leaving.coffer(&["cluster", "leave", "--force"]).assert_ok_trimmed(),
+        "Node left the cluster."
+    );
     println!("left after {:?}", start.elapsed());
     assert!(!leaving.state_dir().join("cluster").exists());
     assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not a swarm manager"));
     for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
     }
-    wait_listed(remaining[0], &old_id, "Down");
-    let output = join(leaving, remaining[1], &token(remaining[1], "manager")).word();
+    wait_for_listed_status(remaining[0], &old_id, "Down");
+    let output = join(leaving, remaining[1], &token(remaining[1], "manager")).assert_ok_trimmed();
     assert_eq!(output, "This node joined a cluster as a manager.");
     assert_ne!(id(leaving), old_id);
     let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept\n");
-    assert_eq!(remaining[0].coffer(&["node", "rm", &old_id]).word(), old_id);
+    assert_eq!(remaining[0].coffer(&["node", "rm", &old_id]).assert_ok_trimmed(), old_id);
     daemons.into_iter().for_each(Daemon::stop);
 }
 
@@ -124,7 +136,7 @@ fn changes_that_would_lose_quorum_are_rejected() {
     daemons[down].take().unwrap().kill();
     let manager: &Node = &nodes[leader_index];
     wait_until("the manager is listed as down", || {
-        listed(manager, &ids[down]) == "Down Unreachable"
+        listed_status(manager, &ids[down]) == "Down Unreachable"
     });
     assert_eq!(manager.coffer(&["status"]).code, Some(2), "a manager is missing");
     let refused = manager.coffer(&["node", "demote", &ids[other]]);
@@ -141,17 +153,17 @@ fn changes_that_would_lose_quorum_are_rejected() {
     // The removed manager restarts, but is no longer a member.
     daemons[down] = Some(nodes[down].start());
     let start = Instant::now();
-    let refused = nodes[down].coffer_reading(&["secret", "create", "no", "-"], b"value");
+    let refused = nodes[down].coffer_with_input(&["secret", "create", "no", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(start.elapsed() < Duration::from_secs(25), "{:?}", start.elapsed());
-    manager.secret("yes", b"value");
-    let output = manager.coffer(&["node", "demote", &ids[other]]).word();
+    manager.create_secret("yes", b"value");
+    let output = manager.coffer(&["node", "demote", &ids[other]]).assert_ok_trimmed();
     assert_eq!(output, format!("Manager {} demoted in the swarm.", ids[other]));
     wait_until("one voter remains", || voters(manager) == 1);
-    manager.secret("alone", b"value");
+    manager.create_secret("alone", b"value");
     manager
         .coffer(&["node", "demote", &ids[leader_index]])
-        .refused_by_daemon("attempting to demote the last manager of the swarm");
+        .assert_refused_by_daemon("attempting to demote the last manager of the swarm");
 }
 
 /// The leader dies right after the demotion, so its successor must rotate the tokens and the data
@@ -161,7 +173,7 @@ fn changes_that_would_lose_quorum_are_rejected() {
 fn rotation_after_demotion_survives_leader_death() {
     let nodes = nodes::<4>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 4);
     }
@@ -169,7 +181,7 @@ fn rotation_after_demotion_survives_leader_death() {
     let ids: Vec<_> = nodes.iter().map(id).collect();
     for node_id in &ids {
         wait_until("all nodes are ready", || {
-            listed(&nodes[leader_index], node_id).starts_with("Ready")
+            listed_status(&nodes[leader_index], node_id).starts_with("Ready")
         });
     }
     let demoted = (leader_index + 1) % 4;

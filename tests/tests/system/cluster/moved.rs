@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 use coffer_tests::cluster::{
-    add_worker, form, id, join, leader, listed, nodes, status, text, token, voters,
+    add_worker, form, id, join, leader, listed_status, nodes, status, text, token, voters,
 };
 use coffer_tests::hosts::Hosts;
 use coffer_tests::node::unique_address;
@@ -47,7 +47,7 @@ fn wait_for_addr(observers: &[&Node], id: &str, addr: &str) {
         wait_until("the node record has the new address", || recorded_addr(node, id) == addr);
         wait_until("Raft uses the new address", || raft_addr(node, id) == addr);
     }
-    wait_until("the node is ready", || listed(observers[0], id).starts_with("Ready"));
+    wait_until("the node is ready", || listed_status(observers[0], id).starts_with("Ready"));
 }
 
 fn names(node: &Node) -> String {
@@ -64,15 +64,15 @@ fn moved_follower_is_reachable_and_counts_toward_quorum() {
     let node = &nodes[moved];
     let moved_id = id(&nodes[moved]);
     daemons[moved].take().unwrap().kill();
-    nodes[leader_index].secret("meanwhile", b"value");
+    nodes[leader_index].create_secret("meanwhile", b"value");
     let new_addr = unique_address();
     daemons[moved] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addr)));
     wait_until("the moved manager has caught up", || names(node) == "meanwhile\n");
     wait_for_addr(&[&nodes[leader_index], &nodes[third], node], &moved_id, &new_addr);
-    node.secret("from-there", b"value");
+    node.create_secret("from-there", b"value");
     // With the third manager down, the majority depends on the moved one.
     daemons[third].take().unwrap().kill();
-    nodes[leader_index].secret("two-of-three", b"value");
+    nodes[leader_index].create_secret("two-of-three", b"value");
     wait_until("the moved manager has every secret", || {
         names(node) == "from-there\nmeanwhile\ntwo-of-three\n"
     });
@@ -88,7 +88,7 @@ fn manager_with_new_listen_address_counts_toward_quorum() {
     let second = second.listening_at(&unique_address());
     let _second = second.start();
     for (node, name) in [(&first, "one"), (&second, "two")] {
-        let create = || node.coffer_reading(&["secret", "create", name, "-"], b"value");
+        let create = || node.coffer_with_input(&["secret", "create", name, "-"], b"value");
         wait_until("the manager accepts a write", || {
             create().code == Some(0) || names(node).contains(name)
         });
@@ -103,7 +103,7 @@ fn two_managers_move_in_turn_after_a_full_restart() {
     let first = leader(&nodes.each_ref());
     let [second, third] = [1, 2].map(|step| (first + step) % 3);
     let ids = nodes.each_ref().map(id);
-    nodes[first].secret("before", b"value");
+    nodes[first].create_secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
     let new_addrs = [unique_address(), unique_address()];
     for (index, node) in nodes.iter().enumerate() {
@@ -114,12 +114,12 @@ fn two_managers_move_in_turn_after_a_full_restart() {
     wait_for_addr(&nodes.each_ref(), &ids[first], &new_addrs[0]);
     // The second manager can now reach the first only at its new address.
     daemons[second].take().unwrap().kill();
-    nodes[first].secret("between", b"value");
+    nodes[first].create_secret("between", b"value");
     let node = &nodes[second];
     daemons[second] = Some(Daemon::start(node, node.cofferd_moved_to(&new_addrs[1])));
     wait_for_addr(&nodes.each_ref(), &ids[second], &new_addrs[1]);
     daemons[third].take().unwrap().kill();
-    nodes[first].secret("two-that-moved", b"value");
+    nodes[first].create_secret("two-that-moved", b"value");
     wait_until("the moved manager has every secret", || {
         names(node) == "before\nbetween\ntwo-that-moved\n"
     });
@@ -131,7 +131,7 @@ fn moved_managers_find_each_other_through_one_address() {
     let nodes = nodes::<3>();
     let mut daemons = cluster(&nodes);
     let ids = nodes.each_ref().map(id);
-    nodes[0].secret("before", b"value");
+    nodes[0].create_secret("before", b"value");
     daemons.iter_mut().for_each(|daemon| daemon.take().unwrap().kill());
     let new_addrs = [unique_address(), unique_address(), unique_address()];
     for (index, node) in nodes.iter().enumerate() {
@@ -154,7 +154,7 @@ fn moved_managers_find_each_other_through_one_address() {
         wait_for_addr(&nodes.each_ref(), id, addr);
     }
     wait_until("the cluster serves reads again", || names(&nodes[1]) == "before\n");
-    nodes[2].secret("after", b"value");
+    nodes[2].create_secret("after", b"value");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn manager_cannot_claim_another_managers_address() {
     daemons[2].take().unwrap().kill();
     // An attacker with a manager's files can act only as that manager, and cannot claim an address
     // that is unreachable or belongs to another one.
-    let impostor = Impostor::of(&nodes[2]);
+    let impostor = Impostor::from_node(&nodes[2]);
     for addr in [&addresses[1], &unique_address()] {
         let request = AdmitRequest {
             addr: addr.clone(),
@@ -246,7 +246,7 @@ fn manager_cannot_claim_another_managers_address() {
             assert_eq!((&recorded_addr(node, id), &raft_addr(node, id)), (addr, addr));
         }
     }
-    nodes[2].secret("from-the-third", b"value");
+    nodes[2].create_secret("from-the-third", b"value");
     misconfigured.stop();
     let new_addr = unique_address();
     daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&new_addr)));

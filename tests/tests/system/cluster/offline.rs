@@ -14,7 +14,7 @@ fn snapshot_index(node: &Node) -> u64 {
     status(node).unwrap()["SnapshotIndex"].as_u64().unwrap()
 }
 
-fn applied(node: &Node) -> u64 {
+fn applied_index(node: &Node) -> u64 {
     status(node).unwrap()["AppliedIndex"].as_u64().unwrap()
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn write_past(nodes: &[&Node], index: u64) {
         let thresholds: Vec<_> = nodes.iter().map(|node| (*node, threshold_of(node))).collect();
         while thresholds.iter().any(|(node, threshold)| snapshot_index(node) <= *threshold) {
             let name = format!("big-{count}");
-            nodes[0].coffer_reading(&["secret", "create", &name, "-"], &value).assert_ok();
+            nodes[0].coffer_with_input(&["secret", "create", &name, "-"], &value).assert_ok();
             count += 1;
             assert!(count < 400, "the log keeps growing without a snapshot");
         }
@@ -40,12 +40,12 @@ pub(crate) fn write_past(nodes: &[&Node], index: u64) {
 #[ignore = "slow: run .ci/run"]
 fn manager_offline_during_log_purge_receives_a_snapshot() {
     let nodes = nodes::<3>();
-    let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
+    let nodes = nodes.map(|node| node.with_log_segment_size(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let offline = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[offline].take().unwrap().kill();
     let online = [(offline + 1) % 3, (offline + 2) % 3];
-    let before = applied(&nodes[online[0]]);
+    let before = applied_index(&nodes[online[0]]);
     write_past(&online.map(|index| &nodes[index]), before);
     daemons[offline] = Some(nodes[offline].start());
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
@@ -54,7 +54,7 @@ fn manager_offline_during_log_purge_receives_a_snapshot() {
         snapshot_index(&nodes[offline]) > before,
         "the manager should have caught up from a snapshot"
     );
-    nodes[offline].secret("after", b"value");
+    nodes[offline].create_secret("after", b"value");
     // The installed snapshot survives a restart.
     daemons[offline].take().unwrap().kill();
     daemons[offline] = Some(nodes[offline].start());
@@ -67,15 +67,15 @@ fn manager_offline_during_log_purge_receives_a_snapshot() {
 #[ignore = "slow: run .ci/run"]
 fn manager_catches_up_after_key_rotation_and_log_purge() {
     let nodes = nodes::<3>();
-    let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
+    let nodes = nodes.map(|node| node.with_log_segment_size(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let offline = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[offline].take().unwrap().kill();
     let online = [(offline + 1) % 3, (offline + 2) % 3];
     let first = &nodes[online[0]];
     let second = &nodes[online[1]];
-    let before = applied(first);
+    let before = applied_index(first);
     first.coffer(&["cluster", "rotate-keys"]).assert_ok();
     let new_epoch = wait_for_newer_key(&[first, second], 1);
     write_past(&[first, second], before);
@@ -96,7 +96,7 @@ fn manager_catches_up_after_key_rotation_and_log_purge() {
 fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let nodes = nodes::<3>();
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"old").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"old").assert_ok();
     let offline = (leader(&nodes.each_ref()) + 1) % 3;
     let rolled_back = &nodes[offline];
     let peer = &nodes[(offline + 1) % 3];
@@ -107,7 +107,7 @@ fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let old_state = rolled_back.scratch().path("older");
     copy(&rolled_back.state_dir(), &old_state);
     daemons[offline] = Some(rolled_back.start());
-    peer.coffer_reading(&["config", "rotate", "c", "-"], b"new").assert_ok();
+    peer.coffer_with_input(&["config", "rotate", "c", "-"], b"new").assert_ok();
     wait_until("the manager has applied the change", || read_config(rolled_back) == "bmV3\n");
     daemons[offline].take().unwrap().kill();
     std::fs::remove_dir_all(rolled_back.state_dir()).unwrap();
@@ -118,7 +118,7 @@ fn manager_with_rolled_back_disk_serves_no_stale_data() {
         assert_ne!(output, "b2xk\n", "the manager served a stale value");
         output == "bmV3\n"
     });
-    rolled_back.secret("after", b"value");
+    rolled_back.create_secret("after", b"value");
     assert_eq!(read_config(peer), "bmV3\n", "the other managers should be unaffected");
     daemons.into_iter().flatten().for_each(Daemon::stop);
 }

@@ -27,7 +27,7 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
     let old_root = root(first);
     let backup = file(first, "backup");
     first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).assert_ok();
-    let epoch = KeyFiles::of(first).keyring.newest().epoch;
+    let epoch = KeyFiles::read(first).keyring.newest().epoch;
 
     // This manager cannot store the new root, so the rotation must wait for it.
     let blocker = second.state_dir().join("cluster/identity.new");
@@ -43,7 +43,7 @@ fn root_rotation_survives_full_disk_and_erases_old_key() {
 
     // The old root's key was sealed under a data key that no longer exists.
     wait_until("the data key is gone", || {
-        managers.iter().all(|node| KeyFiles::of(node).keyring.key(epoch).is_none())
+        managers.iter().all(|node| KeyFiles::read(node).keyring.key(epoch).is_none())
     });
 
     // A backup still has the old key. Restoring it yields a separate cluster, which this one does

@@ -2,7 +2,7 @@
 //! accept writes, even if it includes the outdated manager.
 
 use coffer_tests::cluster::{
-    form, id, leader, listed, nodes, status, wait_for_newer_key, wait_for_write,
+    form, id, leader, listed_status, nodes, status, wait_for_newer_key, wait_for_write,
 };
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
@@ -16,7 +16,9 @@ fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
     let last_id = id(&nodes[2]);
     wait_for_write(&nodes[2]);
     daemons.remove(2).kill();
-    wait_until("the last manager is down", || listed(&nodes[0], &last_id).starts_with("Down"));
+    wait_until("the last manager is down", || {
+        listed_status(&nodes[0], &last_id).starts_with("Down")
+    });
     daemons.into_iter().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, seconds));
     [nodes[0].start(), nodes[1].start()]
@@ -44,7 +46,7 @@ fn manager_that_missed_root_rotation_counts_toward_quorum() {
     // A rotation does not wait for a manager that has been down this long.
     let daemons = leave_one_behind(&nodes, DAY_SECS / 2);
     wait_for_write(&nodes[0]);
-    nodes[0].coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    nodes[0].coffer(&["cluster", "ca", "--rotate"]).assert_success();
     daemons.into_iter().for_each(Daemon::kill);
     let _daemons = [2, 0].map(|index| nodes[index].start());
     wait_for_write(&nodes[2]);
@@ -54,12 +56,12 @@ fn manager_that_missed_root_rotation_counts_toward_quorum() {
 #[ignore = "slow: run .ci/run"]
 fn manager_that_missed_a_data_key_counts_toward_quorum() {
     let nodes = nodes::<3>();
-    let nodes = nodes.map(|node| node.with_log_segments_of(65_536));
+    let nodes = nodes.map(|node| node.with_log_segment_size(65_536));
     let mut daemons = form(&nodes);
-    nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").assert_ok();
+    nodes[2].coffer_with_input(&["config", "create", "kept", "-"], b"shown").assert_ok();
     daemons.remove(2).kill();
     let leader_node = &nodes[leader(&[&nodes[0], &nodes[1]])];
-    leader_node.coffer(&["cluster", "rotate-keys", "--detach"]).succeeded();
+    leader_node.coffer(&["cluster", "rotate-keys", "--detach"]).assert_success();
     wait_for_newer_key(&[&nodes[0], &nodes[1]], 1);
     // The outdated manager needs a snapshot, which is sealed under the key that it missed.
     write_past(
@@ -70,5 +72,5 @@ fn manager_that_missed_a_data_key_counts_toward_quorum() {
     let _daemons = [2, 0].map(|index| nodes[index].start());
     wait_for_write(&nodes[2]);
     let run = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "kept"]);
-    assert_eq!(run.word(), "c2hvd24=");
+    assert_eq!(run.assert_ok_trimmed(), "c2hvd24=");
 }

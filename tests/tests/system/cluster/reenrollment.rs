@@ -1,14 +1,14 @@
 //! Tests nodes that were offline while certificates expired and the root CA was rotated.
 
 use coffer_tests::cluster::{
-    form, id, join, leader, listed, status, text, token, voters, wait_for_write,
+    form, id, join, leader, listed_status, status, text, token, voters, wait_for_write,
 };
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
 fn try_write(node: &Node, name: &str) -> bool {
-    node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
+    node.coffer_with_input(&["secret", "create", name, "-"], b"value").code == Some(0)
 }
 
 fn certificate_expiry(node: &Node) -> i64 {
@@ -44,12 +44,12 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let node_id = id(&nodes[offline]);
     manager.coffer(&["node", "demote", &node_id]).assert_ok();
     wait_until("the node is a worker", || is_connected(&nodes[offline]));
-    wait_until("the node is ready", || listed(peer, &node_id) == "Ready");
+    wait_until("the node is ready", || listed_status(peer, &node_id) == "Ready");
     assert_eq!(id(&nodes[offline]), node_id);
     daemons.into_iter().flatten().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     wait_until("the managers find each other", || try_write(manager, "later") && voters(peer) == 2);
     wait_until("the worker finds the managers", || is_connected(&nodes[offline]));
     wait_until("the worker has a certificate again", || certificate_expiry(&nodes[offline]) > 0);
@@ -70,7 +70,7 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     let worker_id = id(worker);
     let before = certificate_expiry(first);
     daemon.kill();
-    wait_until("the worker is down", || listed(first, &worker_id) == "Down");
+    wait_until("the worker is down", || listed_status(first, &worker_id) == "Down");
     manager.stop();
     // A rotation does not wait for a node that has been down this long. A jump of more than a day
     // would not count.
@@ -93,7 +93,7 @@ fn worker_reenrolls_with_its_key_or_a_token() {
     daemon.stop();
     std::fs::remove_dir_all(worker.state_dir().join("cluster"))
         .expect("the cluster directory exists");
-    let reenroll_token = first.coffer(&["node", "reenroll", "-q", &worker_id]).word();
+    let reenroll_token = first.coffer(&["node", "reenroll", "-q", &worker_id]).assert_ok_trimmed();
     let _daemon = worker.start();
     wait_until("the node joins", || join(worker, first, &reenroll_token).code == Some(0));
     wait_until("the worker has a session", || is_connected(worker));

@@ -17,10 +17,10 @@ fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     wait_for_write(removed);
     daemons.remove(2).kill();
     wait_for_write(manager);
-    manager.coffer(&["node", "demote", &removed_id]).succeeded();
-    manager.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
+    manager.coffer(&["node", "demote", &removed_id]).assert_success();
+    manager.coffer(&["node", "rm", "--force", &removed_id]).assert_success();
     // The manager must learn of its removal even though its certificate is no longer trusted.
-    manager.coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate"]).assert_success();
     let _daemon = removed.start();
     wait_until("status reports the removal", || {
         removed.coffer(&["status"]).stdout.contains("was removed")
@@ -30,7 +30,7 @@ fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     assert!(!status.stdout.contains("--force-new-cluster"), "{status:?}");
     let refused = removed.coffer(&FORCE);
     assert!(refused.code == Some(1) && refused.stderr.contains("removed"), "{refused:?}");
-    removed.coffer(&["cluster", "leave", "--force"]).succeeded();
+    removed.coffer(&["cluster", "leave", "--force"]).assert_success();
 }
 
 #[test]
@@ -54,10 +54,10 @@ fn compromised_root_rotation_demotes_offline_managers() {
     let down_id = id(&nodes[2]);
     daemons.remove(2).kill();
     wait_for_write(manager);
-    manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]).assert_success();
     wait_until("two voters remain", || voters(manager) == 2);
     assert_eq!(
-        manager.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down_id]).word(),
+        manager.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down_id]).assert_ok_trimmed(),
         "worker"
     );
 }
@@ -69,7 +69,7 @@ fn a_refused_compromised_rotation_demotes_no_manager() {
     let manager = &nodes[0];
     daemons.remove(2).kill();
     wait_for_write(manager);
-    manager.coffer(&["cluster", "ca", "--rotate", "--detach"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate", "--detach"]).assert_success();
     let refused = manager.coffer(&["cluster", "ca", "--rotate", "--compromised", "--detach"]);
     assert_eq!(refused.code, Some(1), "a rotation is under way: {refused:?}");
     assert_eq!(voters(manager), 3);

@@ -1,7 +1,7 @@
 //! Tests certificate renewal. Certificates expire after 90 days, and managers renew their own well
 //! before that.
 
-use coffer_tests::cluster::{form, id, join, listed, nodes, status, token};
+use coffer_tests::cluster::{form, id, join, listed_status, nodes, status, token};
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
@@ -19,7 +19,7 @@ fn day(node: &Node) -> String {
 }
 
 fn try_write(node: &Node, name: &str) -> bool {
-    node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
+    node.coffer_with_input(&["secret", "create", name, "-"], b"value").code == Some(0)
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn managers_renew_certificates_before_they_expire() {
     // After four fifths of 90 days, every certificate is due for renewal.
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     for (node, old_expiry) in nodes.iter().zip(old_expiries) {
         wait_until("the certificate is renewed", || {
             certificate_expiry(node)
@@ -57,7 +57,7 @@ fn managers_renew_certificates_before_they_expire() {
     }
     daemons.into_iter().for_each(Daemon::stop);
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     wait_until("the managers reconnect", || try_write(&nodes[0], "again"));
     for node in &nodes {
         let log =
@@ -81,7 +81,7 @@ fn failed_certificate_write_is_retried_without_lockout() {
     let blocker = nodes[1].state_dir().join("cluster/identity.new");
     std::fs::create_dir(&blocker).expect("the directory can be created");
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::ready);
+    let daemons = starting.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     let failure_count = || daemons[1].log().matches("certificate could not be renewed").count();
     wait_until("the renewal has failed three times", || failure_count() >= 3);
     assert!(try_write(&nodes[1], "meanwhile"), "{}", daemons[1].log());
@@ -119,7 +119,7 @@ fn node_renew_rotates_one_certificate_on_demand() {
     manager.coffer(&["node", "promote", &ids[2]]).assert_ok();
     wait_until("three managers vote", || coffer_tests::cluster::voters(manager) == 3);
     daemons.remove(0).stop();
-    wait_until("the manager is down", || listed(manager, &ids[0]).starts_with("Down"));
+    wait_until("the manager is down", || listed_status(manager, &ids[0]).starts_with("Down"));
     manager.coffer(&["node", "renew", "-d", &ids[0]]).assert_ok();
     let run = manager.coffer(&["node", "renew", &ids[0]]);
     assert!(run.code == Some(1) && run.stderr.contains("when it returns"), "{run:?}");

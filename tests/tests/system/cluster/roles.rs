@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use coffer_tests::cluster::{
-    add_worker, form, has_session, id, join, leader, listed, nodes, token, voters, wait_for_write,
+    add_worker, form, has_session, id, join, leader, listed_status, nodes, token, voters,
+    wait_for_write,
 };
 use coffer_tests::node::unique_address;
 use coffer_tests::proxy::{Proxies, Rule};
@@ -57,10 +58,10 @@ impl<'a> Pair<'a> {
         let mut pair = Self { nodes, daemons: Vec::new(), proxies };
         pair.restart();
         nodes[0].coffer(&["cluster", "init"]).assert_ok();
-        join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).succeeded();
+        join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).assert_success();
         wait_until("both managers are voters", || nodes.iter().all(|node| voters(node) == 2));
         wait_until("both are ready", || {
-            nodes.iter().all(|node| listed(&nodes[0], &id(node)).starts_with("Ready"))
+            nodes.iter().all(|node| listed_status(&nodes[0], &id(node)).starts_with("Ready"))
         });
         pair
     }
@@ -71,7 +72,7 @@ impl<'a> Pair<'a> {
         for (index, node) in self.nodes.iter().enumerate() {
             let starting = Daemon::spawn(node, node.cofferd());
             self.proxies.set_pid(index, Some(starting.pid()));
-            self.daemons.push(starting.ready());
+            self.daemons.push(starting.wait_until_ready());
         }
     }
 
@@ -136,12 +137,12 @@ fn sole_manager_can_be_wiped_right_after_its_replacement() {
     let _new_daemon = new.start();
     let old_id = id(&old);
     let new_id = add_worker(&new, &old);
-    old.secret("kept", b"value");
-    old.coffer(&["node", "promote", &new_id]).succeeded();
-    old.coffer(&["node", "demote", &old_id]).succeeded();
+    old.create_secret("kept", b"value");
+    old.coffer(&["node", "promote", &new_id]).assert_success();
+    old.coffer(&["node", "demote", &old_id]).assert_success();
     old_daemon.kill();
     wait_for_write(&new);
-    assert_eq!(new.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "kept");
+    assert_eq!(new.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok_trimmed(), "kept");
 }
 
 #[test]
@@ -152,7 +153,7 @@ fn promoted_dead_worker_does_not_become_a_voter() {
     let worker_id = add_worker(&worker, &manager);
     daemon.kill();
     request_role(&manager, "promote", &worker_id, "manager");
-    let listing = listed(&manager, &worker_id);
+    let listing = listed_status(&manager, &worker_id);
     assert!(!listing.contains("Reachable"), "{listing}");
     let refused = manager.coffer(&["node", "demote", &id(&manager)]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -169,7 +170,7 @@ fn demotion_right_after_a_manager_dies_is_refused() {
     let alive = (leader_index + 2) % 3;
     let ids = nodes.each_ref().map(id);
     wait_until("all nodes are ready", || {
-        ids.iter().all(|id| listed(&nodes[leader_index], id).starts_with("Ready"))
+        ids.iter().all(|id| listed_status(&nodes[leader_index], id).starts_with("Ready"))
     });
     daemons.remove(dead).kill();
     let refused = nodes[leader_index].coffer(&["node", "demote", &ids[alive]]);
@@ -192,8 +193,9 @@ fn a_promotion_waits_for_a_voter_that_is_down() {
     wait_for_write(manager);
     let failed = manager.coffer(&["node", "promote", &worker]);
     assert_eq!(failed.code, Some(1), "{failed:?}");
-    let name =
-        manager.coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down_id]).word();
+    let name = manager
+        .coffer(&["node", "inspect", "-f", "{{.Description.Hostname}}", &down_id])
+        .assert_ok_trimmed();
     assert!(failed.stderr.contains(&format!("waiting for {name},")), "{failed:?}");
     assert_eq!(voters(manager), 3);
     let _restarted = nodes[2].start();
@@ -212,8 +214,8 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
     daemons.remove(2).kill();
     wait_for_write(manager);
     request_role(manager, "promote", &worker, "manager");
-    manager.coffer(&["node", "demote", &down_id]).succeeded();
-    wait_until("the promotion finishes", || listed(manager, &worker) == "Ready Reachable");
+    manager.coffer(&["node", "demote", &down_id]).assert_success();
+    wait_until("the promotion finishes", || listed_status(manager, &worker) == "Ready Reachable");
     assert_eq!(voters(manager), 3);
     wait_for_write(&nodes[3]);
 }
@@ -228,12 +230,12 @@ fn consecutive_role_changes_and_a_root_rotation_all_finish() {
     let node = &nodes[2];
     let node_id = add_worker(node, manager);
     for (command, count) in [("promote", 3), ("demote", 2), ("promote", 3), ("demote", 2)] {
-        manager.coffer(&["node", command, &node_id]).succeeded();
+        manager.coffer(&["node", command, &node_id]).assert_success();
         assert_eq!(voters(manager), count, "after {command}");
     }
-    manager.coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate"]).assert_success();
     wait_until("the node is a worker", || {
-        has_session(node) && listed(manager, &node_id) == "Ready"
+        has_session(node) && listed_status(manager, &node_id) == "Ready"
     });
 }
 
@@ -245,7 +247,7 @@ fn a_worker_with_a_new_address_can_be_promoted() {
     let worker_id = add_worker(&worker, &manager);
     daemon.stop();
     let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&unique_address()));
-    manager.coffer(&["node", "promote", &worker_id]).succeeded();
+    manager.coffer(&["node", "promote", &worker_id]).assert_success();
     wait_until("both managers are voters", || voters(&worker) == 2);
     wait_for_write(&worker);
 }

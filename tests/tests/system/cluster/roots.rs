@@ -36,7 +36,7 @@ fn run_load(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
         }
         let node = nodes[round % nodes.len()];
         let name = format!("s{round}");
-        let create_run = node.coffer_reading(&["secret", "create", &name, "-"], b"value");
+        let create_run = node.coffer_with_input(&["secret", "create", &name, "-"], b"value");
         let inspect_run = nodes[(round + 1) % nodes.len()].coffer(&["secret", "inspect", &name]);
         for run in [create_run, inspect_run] {
             if run.code == Some(0) {
@@ -121,9 +121,9 @@ fn root_rotation_can_be_aborted_and_retried() {
     // The state on disk is enough for the managers to reconnect.
     daemons.into_iter().for_each(Daemon::stop);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
+    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     wait_until("the managers reconnect", || {
-        nodes[1].coffer_reading(&["secret", "create", "again", "-"], b"value").code == Some(0)
+        nodes[1].coffer_with_input(&["secret", "create", "again", "-"], b"value").code == Some(0)
     });
 }
 
@@ -151,7 +151,7 @@ fn root_rotation_survives_killed_leaders() {
     for (index, node) in nodes.iter().enumerate() {
         let name = format!("after{index}");
         wait_until("a write succeeds", || {
-            node.coffer_reading(&["secret", "create", &name, "-"], b"value").code == Some(0)
+            node.coffer_with_input(&["secret", "create", &name, "-"], b"value").code == Some(0)
         });
     }
 }
@@ -165,7 +165,7 @@ fn certificate_lost_in_a_crash_is_reissued() {
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.
     worker_daemon.kill();
-    manager.coffer(&["cluster", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
+    manager.coffer(&["cluster", "ca", "--rotate", "--wait-for-all", "-d"]).assert_success();
     wait_until("the manager trusts both roots", || daemon.log().contains("trusted roots changed"));
     // A directory in place of the temporary file makes every write of the identity fail.
     let blocker = manager.state_dir().join("cluster/identity.new");

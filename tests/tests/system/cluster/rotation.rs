@@ -31,7 +31,7 @@ fn rotation_reaches_three_hosts_atomically() {
     let daemons = cluster::form(&nodes);
     let first = &nodes[0];
     for name in ["a", "b"] {
-        first.secret(name, b"v0");
+        first.create_secret(name, b"v0");
     }
     let create_args = ["service", "create", "--name", "web", "--mode", "global", "--env"];
     let grants = ["TASK={{.Node.ID}}", "--secret", "a", "--secret", "b", "--"];

@@ -12,16 +12,19 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
     for round in 0..10 {
         let writer = &nodes[round % 3];
         let reader = &nodes[(round + 1) % 3];
-        let id = writer.secret(&format!("s{round}"), b"value");
+        let id = writer.create_secret(&format!("s{round}"), b"value");
         expected.push_str(&format!("s{round}\n"));
         assert_eq!(names(reader), expected);
-        assert_eq!(reader.coffer(&["secret", "inspect", "--format", "{{.ID}}", &id]).word(), id);
+        assert_eq!(
+            reader.coffer(&["secret", "inspect", "--format", "{{.ID}}", &id]).assert_ok_trimmed(),
+            id
+        );
     }
     for round in 0..6 {
         let writer = &nodes[(round + 2) % 3];
         let reader = &nodes[round % 3];
         let value = format!("next-{round}");
-        writer.coffer_reading(&["secret", "rotate", "s0", "-"], value.as_bytes()).assert_ok();
+        writer.coffer_with_input(&["secret", "rotate", "s0", "-"], value.as_bytes()).assert_ok();
         let versions = reader.coffer(&["secret", "versions", "s0", "--format", "{{.Version}}"]);
         let newest = (round + 2).to_string();
         assert!(versions.assert_ok().lines().any(|line| line.contains(&newest)), "{newest}");
@@ -30,17 +33,19 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
         .coffer(&["secret", "create", "s1", "/dev/null"])
         .code
         .expect("the command exits normally");
-    let duplicate = nodes[1].coffer_reading(&["secret", "create", "s1", "-"], b"value");
+    let duplicate = nodes[1].coffer_with_input(&["secret", "create", "s1", "-"], b"value");
     assert!(
         duplicate.stderr.contains("already exists"),
         "a follower should forward the error: {duplicate:?}"
     );
-    let removed = nodes[2].coffer(&["secret", "rm", "s1"]).word();
+    let removed = nodes[2].coffer(&["secret", "rm", "s1"]).assert_ok_trimmed();
     assert_eq!(removed, "s1");
     assert!(!names(&nodes[0]).contains("s1\n"));
     // Inspecting a config shows that one manager can open a value sealed by another.
-    nodes[1].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
-    let data = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).word();
+    nodes[1].coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
+    let data = nodes[2]
+        .coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"])
+        .assert_ok_trimmed();
     assert_eq!(data, "c2hvd24=");
 }
 
@@ -51,7 +56,7 @@ fn forwarded_call_is_audited_on_every_manager() {
     let nodes = nodes::<3>();
     let _daemons = form(&nodes);
     for (name, writer) in [("a", &nodes[1]), ("b", &nodes[2])] {
-        let id = writer.secret(name, b"value");
+        let id = writer.create_secret(name, b"value");
         let is_recorded = |node: &Node| {
             let tail = node.coffer(&["audit", "tail", "--format", "json"]).stdout;
             tail.lines().any(|line| line.contains("Secrets/Create") && line.contains(&id))
@@ -69,23 +74,26 @@ fn forwarded_call_is_audited_on_every_manager() {
 fn stale_and_at_least_reads_work_without_quorum() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
-    nodes[0].secret("first", b"value");
-    let index = nodes[0].coffer(&["secret", "inspect", "-f", "{{.Version.Index}}", "first"]).word();
+    nodes[0].create_secret("first", b"value");
+    let index = nodes[0]
+        .coffer(&["secret", "inspect", "-f", "{{.Version.Index}}", "first"])
+        .assert_ok_trimmed();
     for node in &nodes {
         let run = node.coffer(&["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"]);
-        assert_eq!(run.word(), "first");
+        assert_eq!(run.assert_ok_trimmed(), "first");
     }
     daemons.drain(1..).for_each(coffer_tests::Daemon::kill);
     let survivor = &nodes[0];
     assert!(survivor.coffer(&["secret", "ls"]).stderr.contains("does not have a leader"));
-    let node_id =
-        survivor.coffer(&["node", "inspect", "--stale", "--format", "{{.ID}}", "self"]).word();
+    let node_id = survivor
+        .coffer(&["node", "inspect", "--stale", "--format", "{{.ID}}", "self"])
+        .assert_ok_trimmed();
     for args in [
         &["secret", "ls", "--stale", "--format", "{{.Name}}"][..],
         &["secret", "ls", "--at-least", &index, "--format", "{{.Name}}"],
         &["secret", "inspect", "--stale", "-f", "{{.Spec.Name}}", "first"],
     ] {
-        assert_eq!(survivor.coffer(args).word(), "first", "{args:?}");
+        assert_eq!(survivor.coffer(args).assert_ok_trimmed(), "first", "{args:?}");
     }
     for args in [
         &["secret", "versions", "--stale", "first"][..],

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use coffer_tests::Node;
 use coffer_tests::cluster::nodes;
 use coffer_tests::http2::PREFACE;
-use coffer_tests::stranger::{Stranger, port};
+use coffer_tests::stranger::{Stranger, node_port_addr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[test]
@@ -30,7 +30,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
     let daemon = node.start_cluster();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connect = async |number| {
-        let mut connection = Stranger::new(number).handshake(port(&node)).await.unwrap();
+        let mut connection = Stranger::new(number).handshake(node_port_addr(&node)).await.unwrap();
         connection.write_all(PREFACE).await.unwrap();
         connection.flush().await.unwrap();
         // Wait for the server's first frame, which shows that it is handling the connection.

@@ -10,7 +10,7 @@ use coffer_tests::cluster::add_worker;
 use coffer_tests::cluster::{join, nodes, token};
 use coffer_tests::node::unique_address;
 use coffer_tests::proxy::Proxies;
-use coffer_tests::wait::holds_for;
+use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Wire, needs, wait_until};
 use serde_json::json;
 
@@ -41,7 +41,7 @@ enum Transfer {
 fn join_keeps_waiting_while_log_entries_arrive() {
     let heal = |proxies: &Proxies, _: &Node| proxies.heal();
     let run = slow_join(Transfer::Log, SECRETS, join, heal);
-    assert_eq!(run.word(), JOINED);
+    assert_eq!(run.assert_ok_trimmed(), JOINED);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn promotion_keeps_waiting_while_a_snapshot_arrives() {
     let promote = |node: &Node, manager: &Node, _: &str| {
         manager.coffer(&["node", "promote", &add_worker(node, manager)])
     };
-    slow_join(Transfer::Snapshot, SECRETS, promote, |proxies, _| proxies.heal()).succeeded();
+    slow_join(Transfer::Snapshot, SECRETS, promote, |proxies, _| proxies.heal()).assert_success();
 }
 
 #[test]
@@ -58,13 +58,13 @@ fn promotion_keeps_waiting_while_a_snapshot_arrives() {
 fn slow_snapshot_is_not_restarted() {
     let watch = |proxies: &Proxies, node: &Node| {
         let snapshot = incoming_snapshot(node);
-        holds_for("the same transfer continues", SNAPSHOT_TIMEOUT, || {
+        assert_holds_for("the same transfer continues", SNAPSHOT_TIMEOUT, || {
             incoming_snapshot(node) == snapshot
         });
         proxies.heal();
     };
     let run = slow_join(Transfer::Snapshot, 160, join, watch);
-    assert_eq!(run.word(), JOINED);
+    assert_eq!(run.assert_ok_trimmed(), JOINED);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn join_times_out_once_data_stops_arriving() {
 #[ignore = "needs root: run .ci/run"]
 fn leaving_cancels_a_slow_join() {
     let run = slow_join(Transfer::Snapshot, SECRETS, join, leave);
-    run.refused_by_daemon(CANCELED);
+    run.assert_refused_by_daemon(CANCELED);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn slow_join<T: Send>(
     let token = token(first, "manager");
     thread::scope(|scope| {
         let join_thread = scope.spawn(|| join(second, first, &token));
-        holds_for("the join is waiting", PAST_JOIN_TIMEOUT, || !join_thread.is_finished());
+        assert_holds_for("the join is waiting", PAST_JOIN_TIMEOUT, || !join_thread.is_finished());
         assert_eq!(incoming_snapshot(second).is_some(), transfer == Transfer::Snapshot);
         after_timeout(&proxies, second);
         wait_until("the join returns", || join_thread.is_finished());
@@ -128,7 +128,7 @@ fn init_with_secrets(node: &Node, transfer: Transfer, secrets: usize) {
     }
     if transfer == Transfer::Snapshot {
         // Enabling autolock replaces the whole log with a snapshot.
-        node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+        node.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
     }
 }
 

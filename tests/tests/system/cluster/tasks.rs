@@ -3,8 +3,10 @@
 
 use std::net::Shutdown;
 
-use coffer_tests::cluster::{form, id, join, leader, leader_of, nodes, status, token, wait_listed};
-use coffer_tests::processes::first_with_argument;
+use coffer_tests::cluster::{
+    find_leader, form, id, join, leader, nodes, status, token, wait_for_listed_status,
+};
+use coffer_tests::processes::find_oldest_by_argument;
 use coffer_tests::{Impostor, Node, needs, wait_for, wait_until};
 use serde_json::Value;
 
@@ -12,9 +14,9 @@ use serde_json::Value;
 const READER: &str = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
 
 fn join_as_worker(worker: &Node, manager: &Node) -> String {
-    join(worker, manager, &token(manager, "worker")).word();
+    join(worker, manager, &token(manager, "worker")).assert_ok_trimmed();
     let node_id = id(worker);
-    wait_listed(manager, &node_id, "Ready");
+    wait_for_listed_status(manager, &node_id, "Ready");
     node_id
 }
 
@@ -30,26 +32,26 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     let manager = first.start_cluster();
     let daemon = worker.start();
     join_as_worker(worker, first);
-    first.secret("pw", b"one");
+    first.create_secret("pw", b"one");
     let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let marker = format!("reader-of-{}", worker.scratch().name());
     let script = format!("{READER} # {marker}");
     let command = ["--secret", "pw", "--", "sh", "-c", &script];
     first.coffer(&[&create_args[..], &command].concat()).assert_ok();
-    first.logs_with("web", "reads one");
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    first.logs_with("web", "reads two");
+    first.wait_for_logs("web", "reads one");
+    first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    first.wait_for_logs("web", "reads two");
     first.coffer(&["secret", "rollback", "pw"]).assert_ok();
     wait_until("the task reads the first value again", || count_in_logs(first, "reads one") == 2);
-    let find_task = || first_with_argument(&marker);
+    let find_task = || find_oldest_by_argument(&marker);
     let before = find_task();
     // The task is unaffected while the manager is down.
     manager.stop();
     assert_eq!(find_task(), before);
     let _manager = first.start();
-    wait_until("a leader is elected", || leader_of(&[first]).is_some());
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
-    first.logs_with("web", "reads three");
+    wait_until("a leader is elected", || find_leader(&[first]).is_some());
+    first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
+    first.wait_for_logs("web", "reads three");
     assert_eq!(
         (count_in_logs(first, "reads"), count_in_logs(first, "reads one")),
         (4, 2),
@@ -72,14 +74,14 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
     let daemon = second.start();
     join(&second, &first, &token(&first, initial_role)).assert_ok();
     let node_id = id(&second);
-    first.secret("pw", b"one");
+    first.create_secret("pw", b"one");
     let marker = format!("reader-of-{}", second.scratch().name());
     let constraint = format!("node.id=={node_id}");
     let script = format!("{READER} # {marker}");
     let create_args =
         ["service", "create", "--name", "web", "--constraint", &constraint, "--secret", "pw"];
     first.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
-    first.logs_with("web", "reads one");
+    first.wait_for_logs("web", "reads one");
     let tasks = || first.coffer(&["service", "ps", "-q", "web"]).assert_ok();
     let before = tasks();
 
@@ -88,9 +90,9 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
         let is_worker = |status: Value| status["ConnectedManager"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
-    wait_listed(&first, &node_id, expected_status);
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    let (output, _) = first.logs_with("web", "reads two");
+    wait_for_listed_status(&first, &node_id, expected_status);
+    first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    let (output, _) = first.wait_for_logs("web", "reads two");
     assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
     wait_until("the task reports the new version", || {
         let args = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
@@ -99,7 +101,7 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
     assert_eq!(tasks(), before);
     assert!(!daemon.log().contains("still reading from this manager"), "{}", daemon.log());
     daemon.stop();
-    assert_eq!(first_with_argument(&marker), None);
+    assert_eq!(find_oldest_by_argument(&marker), None);
 }
 
 #[test]
@@ -146,7 +148,7 @@ fn worker_reopens_its_output_connection_within_a_session() {
     let manager = first.start_cluster();
     let daemon = worker.start();
     join_as_worker(&worker, &first);
-    first.secret("pw", b"one");
+    first.create_secret("pw", b"one");
     let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let command =
         ["--secret", "pw", "--", "sh", "-c", "cat /run/secrets/pw; echo; exec sleep 1000"];
@@ -188,7 +190,7 @@ fn follower_rejects_a_log_listener() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
     let leader_index = leader(&nodes.each_ref());
-    let caller = Impostor::of(&nodes[leader_index]).without_forwarding();
+    let caller = Impostor::from_node(&nodes[leader_index]).without_forwarding();
     let path = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
     let response = caller.first_response(&nodes[1 - leader_index], path, Vec::new());
     assert_eq!(response.unwrap_err().message(), "this manager is not the leader");
@@ -202,16 +204,16 @@ fn template_is_rendered_on_the_tasks_node() {
     let manager = first.start_cluster();
     let daemon = worker.start();
     let node_id = join_as_worker(worker, first);
-    first.secret("pw", b"one");
+    first.create_secret("pw", b"one");
     let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
-    first.coffer_reading(&create_args, b"{{secret \"pw\"}} at {{.Node.ID}}").assert_ok();
+    first.coffer_with_input(&create_args, b"{{secret \"pw\"}} at {{.Node.ID}}").assert_ok();
     let create_args = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let script = "while :; do cat /run/configs/app; echo; sleep 0.1; done";
     let command = ["--secret", "pw", "--config", "app", "--", "sh", "-c", script];
     first.coffer(&[&create_args[..], &command].concat()).assert_ok();
-    first.logs_with("web", &format!("one at {node_id}"));
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    first.logs_with("web", &format!("two at {node_id}"));
+    first.wait_for_logs("web", &format!("one at {node_id}"));
+    first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    first.wait_for_logs("web", &format!("two at {node_id}"));
     first.coffer(&["service", "rm", "web"]).assert_ok();
     drop((manager, daemon));
 }

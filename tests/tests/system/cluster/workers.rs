@@ -2,7 +2,8 @@
 //! promotion.
 
 use coffer_tests::cluster::{
-    form, id, join, leader, leader_of, listed, nodes, status, text, token, voters, wait_listed,
+    find_leader, form, id, join, leader, listed_status, nodes, status, text, token, voters,
+    wait_for_listed_status,
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
@@ -14,11 +15,11 @@ fn session_manager(worker: &Node) -> String {
 }
 
 fn join_as_worker(worker: &Node, manager: &Node) -> String {
-    let output = join(worker, manager, &token(manager, "worker")).word();
+    let output = join(worker, manager, &token(manager, "worker")).assert_ok_trimmed();
     assert_eq!(output, "This node joined a cluster as a worker.");
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
     let worker_id = id(worker);
-    wait_listed(manager, &worker_id, "Ready");
+    wait_for_listed_status(manager, &worker_id, "Ready");
     worker_id
 }
 
@@ -44,9 +45,9 @@ fn worker_joins_restarts_and_leaves() {
     let _daemon = worker.start();
     wait_until("the worker has a session again", || !session_manager(worker).is_empty());
     assert_eq!(id(worker), worker_id);
-    assert_eq!(worker.coffer(&["cluster", "leave"]).word(), "Node left the cluster.");
-    wait_listed(first, &worker_id, "Down");
-    assert_eq!(first.coffer(&["node", "rm", &worker_id]).word(), worker_id);
+    assert_eq!(worker.coffer(&["cluster", "leave"]).assert_ok_trimmed(), "Node left the cluster.");
+    wait_for_listed_status(first, &worker_id, "Down");
+    assert_eq!(first.coffer(&["node", "rm", &worker_id]).assert_ok_trimmed(), worker_id);
     assert!(!worker.state_dir().join("cluster").exists());
     assert_ne!(join_as_worker(worker, first), worker_id, "the node should get a new ID");
 }
@@ -65,13 +66,13 @@ fn a_workers_session_outlives_the_leader() {
     let leader_index = leader(&managers);
     daemons[leader_index].take().expect("the daemon is running").kill();
     let survivors = [1, 2].map(|step| managers[(leader_index + step) % 3]);
-    wait_until("a new leader is elected", || leader_of(&survivors).is_some());
+    wait_until("a new leader is elected", || find_leader(&survivors).is_some());
     for node in &survivors {
         node.coffer(&["node", "update", "--availability", "drain", &worker_id]).assert_ok();
         node.coffer(&["node", "update", "--availability", "active", &worker_id]).assert_ok();
     }
     wait_until("the worker has a session", || !session_manager(worker).is_empty());
-    assert_eq!(listed(survivors[0], &worker_id), "Ready");
+    assert_eq!(listed_status(survivors[0], &worker_id), "Ready");
 }
 
 #[test]
@@ -81,8 +82,8 @@ fn promoted_worker_becomes_a_voter() {
     let _manager = first.start_cluster();
     let daemon = worker.start();
     let worker_id = join_as_worker(worker, first);
-    first.secret("kept", b"value");
-    let output = first.coffer(&["node", "promote", &worker_id]).word();
+    first.create_secret("kept", b"value");
+    let output = first.coffer(&["node", "promote", &worker_id]).assert_ok_trimmed();
     assert_eq!(output, format!("Node {worker_id} promoted to a manager in the swarm."));
     let mut report = String::new();
     wait_until("the node responds as a manager", || {
@@ -94,9 +95,12 @@ fn promoted_worker_becomes_a_voter() {
     assert!(!report.contains("0 nodes") && !report.contains("expired"), "{report}");
     wait_until("both managers are voters", || voters(first) == 2);
     wait_until("the promoted node sees two voters", || voters(worker) == 2);
-    assert_eq!(worker.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "kept");
-    worker.secret("more", b"value");
-    wait_listed(first, &worker_id, "Ready Reachable");
+    assert_eq!(
+        worker.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok_trimmed(),
+        "kept"
+    );
+    worker.create_secret("more", b"value");
+    wait_for_listed_status(first, &worker_id, "Ready Reachable");
     daemon.stop();
     let _daemon: Daemon = worker.start();
     wait_until("the restarted node is a voter again", || voters(worker) == 2);

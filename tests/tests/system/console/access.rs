@@ -23,14 +23,15 @@ pub(super) fn assert_shows(console: &Console, path: &str, expected: &[&str]) -> 
 fn admin_reviews_approves_and_denies_requests() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
-    node.secret("prod-db", b"value");
+    node.create_secret("prod-db", b"value");
     let ann = Person::new("ann").invited(&node, "--role admin --names *");
     let bob = Person::new("bob").invited(&node, "--role reader --names shop-*");
     let [admin, requester] =
         [&ann, &bob].map(|person| Console::run(person.coffer_command("console")));
     assert_shows(&admin, "requests", &["No open requests"]);
     let [first, second] = ["reader", "developer"].map(|role| {
-        bob.coffer(&format!("access request -q {role} prod-* --for 90m --reason <i>outage")).word()
+        bob.coffer(&format!("access request -q {role} prod-* --for 90m --reason <i>outage"))
+            .assert_ok_trimmed()
     });
     assert_shows(
         &admin,

@@ -54,7 +54,7 @@ fn audit_says_when_a_managers_records_are_missing() {
     let nodes = nodes::<3>();
     let mut daemons = form(&nodes);
     let console = Console::start(&nodes[1]);
-    nodes[1].secret("key", b"value");
+    nodes[1].create_secret("key", b"value");
     drop(daemons.pop());
     wait_for_write(&nodes[1]);
     assert_shows(&console, "audit?object=key", &["may be incomplete", "are missing", "/Create"]);

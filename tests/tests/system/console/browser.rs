@@ -27,7 +27,7 @@ fn outages_appear_live_in_a_browser() {
     let nodes = serving_nodes::<3>();
     let daemons = cluster::form(&nodes);
     let ann = Person::new("ann").invited(&nodes[0], "--yes --role admin --names *");
-    let console = Console::unopened(ann.coffer_command("console"));
+    let console = Console::start_without_opening(ann.coffer_command("console"));
     script.arg(&console.link).args([console.pid(), daemons[2].pid()].map(|pid| pid.to_string()));
     run(script.env("COFFER_HOST", format!("unix://{}", nodes[0].socket().display())));
 }
@@ -47,7 +47,7 @@ fn script(name: &str, home: &Scratch) -> Command {
 
 #[track_caller]
 fn run(script: &mut Command) {
-    let run = Run::of(script, b"");
+    let run = Run::execute(script, b"");
     println!("{}", run.stdout);
     assert_eq!(run.code, Some(0), "{}", run.stderr);
 }

@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use super::access::assert_shows;
 use crate::access::people::{Person, as_root, serving_nodes};
 
-fn certificate_until(year: i32) -> String {
+fn certificate_expiring_in_year(year: i32) -> String {
     let mut params = CertificateParams::default();
     params.not_after = date_time_ymd(year, 1, 2);
     params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
@@ -18,8 +18,8 @@ fn certificate_until(year: i32) -> String {
 fn timeline_orders_visible_certificates_by_expiry() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
-    node.secret("bank-tls", certificate_until(2020).as_bytes());
-    node.secret("shop-tls", certificate_until(2200).as_bytes());
+    node.create_secret("bank-tls", certificate_expiring_in_year(2020).as_bytes());
+    node.create_secret("shop-tls", certificate_expiring_in_year(2200).as_bytes());
     let dir = node.scratch().path("tls");
     as_root(&node, &format!("cert issue -o {} --ttl 20d --service bank-mail", dir.display()));
     for name in ["bank-a", "bank-b", "bank-c", "shop-web"] {

@@ -5,12 +5,12 @@ mod speed;
 use coffer_tests::cluster;
 use coffer_tests::console::{Console, unescape};
 use coffer_tests::node::Node;
-use coffer_tests::wire::{Wire, field, number};
+use coffer_tests::wire::{Wire, field, varint_field};
 
 use crate::access::people::{Person, as_root, serving_nodes};
 
 /// Creates secrets in one call. Each has two labels.
-fn fill(node: &Node, names: impl Iterator<Item = String>) {
+fn create_secrets(node: &Node, names: impl Iterator<Item = String>) {
     let label = |key: &[u8], value: &[u8]| field(2, &[field(1, key), field(2, value)].concat());
     let labels = [label(b"env", b"production"), label(b"owner", b"platform")].concat();
     let values = names.flat_map(|name| {
@@ -52,7 +52,7 @@ fn pages_list_every_entry_exactly_once() {
     let series = |pattern: &str| -> Vec<_> {
         (100..160).map(|n| pattern.replace('#', &n.to_string())).collect()
     };
-    fill(&node, ["A#", "f#/one", "f#/two", "z/#", "z/#/x"].into_iter().flat_map(series));
+    create_secrets(&node, ["A#", "f#/one", "f#/two", "z/#", "z/#/x"].into_iter().flat_map(series));
     let top_level = [series("f#/"), vec!["z/".to_owned()], series("A#")].concat();
     assert_eq!(names(&console, "secrets"), top_level);
     let mut mixed = names(&console, "secrets?folder=z");
@@ -71,7 +71,7 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     let nodes = serving_nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let [leader, follower] = &nodes;
-    fill(
+    create_secrets(
         leader,
         ["bank/db", "prod/bank/db", "prod/shop/DB", "prod/\u{c4}rger"]
             .map(String::from)
@@ -79,7 +79,7 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     );
     as_root(leader, "secret create token --generate -l a=1 -l b -l c -l Team=Red --expires 3d");
     as_root(leader, "secret create session --generate --rotate-every 7d");
-    leader.coffer_reading(&["config", "create", "etc/site", "-"], b"contents").succeeded();
+    leader.coffer_with_input(&["config", "create", "etc/site", "-"], b"contents").assert_success();
     let ann = Person::new("ann").invited(follower, "");
     as_root(leader, "access grant ann developer prod/shop/* --yes");
     let root = Console::start(follower);
@@ -109,15 +109,16 @@ fn folders_and_searches_respect_rights_through_a_follower() {
     }
     assert_eq!(as_root(follower, "secret ls -f search=RED --format {{.Name}}"), "token");
     for (is_brief, has_value) in [(0, true), (1, false)] {
-        let response = Wire::of(follower).call("/coffer.v1.Configs/List", number(371, is_brief));
+        let response =
+            Wire::of(follower).call("/coffer.v1.Configs/List", varint_field(371, is_brief));
         assert_eq!(String::from_utf8_lossy(&response.unwrap()).contains("contents"), has_value);
     }
 
     as_root(leader, "secret rm session");
-    leader.coffer(&["secret", "undelete", "session"]).succeeded();
+    leader.coffer(&["secret", "undelete", "session"]).assert_success();
     assert_shows(&root, "secrets?q=session", "Paused");
 
-    let id = leader.secret("foreign", b"x");
+    let id = leader.create_secret("foreign", b"x");
     as_root(leader, "secret rm foreign");
     assert_shows(&tenant, "deleted", "The trash is empty");
     let refused = tenant.post("undelete", &[("id", &id)]);
@@ -130,7 +131,7 @@ fn undelete_restores_the_chosen_secret_once() {
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
     let [older, newer, _] = ["db", "db", "other"].map(|name| {
-        let id = node.secret(name, b"x");
+        let id = node.create_secret(name, b"x");
         as_root(&node, &format!("secret rm {name}"));
         id
     });

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use coffer_tests::console::{Console, EventStream};
-use coffer_tests::wait::holds_for;
+use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, cluster, wait_until};
 use rustix::process::Signal;
 
@@ -22,7 +22,7 @@ fn open(console: &Console, path: &str, text: &str) -> EventStream {
 }
 
 #[track_caller]
-fn shows_within_two_seconds(stream: &mut EventStream, text: &str) -> String {
+fn assert_shows_within_two_seconds(stream: &mut EventStream, text: &str) -> String {
     let start = Instant::now();
     let event = stream.wait_for(text);
     assert!(start.elapsed() < Duration::from_secs(2), "{text:?} took {:?}", start.elapsed());
@@ -31,7 +31,7 @@ fn shows_within_two_seconds(stream: &mut EventStream, text: &str) -> String {
 
 fn expiring_secret(node: &Node, name: &str, days: u32) {
     let line = format!("secret create --expires {days}d {name} -");
-    node.coffer_reading(&words(&line), b"value").assert_ok();
+    node.coffer_with_input(&words(&line), b"value").assert_ok();
 }
 
 #[test]
@@ -55,8 +55,8 @@ fn overview_updates_within_rights_without_polling() {
         expiring_secret(&node, &format!("bank-{days}"), 100 * (8 - days));
     }
     overview.wait_for("All certificates bank-7 Secret in 100 days bank-6");
-    holds_for("another team's changes are not reported", Duration::from_secs(1), || {
-        !list.event().unwrap().contains(OUTDATED)
+    assert_holds_for("another team's changes are not reported", Duration::from_secs(1), || {
+        !list.next_event().unwrap().contains(OUTDATED)
     });
     expiring_secret(&node, "shop-key", 900);
     list.wait_for(OUTDATED);
@@ -82,7 +82,7 @@ fn console_follows_logout_login_and_expiry() {
     let mut overview = open(&console, "live-overview", LIVE);
 
     ann.coffer("logout").assert_ok();
-    let banner = shows_within_two_seconds(&mut overview, "Logged out");
+    let banner = assert_shows_within_two_seconds(&mut overview, "Logged out");
     assert!(banner.contains("data-stale") && banner.contains("coffer login"), "{banner}");
     let page = console.get("overview");
     assert!(page.status == 401 && page.body.contains("live-retry"), "{page:?}");
@@ -110,12 +110,12 @@ fn console_reports_and_survives_a_frozen_or_killed_manager() {
 
     let mut tab = open(&console, "live", CONNECTED);
     daemon.signal(Signal::STOP);
-    shows_within_two_seconds(&mut tab, "The manager is not responding");
+    assert_shows_within_two_seconds(&mut tab, "The manager is not responding");
     daemon.signal(Signal::CONT);
     tab.wait_for(CONNECTED);
 
     daemon.kill();
-    shows_within_two_seconds(&mut tab, "data-stale");
+    assert_shows_within_two_seconds(&mut tab, "data-stale");
     assert_eq!(console.get("overview").status, 503);
     let _daemon = node.start();
     assert!(!tab.wait_for(OUTDATED).contains("data-stale"));
@@ -133,7 +133,7 @@ fn lost_managers_appear_and_the_console_fails_over() {
     let mut overview = open(&local, "live-overview", LIVE);
 
     daemons.remove(0).kill();
-    shows_within_two_seconds(&mut overview, "Unreachable");
+    assert_shows_within_two_seconds(&mut overview, "Unreachable");
     tab.wait_for(OUTDATED);
     wait_until("another manager serves the warning and its hint", || {
         remote.get("overview").text().contains("is unreachable check cofferd")
@@ -141,7 +141,7 @@ fn lost_managers_appear_and_the_console_fails_over() {
 
     let mut tab = open(&local, "live", CONNECTED);
     daemons.remove(0).kill();
-    shows_within_two_seconds(&mut tab, "cannot reach a majority");
+    assert_shows_within_two_seconds(&mut tab, "cannot reach a majority");
     overview.wait_for("there is no leader");
     let page = local.get("overview").text();
     assert!(page.contains("Unreachable") && !page.contains("Expires next"), "{page}");

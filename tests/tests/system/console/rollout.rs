@@ -30,7 +30,7 @@ pub(super) fn wait_for_texts(console: &Console, page: &str, texts: &[&str]) -> S
 }
 
 /// Creates a service whose tasks exit once the secret is `bad`.
-fn serve(node: &Node, name: &str, flags: &str) {
+fn create_service(node: &Node, name: &str, flags: &str) {
     let create_command =
         format!("service create -d --name {name} --update-monitor 1h {flags} -- sh -c");
     let script = "while ! grep -qs bad /run/secrets/shop-db; do sleep 0.3; done; exit 7";
@@ -39,7 +39,7 @@ fn serve(node: &Node, name: &str, flags: &str) {
 
 fn rotate(node: &Node, value: &str) {
     let args = words("secret rotate --activate=false shop-db -");
-    node.coffer_reading(&args, value.as_bytes()).succeeded();
+    node.coffer_with_input(&args, value.as_bytes()).assert_success();
 }
 
 #[test]
@@ -48,37 +48,37 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
     let [node, worker] = cluster::nodes();
     let _daemon = node.start_cluster();
     let worker_daemon = worker.start();
-    node.secret("shop-db", b"one");
+    node.create_secret("shop-db", b"one");
     let console = Console::start(&node);
     wait_for_texts(&console, PAGE, &["No task holds it"]);
-    serve(&node, "web", "--replicas 2 --secret shop-db --restart-delay 1h");
-    serve(&node, "old", "--secret shop-db --secret-update pinned");
+    create_service(&node, "web", "--replicas 2 --secret shop-db --restart-delay 1h");
+    create_service(&node, "old", "--secret shop-db --secret-update pinned");
     let mut stream = console.stream(FEED);
     stream.wait_for("3 of 3 tasks have version 1 Complete");
 
     rotate(&node, "two");
-    node.coffer(&words("secret activate -d --canary 1 shop-db")).succeeded();
+    node.coffer(&words("secret activate -d --canary 1 shop-db")).assert_success();
     let panel = stream.wait_for("1 of 3 tasks has version 2 Canary running");
     assert_eq!(panel.matches("<li class=\"info reached canary\"").count(), 1, "{panel}");
     assert!(panel.contains("Waiting for the canary") && !panel.contains("lagging"), "{panel}");
-    node.coffer(&words("secret activate shop-db@2")).succeeded();
+    node.coffer(&words("secret activate shop-db@2")).assert_success();
     let panel = stream.wait_for("2 of 3 tasks have version 2 Complete 1 pinned");
     assert!(panel.contains("it is pinned to version 1"), "{panel}");
 
     rotate(&node, "bad");
-    node.coffer(&words("secret activate -d --canary 1 shop-db")).succeeded();
+    node.coffer(&words("secret activate -d --canary 1 shop-db")).assert_success();
     let panel = stream.wait_for("The canary of version 3 failed");
     assert!(panel.contains("task web.1 on ") && panel.contains("1 not running"), "{panel}");
 
     cluster::add_worker(&worker, &node);
-    serve(&node, "far", "--secret shop-db --constraint node.role==worker");
+    create_service(&node, "far", "--secret shop-db --constraint node.role==worker");
     stream.wait_for("2 of 4 tasks have version 2 Tasks missing");
     worker_daemon.kill();
     let panel = stream.wait_for("its node is down");
     assert!(panel.contains("Needs attention") && panel.contains("may be incomplete"), "{panel}");
 
-    node.coffer(&words("secret update shop-db --rotate-every 30d")).succeeded();
-    node.coffer(&words("secret rotate --generate shop-db")).succeeded();
+    node.coffer(&words("secret update shop-db --rotate-every 30d")).assert_success();
+    node.coffer(&words("secret rotate --generate shop-db")).assert_success();
     stream.wait_for("The scheduled rotation is waiting to create the next version service old is");
 }
 
@@ -88,16 +88,16 @@ fn stream_hides_other_teams_and_ends_on_revocation() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
     let wire = Person::new("dev").invited(&node, "--role developer --names shop-*").wire(&node);
-    node.secret("shop-db", b"tell-tale");
-    node.secret("bank-db", b"tell-tale");
-    node.coffer_reading(&words("config create shop-conf -"), b"tell-tale").assert_ok();
+    node.create_secret("shop-db", b"tell-tale");
+    node.create_secret("bank-db", b"tell-tale");
+    node.coffer_with_input(&words("config create shop-conf -"), b"tell-tale").assert_ok();
     let mut config =
         wire.stream("/coffer.v1.Rollouts/WatchConfig", field(1, b"shop-conf")).unwrap();
     assert!(decode(&config.message().unwrap().unwrap()).groups.is_empty());
 
     let mut changes = wire.stream(WATCH, field(1, b"shop-db")).unwrap();
     for name in ["shop-web", "bank-web", "bank-api"] {
-        serve(&node, name, "--secret shop-db");
+        create_service(&node, name, "--secret shop-db");
     }
     let rollout = wait_for("all tasks have the secret", || {
         let rollout = decode(&changes.message().unwrap().unwrap());

@@ -13,7 +13,7 @@ use coffer_tests::node::is_root;
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, binaries, wait_for};
 
-use crate::access::people::refused;
+use crate::access::people::assert_refused;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -46,7 +46,7 @@ fn second_client_using_a_link_stops_the_console() {
         assert_eq!(console.get("overview").status, 200);
 
         assert!(console.open(&link, "").text().contains("The console has stopped"));
-        let (code, errors) = console.exited();
+        let (code, errors) = console.wait_for_exit();
         assert!(code == Some(1) && errors.contains("used the same link"), "{errors}");
     });
 }
@@ -87,7 +87,7 @@ fn console_needs_its_cookie_and_random_path() {
 #[test]
 fn console_refuses_forms_from_other_origins() {
     with_console(|node, console| {
-        node.secret("db", b"hunter2");
+        node.create_secret("db", b"hunter2");
         let post = |origins: &[&str]| {
             let origins: String =
                 origins.iter().map(|origin| format!("Origin: {origin}\r\n")).collect();
@@ -131,7 +131,7 @@ fn console_refuses_other_host_names() {
 fn every_console_response_has_the_security_headers() {
     with_console(|_, mut console| {
         let link = console.new_link();
-        let stream = console.stream("live").event().unwrap();
+        let stream = console.stream("live").next_event().unwrap();
         let responses = [
             (200, console.get("overview")),
             (200, console.get("console.js")),
@@ -163,7 +163,7 @@ fn every_console_response_has_the_security_headers() {
 #[ignore = "slow: run .ci/run"]
 fn idle_connections_cannot_starve_the_console() {
     with_console(|node, console| {
-        node.secret("db", b"1");
+        node.create_secret("db", b"1");
         let mut stream = console.stream("live-value?kind=secret&name=db");
         stream.wait_for("rollout");
         let connect = |_| {
@@ -177,7 +177,7 @@ fn idle_connections_cannot_starve_the_console() {
         flood[0].set_nonblocking(true).unwrap();
         let read_result = flood[0].read(&mut [0]).map_err(|error| error.kind());
         assert_ne!(read_result, Err(std::io::ErrorKind::WouldBlock));
-        node.service("after-the-flood", &["db"], "sleep 600");
+        node.create_service("after-the-flood", &["db"], "sleep 600");
         stream.wait_for("after-the-flood");
         // The timeout closes the others.
         flood[299].set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
@@ -189,8 +189,8 @@ fn idle_connections_cannot_starve_the_console() {
 fn console_explains_why_it_cannot_start() {
     with_console(|node, console| {
         let port = console.addr.split_once(':').unwrap().1;
-        refused(node.coffer(&["console", "--port", port]), "try another --port");
-        refused(Node::for_test().coffer(&["console"]), "cannot reach cofferd");
+        assert_refused(node.coffer(&["console", "--port", port]), "try another --port");
+        assert_refused(Node::for_test().coffer(&["console"]), "cannot reach cofferd");
     });
 }
 
@@ -207,7 +207,7 @@ fn console_opens_a_browser_and_protects_its_memory() {
     {
         fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     }
-    let coffer = binaries::installed(node.scratch()).0;
+    let coffer = binaries::install_binaries(node.scratch()).0;
     let start = |uid, display, args: &[&str]| {
         let mut command = node.coffer_at(&coffer, args);
         command.env("BROWSER", &browser).env("DISPLAY", display).env_remove("WAYLAND_DISPLAY");

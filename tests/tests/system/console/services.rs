@@ -14,7 +14,7 @@ fn surplus_tasks_show_as_stopping() {
     let create_args = words("service create -d --name web --stop-grace-period 10m -- sh -c");
     node.coffer(&[&create_args[..], &["trap '' TERM; echo up; exec sleep 999"]].concat())
         .assert_ok();
-    node.logs_with("web", "up");
+    node.wait_for_logs("web", "up");
     wait_for_texts(&console, "services", &["web Running"]);
     as_root(&node, "service scale -d web=0");
     wait_for_texts(&console, "services", &["web Stopping tasks"]);
@@ -27,13 +27,13 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
     let console = Console::start(&node);
     wait_for_texts(&console, "services", &["No services", "coffer service create"]);
     assert_eq!(console.get("service?name=web").status, 404);
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     as_root(
         &node,
         "service create -d --name web --secret pw -e A=tell-tale -- env B=tell-tale sleep 999",
     );
     as_root(&node, "service create -d --name crash --restart-condition none -- false");
-    node.coffer(&words("volume create --secret pw shop")).succeeded();
+    node.coffer(&words("volume create --secret pw shop")).assert_success();
 
     let rows = ["web Running 1 of 1 running pw", "crash Not running"];
     assert!(!wait_for_texts(&console, "services", &rows).contains("name=shop"));
@@ -50,7 +50,7 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
 
     let mut stream = console.stream("live-service?name=web");
     stream.wait_for("pw v1");
-    node.coffer_reading(&words("secret rotate pw -"), b"next").succeeded();
+    node.coffer_with_input(&words("secret rotate pw -"), b"next").assert_success();
     stream.wait_for("pw v2");
     assert!(!page.contains("tell-tale") && !stream.received.contains("tell-tale"));
 }

@@ -154,9 +154,9 @@ fn canaries_and_rounds_work_as_in_the_cli() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     run(&node, "secret rotate db --generate");
-    node.service("web", &["db"], "echo up; exec sleep 1000");
+    node.create_service("web", &["db"], "echo up; exec sleep 1000");
     run(&node, "service update -d --update-monitor 1h web");
     wait_until("the holder is shown", || console.get("secret?name=db").text().contains("1 of 1"));
     let canary = [("value", "three"), ("delivery", "canary"), ("canaries", "2")];
@@ -187,7 +187,7 @@ fn forms_refuse_pointless_canaries_and_generated_certificates() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    node.secret("db", run(&node, "cluster ca").as_bytes());
+    node.create_secret("db", run(&node, "cluster ca").as_bytes());
     let form = || console.get("rotate?kind=secret&name=db");
     wait_until("the certificate is recognized", || !form().text().contains("A random password"));
     run(&node, "service create -d --name web --secret db --secret-update restart -- sleep 1000");
@@ -205,10 +205,11 @@ fn only_an_audited_post_returns_values() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    node.secret("db", b"\n<b>hush\r\n");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], b"\0\xff").assert_ok();
-    node.coffer_reading(&["secret", "create", "--json", "o", "-"], br#"{"k":"hush"}"#).assert_ok();
-    node.coffer_reading(&["config", "create", "conf", "-"], b"hush").assert_ok();
+    node.create_secret("db", b"\n<b>hush\r\n");
+    node.coffer_with_input(&["secret", "rotate", "db", "-"], b"\0\xff").assert_ok();
+    node.coffer_with_input(&["secret", "create", "--json", "o", "-"], br#"{"k":"hush"}"#)
+        .assert_ok();
+    node.coffer_with_input(&["config", "create", "conf", "-"], b"hush").assert_ok();
     assert_eq!(console.get("reveal?kind=secret&name=db").status, 405);
     for (address, expected) in [
         ("version?kind=secret&name=db&version=1", "<code>\n&#60;b&#62;hush&#13;\n</code>"),
@@ -234,8 +235,8 @@ fn only_an_audited_post_returns_values() {
 fn refused_actions_name_the_missing_permission() {
     let [node] = serving_nodes();
     let _daemon = node.start_cluster();
-    node.secret("db", b"hush");
-    node.coffer_reading(&["config", "create", "db", "-"], b"hush").assert_ok();
+    node.create_secret("db", b"hush");
+    node.coffer_with_input(&["config", "create", "db", "-"], b"hush").assert_ok();
     let auditor = Person::new("ann").invited(&node, "--role auditor --names db");
     let console = Console::run(auditor.coffer_command("console"));
     for (action, kind, permission) in [

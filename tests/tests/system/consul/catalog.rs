@@ -51,9 +51,9 @@ fn tasks_are_listed_until_they_have_drained() {
 }
 
 fn check_rights(manager: &Node, node_id: &str) {
-    let tenant = consul_api::with_role(manager, "shop", "auditor", "shop-*");
+    let tenant = consul_api::client_with_role(manager, "shop", "auditor", "shop-*");
     assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
-    tenant.get("health/service/web").failed(403, "Permission denied");
+    tenant.get("health/service/web").assert_failed(403, "Permission denied");
     for path in ["health/state/any", &format!("catalog/node/{node_id}")] {
         assert!(!tenant.get(path).expect(200).to_string().contains("\"web\""), "{path}");
     }
@@ -64,7 +64,7 @@ fn check_rights(manager: &Node, node_id: &str) {
     let mut watcher = tenant.connect().unwrap();
     watcher.start("GET", &format!("health/service/web?index={index}"), b"");
     as_root(manager, "access revoke shop auditor web");
-    watcher.finish().unwrap().failed(403, "Permission denied");
+    watcher.finish().unwrap().assert_failed(403, "Permission denied");
 }
 
 fn check_drain(manager: &Node, admin: &Client) {

@@ -31,7 +31,7 @@ impl Shell<'_> {
 
     #[track_caller]
     fn run(&self, script: &str) -> String {
-        let Run { code, stdout, stderr } = Run::of(&mut self.command(script), b"");
+        let Run { code, stdout, stderr } = Run::execute(&mut self.command(script), b"");
         assert_eq!(code, Some(0), "{stdout}{stderr}");
         stdout
     }

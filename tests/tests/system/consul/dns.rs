@@ -27,7 +27,8 @@ impl<'a> Dig<'a> {
     /// Returns the words that `dig` prints, separated by single spaces.
     fn query(&self, args: &str) -> String {
         let line = format!("-r @{} -p {} {args}", self.server.ip(), self.server.port());
-        let run = Run::of(Command::new("dig").env("PATH", self.path).args(line.split(' ')), b"");
+        let run =
+            Run::execute(Command::new("dig").env("PATH", self.path).args(line.split(' ')), b"");
         assert_eq!(run.stderr, "");
         run.stdout.split_whitespace().collect::<Vec<_>>().join(" ")
     }
@@ -180,7 +181,7 @@ fn check_hostile_clients(node: &Node, dig: &Dig<'_>) {
     let flood = UdpSocket::bind("127.0.0.1:0").unwrap();
     std::thread::scope(|scope| {
         let other_clients = scope.spawn(|| {
-            node.secret("during-flood", b"value");
+            node.create_secret("during-flood", b"value");
             dig.expect("+tcp web.service.consul", &["ANSWER: 1,"]);
         });
         while !other_clients.is_finished() {

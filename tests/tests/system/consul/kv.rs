@@ -12,7 +12,7 @@ use crate::access::people::{as_root, words};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::end_to_end::credentials::{read_credential, request_credential};
 use crate::engine::consumers::{docker, remove};
-use crate::engine::volumes::node_beside;
+use crate::engine::volumes::node_for_engine;
 
 #[track_caller]
 fn put(client: &Client, key: &str, value: &str) -> bool {
@@ -49,7 +49,7 @@ fn consul_keys_are_configs_with_indexes() {
         let after = wait_for("the keys are served", fetch);
         assert_eq!((after.index(), &after.json), (before.index(), &before.json));
     };
-    node.coffer(&words("swarm rotate-keys")).succeeded();
+    node.coffer(&words("swarm rotate-keys")).assert_success();
     daemon.stop();
     let _daemons = [node.start(), restored.start()];
     assert_unchanged(&client);
@@ -72,7 +72,7 @@ fn writes_follow_the_index_rules(client: &Client) {
     let second = entry(client, "app/a");
     assert_eq!(second["Flags"], u64::MAX);
     assert_eq!(second["CreateIndex"], first["ModifyIndex"]);
-    client.put("kv/large", vec![0; 512_000]).failed(413, "511999");
+    client.put("kv/large", vec![0; 512_000]).assert_failed(413, "511999");
     assert!(put(client, "app/", "") && put(client, "app/b/c", "") && put(client, "apple", ""));
     assert_eq!(entry(client, "app/")["Value"], Value::Null);
 }
@@ -82,7 +82,7 @@ fn config_commands_wake_watchers(node: &Node, client: &Client) {
         let watchers = ["kv/app/cli?raw", "kv/app?keys"].map(|path| watch(client, path));
         let input = if command == "rm" { "" } else { " -" };
         let line = format!("config {command} consul/app/cli{input}");
-        node.coffer_reading(&words(&line), expected.as_bytes()).succeeded();
+        node.coffer_with_input(&words(&line), expected.as_bytes()).assert_success();
         let [value, _] = watchers.map(|(index, mut connection)| {
             let reply = connection.finish().unwrap();
             assert!(reply.index() > index, "{command}: {reply:?}");
@@ -109,28 +109,28 @@ fn consul_keys_follow_rights_and_never_reach_secrets() {
     let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
-    let id = node.secret("consul/db", b"hidden");
+    let id = node.create_secret("consul/db", b"hidden");
     for (key, status) in [("db", 404), (id.as_str(), 404), ("?recurse", 404), ("%2e%2e/db", 400)] {
         assert_eq!(admin.get(&format!("kv/{key}")).status, status, "{key}");
     }
     for flag in ["--template-driver golang", "--version-limit 2"] {
-        let run = node.coffer_reading(&words(&format!("config create {flag} consul/t -")), b"x");
+        let run = node.coffer_with_input(&words(&format!("config create {flag} consul/t -")), b"x");
         assert!(run.stderr.contains("is a Consul key"), "{run:?}");
     }
 
-    let shop = consul_api::with_role(&node, "shop", "deployer", "consul/shop/*");
+    let shop = consul_api::client_with_role(&node, "shop", "deployer", "consul/shop/*");
     assert!(put(&shop, "shop/a", "1") && put(&admin, "bank/a", "2") && put(&admin, "ads/a", "3"));
     as_root(&node, "access grant shop auditor consul/ads/*");
     assert_eq!(shop.get("kv/?keys").json, json!(["ads/a", "shop/a"]));
     assert_eq!(shop.get("kv/?recurse").json, json!([entry(&shop, "shop/a")]));
     for path in ["kv/bank/a", "kv/bank/missing", "kv/bank/?recurse", "kv/ads/a"] {
         for method in ["GET", "PUT", "DELETE"] {
-            shop.send(method, path, b"").failed(403, "Permission denied");
+            shop.send(method, path, b"").assert_failed(403, "Permission denied");
         }
     }
     let (_, mut watcher) = watch(&shop, "kv/shop/?keys");
     as_root(&node, "access revoke shop deployer consul/shop/*");
-    watcher.finish().unwrap().failed(403, "Permission denied");
+    watcher.finish().unwrap().assert_failed(403, "Permission denied");
 
     admin.delete("kv/?recurse").expect(200);
     as_root(&node, "secret inspect consul/db");
@@ -150,21 +150,22 @@ fn granted_key_is_live_and_cannot_be_deleted() {
     let id = cluster::add_worker(&worker, &node);
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/a", "") && put(&client, "app/mode", "one"));
-    node.coffer(&words("volume create shop --config consul/app/mode")).succeeded();
+    node.coffer(&words("volume create shop --config consul/app/mode")).assert_success();
     let create_command =
         format!("service create -d --name web --constraint node.id=={id} --config consul/app/mode");
     let script = "while :; do mode=$(cat /run/configs/mode) && echo \"<$mode>\"; sleep 0.1; done";
-    node.coffer(&[&words(&create_command)[..], &["--", "sh", "-c", script]].concat()).succeeded();
+    node.coffer(&[&words(&create_command)[..], &["--", "sh", "-c", script]].concat())
+        .assert_success();
     for value in ["one", "", "two"] {
         assert!(put(&client, "app/mode", value));
-        node.logs_with("web", &format!("<{value}>"));
+        node.wait_for_logs("web", &format!("<{value}>"));
         wait_until("units read the value from the volume", || {
             let read = |node| read_credential(request_credential(node, "shop.service", "mode"));
             [&node, &worker].into_iter().all(|node| read(node).as_deref() == Some(value))
         });
     }
     for path in ["kv/app/mode", "kv/app?recurse"] {
-        client.delete(path).failed(409, "shop, web");
+        client.delete(path).assert_failed(409, "shop, web");
     }
     assert_eq!(client.get("kv/?keys").json, json!(["app/a", "app/mode"]));
 }
@@ -173,11 +174,11 @@ fn granted_key_is_live_and_cannot_be_deleted() {
 #[ignore = "needs Docker: run .ci/run"]
 fn key_changes_inside_a_running_container() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine).with_address();
+    let node = node_for_engine(&engine).with_address();
     let _daemon = node.start_cluster();
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/mode", "one"));
-    node.coffer(&words("volume create shop --config consul/app/mode")).succeeded();
+    node.coffer(&words("volume create shop --config consul/app/mode")).assert_success();
     let run_command =
         "run -d --network=none --name web --volume-driver coffer -v shop:/in box:1 sleep 1000";
     docker(&engine, &words(run_command)).assert_ok();

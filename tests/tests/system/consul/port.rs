@@ -3,11 +3,13 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 
-use coffer_tests::consul_api::{self, Client, Connection, addr, client, token, with_role};
+use coffer_tests::consul_api::{
+    self, Client, Connection, addr, client, client_with_role, create_token_with_role,
+};
 use coffer_tests::stranger::raise_descriptor_limit;
 use coffer_tests::{Node, cluster, wait_for, wait_until};
 
-use crate::access::people::{as_root, refused, words};
+use crate::access::people::{as_root, assert_refused, words};
 
 const WAITERS_MAX: usize = 2_048;
 
@@ -42,9 +44,9 @@ fn consul_port_follows_its_setting() {
     let daemon = node.start_cluster();
     let update =
         |address: &str| node.coffer(&words(&format!("cluster update --consul-addr {address}")));
-    refused(update("http://0.0.0.0:8500"), "only on loopback");
+    assert_refused(update("http://0.0.0.0:8500"), "only on loopback");
     let other_program = TcpListener::bind(addr(&node)).unwrap();
-    refused(update("8500"), "cannot listen");
+    assert_refused(update("8500"), "cannot listen");
     let has_warning =
         || cluster::status(&node).unwrap().to_string().contains("cannot serve Consul's");
     wait_until("the manager warns", has_warning);
@@ -52,14 +54,14 @@ fn consul_port_follows_its_setting() {
     wait_until("the port is bound", || !has_warning());
     assert!(as_root(&node, "cluster api").contains(&format!("https://{}", addr(&node))));
 
-    let token = token(&node, "app", "reader", "consul/*");
+    let token = create_token_with_role(&node, "app", "reader", "consul/*");
     let tls = Client::consul_tls(&node).with_token(&token);
     assert_eq!(tls.get("agent/self").expect(200)["Config"]["Datacenter"], "dc1");
     // A failed move must not turn TLS off on the socket that stays open.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    refused(update(&format!("http://{}", listener.local_addr().unwrap())), "cannot listen");
+    assert_refused(update(&format!("http://{}", listener.local_addr().unwrap())), "cannot listen");
     let plain = client(&node).with_token(&token);
-    plain.get("agent/self").failed(400, "requires TLS");
+    plain.get("agent/self").assert_failed(400, "requires TLS");
 
     as_root(&node, "cluster update --consul-addr http://8500");
     let _watcher = watch(&plain);
@@ -79,7 +81,7 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
     let token = admin.token().unwrap();
     let node_addr = node.address().unwrap();
     for path in ["status/leader", "kv/a", "sys/health", "kv/a?token=wrong"] {
-        anonymous.get(path).failed(403, "ACL not found");
+        anonymous.get(path).assert_failed(403, "ACL not found");
     }
     let bearer = anonymous.with_header("Authorization", &format!("Bearer {token}"));
     assert_eq!(bearer.get("status/leader").expect(200), node_addr);
@@ -89,18 +91,18 @@ fn consul_port_needs_token_and_rejects_unsupported_features() {
     );
     admin.get("status/leader?token=wrong").expect(403);
     anonymous.with_header("X-Vault-Token", token).get("status/leader").expect(403);
-    admin.get("sys/mounts").failed(404, "does not serve");
+    admin.get("sys/mounts").assert_failed(404, "does not serve");
 
     for name in ["acquire", "release", "filter", "ns", "partition", "peer", "node-meta"] {
-        admin.put(&format!("kv/a?{name}=x"), "1").failed(400, name);
+        admin.put(&format!("kv/a?{name}=x"), "1").assert_failed(400, name);
     }
     let paths = [("session/create", "sessions"), ("txn", "txn"), ("acl/token", "ACL")];
     for (path, name) in paths {
-        admin.put(path, "{}").failed(400, name);
+        admin.put(path, "{}").assert_failed(400, name);
     }
-    admin.with_header("X-Consul-Namespace", "x").put("kv/a", "1").failed(400, "namespace");
-    admin.put("kv/a?dc=dc2", "1").failed(500, "No path to datacenter");
-    admin.get("kv/a?index=1&wait=5").failed(400, "Invalid wait time");
+    admin.with_header("X-Consul-Namespace", "x").put("kv/a", "1").assert_failed(400, "namespace");
+    admin.put("kv/a?dc=dc2", "1").assert_failed(500, "No path to datacenter");
+    admin.get("kv/a?index=1&wait=5").assert_failed(400, "Invalid wait time");
     admin.get("kv/a?index=999999&wait=10ms").expect(404);
     let audit = wait_for("the refusals are audited", || {
         Some(as_root(&node, "audit --format json")).filter(|log| log.contains("Consul API: "))
@@ -125,7 +127,7 @@ fn blocking_queries_outlive_the_leader_but_not_their_rights() {
         ("bob", "access suspend bob"),
         ("cid", "access grant cid reader consul/* --for 1s"),
     ] {
-        let mut query = watch(&with_role(follower, name, "reader", "consul/*"));
+        let mut query = watch(&client_with_role(follower, name, "reader", "consul/*"));
         as_root(follower, change);
         query.finish().unwrap().expect(403);
     }
@@ -148,7 +150,7 @@ fn blocking_queries_are_bounded_and_leave_room_for_writes() {
     let admin = consul_api::enable(&node);
     let token = admin.token().unwrap();
     let index = admin.get("kv/a").index();
-    let mut neighbor = watch(&with_role(&node, "neighbor", "reader", "consul/*"));
+    let mut neighbor = watch(&client_with_role(&node, "neighbor", "reader", "consul/*"));
     let abandoned = watch_on_socket(&node, token, index);
     abandoned.shutdown(Shutdown::Write).unwrap();
     assert_eq!(wait_for("the query ends", || status_line(&abandoned)), "");

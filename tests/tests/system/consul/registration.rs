@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread;
 
-use coffer_tests::consul_api::{self, Client, Reply, token, with_role};
+use coffer_tests::consul_api::{self, Client, Reply, client_with_role, create_token_with_role};
 use coffer_tests::hosts::Hosts;
 use coffer_tests::{Node, cluster, wait_until};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn register(client: &Client, definition: &Value) -> Reply {
 }
 
 #[track_caller]
-fn succeeded(reply: &Reply) {
+fn assert_succeeded(reply: &Reply) {
     assert_eq!((reply.status, reply.text().as_str()), (200, ""));
 }
 
@@ -34,38 +34,38 @@ fn instances_belong_to_the_identity_that_registered_them() {
     let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
-    let [shop, bank] =
-        ["shop", "bank"].map(|team| with_role(&node, team, "registrar", &format!("{team}-*")));
+    let [shop, bank] = ["shop", "bank"]
+        .map(|team| client_with_role(&node, team, "registrar", &format!("{team}-*")));
     let definition = |name: &str| json!({ "name": name, "id": "a/1", "check": { "ttl": "1h" } });
-    register(&with_role(&node, "dev", "developer", "*"), &definition("shop-db"))
-        .failed(403, "register");
-    register(&bank, &definition("shop-db")).failed(403, "may not register service/shop-db");
-    shop.put("kv/shop-db", "value").failed(403, "Permission denied");
+    register(&client_with_role(&node, "dev", "developer", "*"), &definition("shop-db"))
+        .assert_failed(403, "register");
+    register(&bank, &definition("shop-db")).assert_failed(403, "may not register service/shop-db");
+    shop.put("kv/shop-db", "value").assert_failed(403, "Permission denied");
     assert_invalid_definitions_are_refused(&shop);
 
-    succeeded(&register(&shop, &definition("shop-db")));
+    assert_succeeded(&register(&shop, &definition("shop-db")));
     let instances = admin.get("catalog/service/shop-db").expect(200);
     let deregister_path =
         format!("agent/service/deregister/a/1?node={}", instances[0]["Address"].as_str().unwrap());
     assert_eq!(bank.get("agent/services").expect(200), json!({}));
     for path in ["agent/check/pass/service:a/1", &deregister_path] {
-        bank.put(path, "").failed(404, "Unknown");
+        bank.put(path, "").assert_failed(404, "Unknown");
     }
-    succeeded(&register(&bank, &definition("bank-db")));
+    assert_succeeded(&register(&bank, &definition("bank-db")));
     let host = admin.get(&format!("catalog/node/{}", instances[0]["Node"].as_str().unwrap()));
     assert_eq!(host.expect(200)["Services"].as_object().unwrap().len(), 2);
-    bank.get("agent/service/a/1").failed(400, "one instance");
-    succeeded(&bank.put("agent/service/deregister/a/1", ""));
+    bank.get("agent/service/a/1").assert_failed(400, "one instance");
+    assert_succeeded(&bank.put("agent/service/deregister/a/1", ""));
     assert_eq!([count(&admin, "shop-db"), count(&admin, "bank-db")], [1, 0]);
-    succeeded(&admin.put(&deregister_path, ""));
+    assert_succeeded(&admin.put(&deregister_path, ""));
     assert_eq!(count(&admin, "shop-db"), 0);
 
-    succeeded(&register(&shop, &definition("shop-WEB")));
+    assert_succeeded(&register(&shop, &definition("shop-WEB")));
     as_root(&node, "service create -d --name shop-web --replicas 0 -- true");
     assert_eq!(shop.get("agent/services").expect(200), json!({}));
-    register(&shop, &definition("shop-WEB")).failed(400, "one of Coffer's services");
+    register(&shop, &definition("shop-WEB")).assert_failed(400, "one of Coffer's services");
 
-    succeeded(&register(&shop, &definition("shop-last")));
+    assert_succeeded(&register(&shop, &definition("shop-last")));
     as_root(&node, "access revoke shop registrar shop-*");
     wait_until("the instance is removed with the right", || count(&admin, "shop-last") == 0);
     wait_until("both changes are audited", || {
@@ -94,7 +94,7 @@ fn assert_invalid_definitions_are_refused(client: &Client) {
         ("Check", json!({ "TCP": "10.0.0.1:80", "Interval": "1s" }), "never a loopback"),
         ("Port", json!(65_536), "Port"),
     ] {
-        register(client, &json!({ "Name": "shop-bad", field: value })).failed(400, error);
+        register(client, &json!({ "Name": "shop-bad", field: value })).assert_failed(400, error);
     }
 }
 
@@ -105,10 +105,10 @@ fn restore_keeps_instances_and_resumes_their_checks() {
     let daemon = old.start_cluster();
     let _new_daemon = new.start();
     consul_api::enable(&old);
-    let app = with_role(&old, "app", "registrar", "*");
+    let app = client_with_role(&old, "app", "registrar", "*");
     for (name, ttl) in [("web", "1h"), ("brief", "3s")] {
         let check = json!({ "TTL": ttl, "Status": "passing" });
-        succeeded(&register(&app, &json!({ "Name": name, "Port": 80, "Check": check })));
+        assert_succeeded(&register(&app, &json!({ "Name": name, "Port": 80, "Check": check })));
     }
     let before = app.get("health/service/web?passing");
     let backup = save(&old, "backup");
@@ -132,33 +132,33 @@ fn ttl_checks_work_through_followers_and_leader_changes() {
     let leader = cluster::leader(&nodes.each_ref());
     let follower = &nodes[(leader + 1) % 3];
     consul_api::enable(follower);
-    let app = with_role(follower, "app", "registrar", "*");
+    let app = client_with_role(follower, "app", "registrar", "*");
     let mut web = json!({ "Name": "web", "Check": { "TTL": "1h" }, "Checks": null });
-    succeeded(&register(&app, &web));
+    assert_succeeded(&register(&app, &web));
     assert_eq!(status(&app, "service:web"), "critical");
     for (verb, expected) in
         [("warn", "warning"), ("update", "passing"), ("fail", "critical"), ("pass", "passing")]
     {
-        succeeded(
+        assert_succeeded(
             &app.put(&format!("agent/check/{verb}/service%3Aweb"), r#"{"Status":"passing"}"#),
         );
         assert_eq!(status(&app, "service:web"), expected);
     }
     let index = app.get("health/service/web").index();
-    succeeded(&app.put("agent/check/pass/service:web", ""));
-    succeeded(&register(&app, &web));
+    assert_succeeded(&app.put("agent/check/pass/service:web", ""));
+    assert_succeeded(&register(&app, &web));
     assert_eq!(app.get("health/service/web").index(), index, "nothing has changed");
 
     daemons.remove(leader).stop();
     cluster::wait_for_write(follower);
     web["Port"] = json!(80);
-    succeeded(&register(&app, &web));
+    assert_succeeded(&register(&app, &web));
     assert_eq!(count(&app, "web?passing"), 1);
     web["Check"]["TTL"] = json!("100ms");
-    succeeded(&register(&app, &web));
+    assert_succeeded(&register(&app, &web));
     wait_until("the TTL expires", || status(&app, "service:web") == "critical");
     web["Check"]["DeregisterCriticalServiceAfter"] = json!("100ms");
-    succeeded(&register(&app, &web));
+    assert_succeeded(&register(&app, &web));
     wait_until("the instance is removed", || count(&app, "web") == 0);
 }
 
@@ -170,16 +170,21 @@ fn probes_reach_only_the_callers_own_address() {
     let node = Node::for_test().on_host(&hosts, 0).with_environment(metrics);
     let daemon = node.start_cluster();
     as_root(&node, "cluster update --consul-addr 8500 --dns-addr 8600 --api-addr 2376");
-    let app = Client::consul_tls(&node).with_token(&token(&node, "app", "registrar", "*"));
+    let app = Client::consul_tls(&node).with_token(&create_token_with_role(
+        &node,
+        "app",
+        "registrar",
+        "*",
+    ));
     let caller_ip = hosts.outside_address();
     let node_ip = hosts.address(0);
     let probe = |name: &str, kind: &str, target: String, status: &str| {
         let check = json!({ kind: target, "Interval": "1s", "Timeout": "1s", "Status": status });
         register(&app, &json!({ "Name": name, "Address": node_ip, "Check": check }))
     };
-    probe("bad", "TCP", format!("{node_ip}:80"), "").failed(400, "own address");
+    probe("bad", "TCP", format!("{node_ip}:80"), "").assert_failed(400, "own address");
     for port in [2376, 2377, 8500, 8600, 9323] {
-        probe("bad", "TCP", format!("{caller_ip}:{port}"), "").failed(400, "Coffer uses it");
+        probe("bad", "TCP", format!("{caller_ip}:{port}"), "").assert_failed(400, "Coffer uses it");
     }
 
     let listeners = [(); 2].map(|()| TcpListener::bind((caller_ip.as_str(), 0)).unwrap());
@@ -195,12 +200,12 @@ fn probes_reach_only_the_callers_own_address() {
         ("open", "TCP", tcp.to_string(), "critical", "passing"),
     ];
     for (name, kind, target, initial, _) in rows.clone() {
-        succeeded(&probe(name, kind, target, initial));
+        assert_succeeded(&probe(name, kind, target, initial));
     }
     for (name, .., expected) in rows {
         wait_until(name, || status(&app, &format!("service:{name}")) == expected);
     }
-    app.put("agent/check/pass/service:hung", "").failed(404, "no such TTL check");
+    app.put("agent/check/pass/service:hung", "").assert_failed(404, "no such TTL check");
 
     daemon.stop();
     drop(silent_listener);

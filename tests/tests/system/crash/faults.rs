@@ -5,7 +5,7 @@ use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
 
 use coffer_storage::log::{LogError, Record};
-use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::power::CrashReplay;
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{Call, Failure, FaultyDisk};
 use rustix::io::Errno;
@@ -56,7 +56,7 @@ fn recovery_persists_data_left_by_a_failed_flush() {
     let recovered = reopened.contents.clone();
     write(&reopened.writer, vec![vote(3)]);
     drop(reopened);
-    let mut outage = Outage::of(&disk);
+    let mut outage = CrashReplay::new(&disk);
     while outage.step().is_some() {}
     let crashed_disk = FaultyDisk::from(outage.image(&[]));
     let final_log = open(&crashed_disk, &mut rng).unwrap();
@@ -168,14 +168,14 @@ fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> 
 /// Asserts that both a plain restart and a restart after power loss recover one of `states` and
 /// accept a write.
 fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRng, context: &str) {
-    let mut outage = Outage::of(disk);
+    let mut outage = CrashReplay::new(disk);
     while outage.step().is_some() {}
     let images = outage.images(rng, 1);
     let after_outage = images[rng.below(images.len())].clone();
     for image in [disk.image(), after_outage] {
         let log = open(&image.into(), rng).unwrap_or_else(|error| panic!("{context}: {error}"));
         assert!(states.contains(&log.contents), "{context}: {}", log.contents.summary());
-        write(&log.writer, vec![entry(log.contents.next(), 9000)]);
+        write(&log.writer, vec![entry(log.contents.next_index(), 9000)]);
     }
 }
 
@@ -190,7 +190,7 @@ fn log_always_has_a_spare_file_despite_random_purges() {
             let result = receiver.recv().expect("every submission is answered");
             assert!(result.is_ok(), "run {run}: {}", log.faults.recv().unwrap());
             if rng.below(6) == 0 {
-                let purge_index = index.saturating_sub(rng.number() % 12);
+                let purge_index = index.saturating_sub(rng.next_u64() % 12);
                 write(&log.writer, vec![Record::Purge(position_at(purge_index))]);
             }
         }

@@ -26,9 +26,9 @@ const LOST_AFTER: Duration = Duration::from_millis(600);
 
 /// Starts a single manager with its log on `disk`. Also returns a channel that receives a
 /// notification when the manager considers its disk lost.
-async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, Duration)>) {
-    let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
-    let ring = Keyring::first(|key| key.fill(3)).unwrap();
+async fn start_manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, Duration)>) {
+    let disk_key = Arc::new(DiskKey::generate(|bytes| bytes.fill(1)).unwrap());
+    let ring = Keyring::with_first_key(|key| key.fill(3)).unwrap();
     let healthy_disk = Arc::new(FaultyDisk::default());
     let keys = Keys::new(ring, healthy_disk.clone(), Arc::clone(&disk_key), Vec::new());
     let (sender, lost_receiver) = mpsc::channel();
@@ -53,7 +53,7 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
     let id = NodeId::from_entropy([2; 17]);
     let addr = "127.0.0.1:1".to_owned();
     consensus.bootstrap(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
-    consensus.lead().await.unwrap();
+    consensus.wait_until_leader().await.unwrap();
     (Arc::new(consensus), lost_receiver)
 }
 
@@ -66,7 +66,7 @@ fn command() -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_flush_rejects_writes_but_allows_reads() {
     let disk = FaultyDisk::default();
-    let (manager, lost_receiver) = manager(&disk).await;
+    let (manager, lost_receiver) = start_manager(&disk).await;
     manager.propose(command()).await.unwrap();
     let mut states = manager.disk().states();
     disk.hang(true);

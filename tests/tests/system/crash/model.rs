@@ -61,7 +61,7 @@ impl LogContents {
     }
 
     /// Returns the index of the next entry.
-    pub fn next(&self) -> u64 {
+    pub fn next_index(&self) -> u64 {
         let last = self.entries.last().map(|(position, _)| position.index);
         last.or(self.purged.map(|position| position.index)).map_or(0, |last| last + 1)
     }
@@ -96,8 +96,8 @@ pub fn entry(index: u64, size: usize) -> Record {
     Record::Entry(position_at(index), payload)
 }
 
-pub fn key_of(node: &str) -> LogKey {
-    let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
+pub fn node_log_key(node: &str) -> LogKey {
+    let disk_key = Arc::new(DiskKey::generate(|bytes| bytes.fill(1)).unwrap());
     LogKey { context: node.as_bytes().to_vec(), disk_key }
 }
 
@@ -115,12 +115,12 @@ pub fn open(disk: &FaultyDisk, rng: &mut SeededRng) -> Result<Log, LogError> {
 }
 
 pub fn open_as(disk: &FaultyDisk, node: &str, rng: &mut SeededRng) -> Result<Log, LogError> {
-    let mut salts = SeededRng::new(rng.number() | 1);
+    let mut salts = SeededRng::new(rng.next_u64() | 1);
     let (sender, faults) = mpsc::channel();
     let entropy = Box::new(move || salts.bytes());
     let fault = Box::new(move |fault| sender.send(fault).unwrap_or_default());
     let dir = Arc::new(disk.clone());
-    let (recovered, writer) = log::open(dir, key_of(node), OPTIONS, entropy, fault)?;
+    let (recovered, writer) = log::open(dir, node_log_key(node), OPTIONS, entropy, fault)?;
     let is_torn = recovered.torn.is_some();
     Ok(Log { contents: recovered.into(), is_torn, writer, faults })
 }
@@ -148,11 +148,11 @@ pub struct LogHistory {
 
 /// Decodes a marker in the recorded disk operations. Marker `2n` is recorded when submission `n` is
 /// sent, and marker `2n + 1` when it is acknowledged.
-pub fn submitted(mark: u64) -> Option<usize> {
+pub fn decode_submit_marker(mark: u64) -> Option<usize> {
     mark.is_multiple_of(2).then(|| usize::try_from(mark / 2).unwrap())
 }
 
-pub fn acknowledged(mark: u64) -> Option<usize> {
+pub fn decode_ack_marker(mark: u64) -> Option<usize> {
     (mark % 2 == 1).then(|| usize::try_from(mark / 2).unwrap())
 }
 
@@ -229,7 +229,7 @@ impl LogHistory {
 pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
     let mut history = LogHistory::begin(rng);
     for step in 0..steps {
-        let next = history.last().next();
+        let next = history.last().next_index();
         let term = u64::try_from(step).unwrap();
         match step % 14 {
             0 => history.write(vec![vote(term + 1)]),

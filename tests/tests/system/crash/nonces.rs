@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::power::CrashReplay;
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
@@ -13,9 +13,9 @@ const SEGMENT_HEAD: usize = 4096;
 
 /// The ciphertext seen for each combination of salt and counter.
 #[derive(Default)]
-struct Sealed(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
+struct SeenCiphertexts(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
 
-impl Sealed {
+impl SeenCiphertexts {
     /// Records the salt, counter and ciphertext of each batch that was written to a disk.
     fn record_disk(&mut self, disk: &FaultyDisk) {
         let (base, operations) = disk.recording();
@@ -31,14 +31,14 @@ impl Sealed {
             if offset == 0 && bytes.starts_with(b"COFFLOG1") {
                 salts.insert(Some(file), bytes[32..64].to_vec());
                 self.record(&bytes[32..64], 0, &bytes[..SEGMENT_HEAD]);
-                self.batch(&bytes[32..64], &bytes[SEGMENT_HEAD..]);
+                self.record_batch(&bytes[32..64], &bytes[SEGMENT_HEAD..]);
             } else if let Some(salt) = salts.get(&Some(file)) {
-                self.batch(&salt.clone(), &bytes);
+                self.record_batch(&salt.clone(), &bytes);
             }
         }
     }
 
-    fn batch(&mut self, salt: &[u8], bytes: &[u8]) {
+    fn record_batch(&mut self, salt: &[u8], bytes: &[u8]) {
         if bytes.starts_with(b"CBT1") {
             let counter = u64::from_le_bytes(bytes[8..16].try_into().unwrap());
             self.record(salt, counter, bytes);
@@ -57,18 +57,20 @@ impl Sealed {
 fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut rng = SeededRng::new(SeededRng::seed());
     let history = run_workload(&mut rng, 45);
-    let mut sealed = Sealed::default();
+    let mut sealed = SeenCiphertexts::default();
     sealed.record_disk(&history.disk);
-    let mut outage = Outage::of(&history.disk);
+    let mut outage = CrashReplay::new(&history.disk);
     let mut copies = 0;
     while outage.step().is_some() {
         let images = outage.images(&mut rng, 1);
         let image = images[rng.below(images.len())].clone();
         // Copies of the same disk continue independently, and each is restarted once more.
-        for disk in [outage.killed(), FaultyDisk::from(image.clone()), FaultyDisk::from(image)] {
+        for disk in
+            [outage.disk_after_kill(), FaultyDisk::from(image.clone()), FaultyDisk::from(image)]
+        {
             for _ in 0..2 {
                 let log = open(&disk, &mut rng).unwrap();
-                write(&log.writer, vec![entry(log.contents.next(), 1 + rng.below(5000))]);
+                write(&log.writer, vec![entry(log.contents.next_index(), 1 + rng.below(5000))]);
             }
             sealed.record_disk(&disk);
             copies += 1;
@@ -81,7 +83,7 @@ fn batch_nonces_are_unique_across_kills_and_disk_copies() {
 #[test]
 fn nonce_check_detects_reuse() {
     let result = std::panic::catch_unwind(|| {
-        let mut sealed = Sealed::default();
+        let mut sealed = SeenCiphertexts::default();
         sealed.record(&[1], 2, b"one");
         sealed.record(&[1], 2, b"one");
         sealed.record(&[1], 2, b"two");

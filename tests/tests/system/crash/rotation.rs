@@ -24,7 +24,7 @@ use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKeys};
 use coffer_storage::{identity, log};
 use coffer_tests::Scratch;
-use coffer_tests::disk::power::{CrashOutcome, Outage};
+use coffer_tests::disk::power::{CrashOutcome, CrashReplay};
 use coffer_tests::disk::{FaultyDisk, Image, Operation};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use tokio::task::JoinHandle;
@@ -53,7 +53,7 @@ impl RunningManager {
         let peer = PeerKeys::parse(disk_key.expose(), &membership.context(), &peer).unwrap();
         let files = Files { dir, disk_key, keyring, membership, credentials, peer };
         let manager = Manager::start(files, limits(scratch)).await.unwrap();
-        manager.consensus().lead().await.unwrap();
+        manager.consensus().wait_until_leader().await.unwrap();
         let manager = Arc::new(manager);
         let rotation = tokio::spawn(sync_data_keys(Arc::clone(&manager)));
         Self { rotation, manager }
@@ -61,10 +61,10 @@ impl RunningManager {
 
     /// Decrypts every secret, and compares it with the expected value for its name.
     fn read_all(&self) {
-        self.read_all_of(&self.manager.consensus().view());
+        self.read_all_from_view(&self.manager.consensus().view());
     }
 
-    fn read_all_of(&self, view: &View) {
+    fn read_all_from_view(&self, view: &View) {
         let mut count = 0;
         let is_test_secret = |name: &SecretName| name.to_string().starts_with('s');
         for object in
@@ -81,7 +81,7 @@ impl RunningManager {
 
     /// Reads the secrets repeatedly until the rotation finishes, that is, until only one data key
     /// is left and no value is encrypted with an older key.
-    pub(crate) async fn until_rotated(&self) {
+    pub(crate) async fn read_until_rotated(&self) {
         let rotation = async {
             while self.is_rotating() {
                 self.read_all();
@@ -90,7 +90,7 @@ impl RunningManager {
         };
         tokio::time::timeout(WAIT_TIMEOUT, rotation).await.expect("the rotation finishes");
         let newest = self.manager.keys().ring().newest().epoch;
-        assert_eq!(self.manager.consensus().view().state.sealed_before(newest), 0);
+        assert_eq!(self.manager.consensus().view().state.count_sealed_before(newest), 0);
         self.read_all();
     }
 
@@ -127,7 +127,7 @@ fn limits(scratch: &Scratch) -> Limits {
 }
 
 /// Creates a cluster that holds the test secrets, and returns an image of its disk.
-pub(crate) async fn cluster(scratch: &Scratch) -> Image {
+pub(crate) async fn create_cluster_image(scratch: &Scratch) -> Image {
     let options = ClusterInitOptions {
         hostname: "here".into(),
         addr: "127.0.0.1:1".into(),
@@ -173,18 +173,18 @@ fn is_flush(operation: &Operation) -> bool {
 #[ignore = "slow: run .ci/run"]
 async fn key_rotation_survives_a_crash_at_any_flush() {
     let scratch = Scratch::new();
-    let disk = FaultyDisk::from(cluster(&scratch).await);
+    let disk = FaultyDisk::from(create_cluster_image(&scratch).await);
     let running = RunningManager::start(&disk, &scratch).await;
     let before = running.manager.consensus().view();
     disk.mark(0);
     running.manager.rotate_keys(Default::default()).await.unwrap();
-    running.until_rotated().await;
+    running.read_until_rotated().await;
     disk.mark(1);
     // A view taken before the old key was destroyed must remain readable.
-    running.read_all_of(&before);
+    running.read_all_from_view(&before);
     running.stop().await;
 
-    let mut outage = Outage::of(&disk);
+    let mut outage = CrashReplay::new(&disk);
     let mut rotated = [false; 2];
     let mut is_rotating = false;
     let mut states = 0;
@@ -201,12 +201,12 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
         // Try both a kill and a power loss that drops all unflushed data.
         let image = outage.image(&vec![CrashOutcome::Lost; outage.pending().len()]);
         for (restarted_disk, was_rotated) in
-            [outage.killed(), FaultyDisk::from(image)].iter().zip(&mut rotated)
+            [outage.disk_after_kill(), FaultyDisk::from(image)].iter().zip(&mut rotated)
         {
             let running = RunningManager::start(restarted_disk, &scratch).await;
             unfinished += usize::from(running.is_rotating());
             running.read_all();
-            running.until_rotated().await;
+            running.read_until_rotated().await;
             // The key is rotated only if the request reached the log. Once it has, every later
             // crash point must also end with a rotated key.
             let is_rotated = running.manager.keys().ring().key(Epoch(1)).is_none();

@@ -5,13 +5,13 @@ use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use coffer_storage::log::Record;
-use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::power::CrashReplay;
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::model::{
-    Log, LogContents, LogHistory, acknowledged, entry, open, position_at, run_workload, submitted,
-    write,
+    Log, LogContents, LogHistory, decode_ack_marker, decode_submit_marker, entry, open,
+    position_at, run_workload, write,
 };
 
 /// The default number of steps in the workload. This is enough to run each kind of step twice.
@@ -83,7 +83,7 @@ fn check_recovery(
     if rng.below(3) > 0 {
         return Ok(());
     }
-    let records = vec![entry(log.contents.next(), 50)];
+    let records = vec![entry(log.contents.next_index(), 50)];
     let expected = states[state_index].after(&records);
     write(&log.writer, records);
     drop(log);
@@ -97,14 +97,17 @@ fn check_recovery(
 
 /// Replays the recorded disk operations. At each point where a power loss could affect the result,
 /// calls `visit` with the range of states that the log may recover to.
-fn walk(history: &LogHistory, mut visit: impl FnMut(&Outage, RangeInclusive<usize>)) {
-    let mut outage = Outage::of(&history.disk);
+fn for_each_crash_point(
+    history: &LogHistory,
+    mut visit: impl FnMut(&CrashReplay, RangeInclusive<usize>),
+) {
+    let mut outage = CrashReplay::new(&history.disk);
     let mut last_submitted = 0;
     let mut last_acked = 0;
     while let Some(operation) = outage.step() {
         if let Operation::Mark(mark) = operation {
-            last_submitted = submitted(mark).unwrap_or(last_submitted);
-            let Some(number) = acknowledged(mark) else { continue };
+            last_submitted = decode_submit_marker(mark).unwrap_or(last_submitted);
+            let Some(number) = decode_ack_marker(mark) else { continue };
             last_acked = number;
         }
         visit(&outage, last_acked..=last_submitted);
@@ -116,7 +119,7 @@ fn walk(history: &LogHistory, mut visit: impl FnMut(&Outage, RangeInclusive<usiz
 fn power_loss_at_any_point_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage");
     let history = run_workload(&mut rng, steps());
-    walk(&history, |outage, allowed| {
+    for_each_crash_point(&history, |outage, allowed| {
         for image in outage.images(&mut rng, 6) {
             let result = check_recovery(&image.into(), &history.states, allowed.clone(), &mut rng);
             sweep.record(&format!("operation {}", outage.position()), result);
@@ -126,7 +129,7 @@ fn power_loss_at_any_point_keeps_acknowledged_writes() {
 }
 
 /// Interrupts the recovery from one crash with a second crash.
-fn second_outage(
+fn crash_during_recovery(
     sweep: &mut Sweep,
     disk: &FaultyDisk,
     context: &str,
@@ -141,12 +144,12 @@ fn second_outage(
     };
     // From this point on, other nodes may have seen the recovered state, so it must not be lost.
     disk.mark(0);
-    let records = vec![entry(log.contents.next(), 5_000)];
+    let records = vec![entry(log.contents.next_index(), 5_000)];
     let later_states = [states[state_index].clone(), states[state_index].after(&records)];
     write(&log.writer, records);
     disk.mark(1);
     drop(log);
-    let mut outage = Outage::of(disk);
+    let mut outage = CrashReplay::new(disk);
     let mut is_open = false;
     let mut is_acked = false;
     while let Some(operation) = outage.step() {
@@ -172,10 +175,10 @@ fn second_outage(
 fn kill_then_power_loss_keeps_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("kill, outage");
     let history = run_workload(&mut rng, steps());
-    walk(&history, |outage, allowed| {
+    for_each_crash_point(&history, |outage, allowed| {
         let context = format!("killed at {}", outage.position());
-        let disk = outage.killed();
-        second_outage(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
+        let disk = outage.disk_after_kill();
+        crash_during_recovery(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }
@@ -185,11 +188,11 @@ fn kill_then_power_loss_keeps_acknowledged_writes() {
 fn two_power_losses_keep_acknowledged_writes() {
     let (mut sweep, mut rng) = Sweep::start("outage, outage");
     let history = run_workload(&mut rng, steps());
-    walk(&history, |outage, allowed| {
+    for_each_crash_point(&history, |outage, allowed| {
         let context = format!("outage at {}", outage.position());
         let images = outage.images(&mut rng, 1);
         let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
-        second_outage(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
+        crash_during_recovery(&mut sweep, &disk, &context, &history.states, allowed, &mut rng);
     });
     sweep.end();
 }

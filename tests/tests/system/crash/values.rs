@@ -12,7 +12,7 @@ use coffer_storage::{keyring, node};
 use coffer_tests::Scratch;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
-use crate::crash::rotation::{RunningManager, cluster};
+use crate::crash::rotation::{RunningManager, create_cluster_image};
 
 const RUNS: usize = 6;
 const VALUES: usize = 40;
@@ -70,7 +70,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces)
         .unwrap();
     record_values(&running, nonces);
     manager.rotate_keys(Default::default()).await.unwrap();
-    running.until_rotated().await;
+    running.read_until_rotated().await;
     record_values(&running, nonces);
     let view = manager.consensus().view();
     // Record the nonces of the cluster's own encrypted values. This cluster has no unlock key or
@@ -96,7 +96,7 @@ fn record_values(running: &RunningManager, nonces: &mut SeenNonces) {
 #[tokio::test(flavor = "multi_thread")]
 async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let scratch = Scratch::new();
-    let image = cluster(&scratch).await;
+    let image = create_cluster_image(&scratch).await;
     let mut nonces = SeenNonces::default();
     for name in [node::NAME, keyring::NAME] {
         nonces.record(&image.get(name).unwrap()[16..40]);

@@ -8,7 +8,7 @@ use coffer_storage::log::BATCH_ALIGN;
 use coffer_storage::{disk_key, keyring, node};
 use coffer_tests::{Daemon, Node};
 
-use crate::damage::{assert_names, cluster, stopped_cluster};
+use crate::damage::{assert_names_file_and_offset, cluster_dir, stopped_cluster};
 
 #[test]
 fn damaged_file_prevents_startup_and_is_reported() {
@@ -26,7 +26,7 @@ fn damaged_file_prevents_startup_and_is_reported() {
         ("log.mark", 20),
         ("log.mark", 100),
     ] {
-        let path = cluster(&node).join(name);
+        let path = cluster_dir(&node).join(name);
         flip_in_file(&path, offset);
         assert_start_fails(&node, name, offset);
         flip_in_file(&path, offset);
@@ -41,7 +41,7 @@ fn damaged_file_prevents_startup_and_is_reported() {
 fn torn_last_batch_is_truncated_and_reported() {
     let node = stopped_cluster();
     let name = "0000000000000003.seg";
-    let path = cluster(&node).join("log").join(name);
+    let path = cluster_dir(&node).join("log").join(name);
     let bytes = fs::read(&path).unwrap();
     // Each batch starts on a block boundary with the same magic bytes.
     let mut blocks = (0..bytes.len()).step_by(BATCH_ALIGN);
@@ -55,7 +55,7 @@ fn torn_last_batch_is_truncated_and_reported() {
         .find(|line| line.contains("it was discarded"))
         .expect("the torn batch is reported");
     assert!(warning.contains("WARN"), "{warning}");
-    assert_names(&warning.replace("offset=", "offset "), name, "the warning");
+    assert_names_file_and_offset(&warning.replace("offset=", "offset "), name, "the warning");
     daemon.stop();
 }
 
@@ -73,7 +73,7 @@ fn missing_file_prevents_startup() {
         ("audit.mark", "reading audit.mark failed"),
         ("audit/0000000000000003.seg", "log/0000000000000003.seg is missing"),
     ] {
-        let path = cluster(&node).join(name);
+        let path = cluster_dir(&node).join(name);
         let moved_path = node.scratch().path("aside");
         fs::rename(&path, &moved_path).unwrap();
         let exit = Daemon::try_start(&node, node.cofferd()).err().expect("a file is missing");
@@ -91,7 +91,7 @@ fn assert_start_fails(node: &Node, name: &str, offset: usize) {
     let exit = exit.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
     assert_eq!(exit.status.code(), Some(1), "{case}: {}", exit.log);
     let output = exit.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
-    assert_names(output, name, &case);
+    assert_names_file_and_offset(output, name, &case);
     assert!(!node.socket().exists(), "{case}: the socket should not exist");
 }
 

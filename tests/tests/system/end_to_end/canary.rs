@@ -9,7 +9,7 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     needs::fuse();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = bad ] && exit 3; \
          [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
     let create_args = ["service", "create", "-d", "--name", "web", "--replicas", "3"];
@@ -25,14 +25,14 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
             .assert_ok()
     };
 
-    node.coffer_reading(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
+    node.coffer_with_input(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
         .assert_ok();
     wait_until("the canary reads the new version", || count_reads("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
     wait_until("all tasks read the new version", || count_reads("two") == 3);
     assert_eq!(labels(), "2 current\n1 previous\n");
 
-    let run = node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
+    let run = node.coffer_with_input(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
     assert_eq!(run.code, Some(1), "{run:?}");
     assert_eq!(labels(), "3 pending\n2 current\n1 previous\n");
     for report in [&run.stderr, &node.coffer(&["secret", "inspect", "pw"]).assert_ok()] {
@@ -50,7 +50,7 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     assert_eq!(tasks.matches("non-zero exit (3)").count(), 1, "{tasks}");
 
     let args = ["secret", "rotate", "--canary", "1", "--wait", "pw", "-"];
-    assert_eq!(node.coffer_reading(&args, b"four").code, Some(0));
+    assert_eq!(node.coffer_with_input(&args, b"four").code, Some(0));
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
     assert!(holders.assert_ok().starts_with("3\n0\n"));
     assert!(!node.coffer(&["status"]).assert_ok().contains("canary"));

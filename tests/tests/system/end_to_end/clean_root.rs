@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use coffer_tests::binaries::{programs, source_tree};
 use coffer_tests::node::clean_command;
 use coffer_tests::packages::debian_root;
-use coffer_tests::processes::{first_with_argument, with_argument};
+use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
 use coffer_tests::{Run, Scratch, needs, wait_until};
 
 mod release;
@@ -113,7 +113,7 @@ impl Machine {
         let mut pack = clean_command(Path::new("sh"));
         pack.args(["-ec", script, "sh"]).args(args);
         pack.env("DPKG_DEB_COMPRESSOR_TYPE", "none").current_dir(scratch.dir());
-        let run = Run::of(&mut pack, b"");
+        let run = Run::execute(&mut pack, b"");
         assert_eq!(run.code, Some(0), "{run:?}");
 
         let log = File::create(scratch.path("log")).unwrap();
@@ -139,7 +139,7 @@ impl Machine {
     pub(crate) fn add_programs(&self, image: &Path) {
         let mut tar = clean_command(Path::new("tar"));
         tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).args(["--exclude=./etc", "."]);
-        Run::of(tar.current_dir(image), b"").assert_ok();
+        Run::execute(tar.current_dir(image), b"").assert_ok();
         self.run("tar -xf /media/image.tar -C / --skip-old-files --keep-directory-symlink");
     }
 
@@ -153,7 +153,7 @@ impl Machine {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut nsenter = clean_command(Path::new("nsenter"));
         nsenter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
-        Run::of(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
+        Run::execute(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
 
     /// Runs a shell command that must succeed, and returns its output.
@@ -243,18 +243,18 @@ fn install_upgrade_and_purge(machine: &Machine) {
     assert!(start.elapsed() < FIRST_SECRET_TIMEOUT, "{:?}", start.elapsed());
     assert!(machine.run("coffer status").ends_with("\nHealthy.\n"));
 
-    let task = first_with_argument(&marker);
+    let task = find_oldest_by_argument(&marker);
     assert!(task.is_some(), "the task should be running");
     machine.run("apt-get install -y /media/later.deb");
     // The supervisor and the task still run the old, deleted binary.
     machine.run("readlink /proc/[0-9]*/exe | grep -x /usr/bin/cofferd");
     machine.run("printf two | coffer secret rotate pw -");
     machine.wait_for_log("reads two");
-    assert_eq!(first_with_argument(&marker), task, "the task should survive the upgrade");
+    assert_eq!(find_oldest_by_argument(&marker), task, "the task should survive the upgrade");
     assert!(!machine.run("coffer service logs web").contains("failed"));
 
     machine.run("apt-get remove -y coffer");
-    assert!(with_argument(&marker).is_empty(), "removing the package should stop its tasks");
+    assert!(find_by_argument(&marker).is_empty(), "removing the package should stop its tasks");
     machine.run("apt-get install -y /media/later.deb");
     machine.wait_for_log("reads two");
 

@@ -64,7 +64,8 @@ fn create_secrets(node: &Node, round: usize, client: usize) -> Acknowledged {
     let mut acknowledged = Acknowledged::new();
     for count in 0.. {
         let name = format!("r{round}-c{client}-{count}");
-        let run = node.coffer_reading(&["secret", "create", &name, "-"], value(&name).as_bytes());
+        let run =
+            node.coffer_with_input(&["secret", "create", &name, "-"], value(&name).as_bytes());
         if run.code != Some(0) {
             assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{}", run.stderr);
             break;
@@ -93,7 +94,7 @@ fn read_back_sample(node: &Node, secrets: &Acknowledged) {
     let script = "for f in /run/secrets/r*; do echo \"${f##*/}: $(cat $f)\"; done; echo done";
     args.extend(["--", "sh", "-c", script]);
     node.coffer(&args).assert_ok();
-    let (out, _) = node.logs_with("reader", "done");
+    let (out, _) = node.wait_for_logs("reader", "done");
     for name in sample {
         let line = format!("| {name}: {}", value(name));
         assert!(out.contains(&line), "{name} is not in:\n{out}");

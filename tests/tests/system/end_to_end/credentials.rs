@@ -60,7 +60,7 @@ pub(crate) fn read_credential(mut stream: UnixStream) -> Option<String> {
 
 /// Creates a service whose task on this node is granted a secret. Returns the secret's ID.
 fn create_shop_service(node: &Node) -> String {
-    let secret = node.secret("db-password", b"one");
+    let secret = node.create_secret("db-password", b"one");
     let create_args = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
     let command = ["--secret", "db-password", "--", "sleep", "1000"];
     node.coffer(&[&create_args[..], &command].concat()).assert_ok();
@@ -76,14 +76,14 @@ fn create_shop_service(node: &Node) -> String {
 fn unit_reads_only_secrets_granted_to_its_service() {
     let node = node();
     let daemon = node.start_cluster();
-    node.secret("other", b"of nobody");
+    node.create_secret("other", b"of nobody");
     let secret = create_shop_service(&node);
     let read = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
     assert_eq!(read("shop@1.service", "db-password").as_deref(), Some("one"));
     for (unit, id) in [("shop.service", "other"), ("web.service", "db-password"), ("", "")] {
         assert_eq!(read(unit, id), None, "{unit} {id}");
     }
-    node.coffer_reading(&["secret", "rotate", "db-password", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "db-password", "-"], b"two").assert_ok();
     wait_until("the next start reads the new version", || {
         read("shop.service", "db-password").as_deref() == Some("two")
     });
@@ -103,14 +103,14 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
     let [manager, node] = cluster::nodes::<2>();
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
-    manager.secret("db-password", b"initial");
-    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
+    manager.create_secret("db-password", b"initial");
+    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_success();
     let read = || read_credential(request_credential(&node, "shop.service", "db-password"));
     wait_until("the unit reads the secret", || read().as_deref() == Some("initial"));
     for change in ["promote", "demote"] {
         manager.coffer(&["node", change, &id]).assert_ok();
         manager
-            .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
+            .coffer_with_input(&["secret", "rotate", "db-password", "-"], change.as_bytes())
             .assert_ok();
         wait_until("the unit reads the new version", || {
             read().expect("no start fails during the role change") == change
@@ -123,7 +123,7 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
 fn node_without_volume_plugin_is_reported_with_a_hint() {
     let node = node();
     let daemon = node.start_cluster();
-    node.secret("db-password", b"one");
+    node.create_secret("db-password", b"one");
     let shows_hint = |args: &[&str]| {
         let run = node.coffer(args);
         assert_eq!(run.code, Some(0), "{run:?}");
@@ -150,7 +150,7 @@ fn only_root_can_read_credentials() {
     let socket = credentials(&node);
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o666)).unwrap();
-    let operator = Operator::of(&node);
+    let operator = Operator::new(&node);
     assert_eq!(
         operator.run_as(|node| read_credential(request_credential(
             node,

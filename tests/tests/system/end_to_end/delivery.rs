@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use coffer_tests::processes::first_with_argument;
+use coffer_tests::processes::find_oldest_by_argument;
 use coffer_tests::{Node, needs, wait_for, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
@@ -24,9 +24,12 @@ fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
     let marker = format!("{name}-of-{}", node.scratch().name());
     let script = format!("{READER} # {marker}");
     let create_args = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
-    node.coffer_reading(&[&create_args[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"")
-        .assert_ok();
-    wait_for("the task", || first_with_argument(&marker)).pid
+    node.coffer_with_input(
+        &[&create_args[..], &[isolation, "--", "sh", "-c", &script]].concat(),
+        b"",
+    )
+    .assert_ok();
+    wait_for("the task", || find_oldest_by_argument(&marker)).pid
 }
 
 // Covers cases 62, D45 in docs/attacks.md.
@@ -35,20 +38,20 @@ fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
 fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     let node = node();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let read_from_host = |pid: u32| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).ok();
     for (isolation, expected) in
         [("strict", None), ("shared", None), ("memory", Some(b"one".to_vec()))]
     {
         let pid = start_reader(&node, isolation, isolation);
-        node.logs_with(isolation, "reads one");
+        node.wait_for_logs(isolation, "reads one");
         assert_eq!(read_from_host(pid), expected, "{isolation}");
         let names = fs::read_dir(format!("/proc/{pid}/root/run/secrets")).map(Iterator::count);
         assert_eq!(names.is_ok(), isolation == "memory", "{isolation}");
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for isolation in ["strict", "shared", "memory"] {
-        let (output, _) = node.logs_with(isolation, "reads two");
+        let (output, _) = node.wait_for_logs(isolation, "reads two");
         assert!(!output.contains("failed"), "{isolation}: {output}");
     }
     let versions = || node.coffer(&["secret", "versions", "pw"]).assert_ok();
@@ -69,9 +72,9 @@ fn allowed_and_denied_opens_are_audited() {
     let daemon = node.start_cluster();
     let verify = || node.coffer(&["audit", "verify", "--opens"]).assert_ok();
     assert!(verify().ends_with(" opens: 0 records, chain intact\n"));
-    let secret = node.secret("pw", b"one");
+    let secret = node.create_secret("pw", b"one");
     let pid = start_reader(&node, "web", "shared");
-    node.logs_with("web", "reads one");
+    node.wait_for_logs("web", "reads one");
     assert!(fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_err());
     let records = || -> Vec<Value> {
         let output = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
@@ -83,7 +86,7 @@ fn allowed_and_denied_opens_are_audited() {
     let record = wait_for_record("OK");
     assert_eq!((record["Object"].as_str(), record["Version"].as_u64()), (Some(&*secret), Some(1)));
     assert!(record["Program"].as_str().unwrap().contains("cat"), "{record}");
-    let service = node.coffer(&["service", "inspect", "-f", "{{.ID}}", "web"]).word();
+    let service = node.coffer(&["service", "inspect", "-f", "{{.ID}}", "web"]).assert_ok_trimmed();
     assert_eq!(record["Service"].as_str(), Some(&*service));
     assert_eq!(wait_for_record("PermissionDenied")["UID"], 0);
     let verdict = verify();
@@ -107,13 +110,13 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
         let create_args = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
         let args =
             [&create_args[..], &health_flags, &[health_cmd, "--", "sh", "-c", command]].concat();
-        node.coffer_reading(&args, b"").assert_ok();
+        node.coffer_with_input(&args, b"").assert_ok();
     };
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");
     create("never", "false", "sleep 1000");
     create("once", "test ! -e /tmp/ill", "sleep 1; touch /tmp/ill; sleep 1000");
     wait_until("the task is healthy", || states("late").contains("Running"));
-    node.logs_with("late", "soon");
+    node.wait_for_logs("late", "soon");
     for name in ["never", "once"] {
         wait_until("the unhealthy task is replaced", || {
             let listing = states(name);
@@ -135,7 +138,7 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
 fn task_without_free_descriptors_is_rejected_cleanly() {
     let node = node();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let pid = Pid::from_raw(daemon.pid().try_into().unwrap());
     let descriptors = || -> BTreeSet<u64> {
         let entries = fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap();
@@ -174,7 +177,7 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
         is_refused
     });
     assert!(is_refused, "no descriptor limit caused a rejection");
-    node.logs_with("web", "reads one");
+    node.wait_for_logs("web", "reads one");
     node.coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("nothing is left open", || descriptors().len() <= before.len() + 2);
     daemon.stop();
@@ -186,7 +189,7 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
 fn nested_secrets_rotate_atomically_in_every_mode() {
     let node = node();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let script = "echo variable $PW; while :; do now=$(cd -P /run/secrets/..data && cat pw tls/a/key); \
         [ \"$now\" = \"$old\" ] || echo reads $now $(find /run/secrets/tls/ -type f); old=$now; sleep 0.05; done";
     let create = |name: &str, flags: &str| {
@@ -198,13 +201,13 @@ fn nested_secrets_rotate_atomically_in_every_mode() {
         create(mode, &format!("--isolation {mode} --secret source=pw,target=tls/a/key"));
     }
     create("variable", "--secret source=pw,target=/run/secrets/tls/a/key,env=PW");
-    node.logs_with("variable", "variable one");
+    node.wait_for_logs("variable", "variable one");
     for mode in modes {
-        node.logs_with(mode, "reads oneone /run/secrets/tls/a/key");
+        node.wait_for_logs(mode, "reads oneone /run/secrets/tls/a/key");
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for mode in modes {
-        let (output, errors) = node.logs_with(mode, "reads twotwo /run/secrets/tls/a/key");
+        let (output, errors) = node.wait_for_logs(mode, "reads twotwo /run/secrets/tls/a/key");
         assert!(
             output.matches("reads").count() == 2 && errors.is_empty(),
             "{mode}: {output}{errors}"

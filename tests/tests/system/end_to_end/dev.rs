@@ -16,7 +16,7 @@ const UNPRIVILEGED_UID: u32 = 61_237;
 fn dev_runs_the_demo_and_cleans_up() {
     needs::daemon();
     run_demo(&Scratch::new(), &mut clean_command(&binaries::coffer()), |dev| {
-        Run::of(dev.arg("--exit"), b"").assert_ok()
+        Run::execute(dev.arg("--exit"), b"").assert_ok()
     });
 }
 
@@ -29,7 +29,7 @@ fn dev_works_for_an_unprivileged_user() {
     };
     needs::user_namespaces(drop_privileges);
     let scratch = Scratch::new();
-    let (coffer, _) = binaries::installed(&scratch);
+    let (coffer, _) = binaries::install_binaries(&scratch);
     let mut command = clean_command(&coffer);
     drop_privileges(&mut command);
     run_demo(&scratch, &mut command, run_until_link);
@@ -44,7 +44,7 @@ fn run_until_link(dev: &mut Command) -> String {
     while !output.contains("http://127.0.0.1:") && reader.read_line(&mut output).unwrap() > 0 {}
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     reader.read_to_string(&mut output).unwrap();
-    Run::of_child(child).assert_ok();
+    Run::wait_for_child(child).assert_ok();
     assert!(output.contains("http://127.0.0.1:"), "{output}");
     output
 }
@@ -70,7 +70,7 @@ fn run_demo(scratch: &Scratch, coffer: &mut Command, run: fn(&mut Command) -> St
     assert!(output.ends_with("Stopped. The temporary cluster has been removed.\n"), "{output}");
     let leftovers: Vec<_> = std::fs::read_dir(&runtime_dir).unwrap().collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
-    let running = processes::with_argument(scratch.name());
+    let running = processes::find_by_argument(scratch.name());
     assert!(running.is_empty(), "processes {running:?} still run");
     coffer_tests::wait_until_none("new mounts", || {
         processes::mounts().difference(&before).cloned().collect()

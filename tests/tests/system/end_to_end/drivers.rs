@@ -81,11 +81,11 @@ fn plugin_provides_and_refreshes_secret_values() {
     let listing = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).assert_ok();
     assert_eq!(listing, "pw safe\n");
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
-    node.service("web", &["pw"], script);
-    node.logs_with("web", "reads one");
+    node.create_service("web", &["pw"], script);
+    node.wait_for_logs("web", "reads one");
     // The new value is fetched automatically, and creates only one version.
     plugin.set_response(json!({"Value": "dHdv"}));
-    node.logs_with("web", "reads two");
+    node.wait_for_logs("web", "reads two");
     let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).assert_ok();
     let request_count = || plugin.requests.lock().unwrap().len();
     let before = request_count();
@@ -100,7 +100,7 @@ fn plugin_provides_and_refreshes_secret_values() {
     assert!(create("nosuch", "none").stderr.contains("plugin \"nosuch\" not found"));
     plugin.set_response(json!({"Value": "dGhyZWU="}));
     node.coffer(&["secret", "rotate", "--fetch", "pw"]).assert_ok();
-    node.logs_with("web", "reads three");
+    node.wait_for_logs("web", "reads three");
     // Plugin values are validated like user input, because a broken template would keep every task
     // from starting.
     plugin.set_response(json!({"Value": "b25l"}));

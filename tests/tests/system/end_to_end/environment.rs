@@ -12,7 +12,7 @@ const PRINT_DIGEST: &str = "printf %s \"$DB\" | sha256sum";
 
 /// Returns the digest that the script prints for a value.
 fn digest(value: &str) -> String {
-    Run::of(&mut Command::new("sha256sum"), value.as_bytes()).word()
+    Run::execute(&mut Command::new("sha256sum"), value.as_bytes()).assert_ok_trimmed()
 }
 
 /// Searches for a value in the environment and arguments of the daemon and all its descendants.
@@ -23,7 +23,7 @@ fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
         String::from_utf8_lossy(&text).contains(value)
     };
     let daemon_exe = program(daemon.pid()).expect("the daemon is running");
-    let pids: Vec<u32> = daemon.family().iter().map(|process| process.pid).collect();
+    let pids: Vec<u32> = daemon.process_tree().iter().map(|process| process.pid).collect();
     let leaking: Vec<_> = pids.iter().filter(|pid| contains_value(**pid, "cmdline")).collect();
     assert!(leaking.is_empty(), "the value is in the arguments of {leaking:?}");
     let (coffer_pids, commands): (Vec<u32>, Vec<u32>) =
@@ -48,12 +48,12 @@ fn environment_secret_is_delivered_and_rotated() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     // The value ends in a newline, as from `echo`. The newline is not part of the password.
-    let run = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
+    let run = node.coffer_with_input(&["secret", "create", "pw", "-"], b"correct horse\n");
     assert_eq!(run.code, Some(0), "{run:?}");
     let create_args = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
     let script = format!("{PRINT_DIGEST}; exec sleep 1000");
     node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
-    node.logs_with("web", &digest("correct horse"));
+    node.wait_for_logs("web", &digest("correct horse"));
     assert_only_in_command_environment(&daemon, "correct horse");
     let output = node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
     assert!(output.contains("Secrets       pw (env DB)\n"), "{output}");
@@ -61,8 +61,8 @@ fn environment_secret_is_delivered_and_rotated() {
     let json: Value = serde_json::from_str(&output).unwrap();
     let secret = json.pointer("/0/Spec/TaskTemplate/ContainerSpec/Secrets/0/SecretEnv");
     assert_eq!(secret.and_then(Value::as_str), Some("DB"));
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"battery staple").assert_ok();
-    node.logs_with("web", &digest("battery staple"));
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"battery staple").assert_ok();
+    node.wait_for_logs("web", &digest("battery staple"));
     daemon.stop();
 }
 
@@ -70,8 +70,8 @@ fn environment_secret_is_delivered_and_rotated() {
 fn unusable_environment_secret_is_rejected_with_a_reason() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"correct horse");
-    node.secret("key", b"a\0b");
+    node.create_secret("pw", b"correct horse");
+    node.create_secret("key", b"a\0b");
     for (extra_args, expected) in [
         (
             &["nginx:1.27"][..],
@@ -88,11 +88,11 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
     ] {
         let create_args =
             ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
-        node.coffer(&[&create_args[..], extra_args].concat()).refused_by_daemon(expected);
+        node.coffer(&[&create_args[..], extra_args].concat()).assert_refused_by_daemon(expected);
     }
     let run =
         |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", PRINT_DIGEST]);
-    assert_eq!(run("source=pw,env=DB").word(), digest("correct horse"));
+    assert_eq!(run("source=pw,env=DB").assert_ok_trimmed(), digest("correct horse"));
     let refused = run("source=key,env=DB");
     let reason = "secret key cannot be an environment variable: it contains a NUL byte";
     assert!(refused.code == Some(125) && refused.stderr.contains(reason), "{refused:?}");

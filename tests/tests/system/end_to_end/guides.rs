@@ -16,7 +16,7 @@ use coffer_tests::{Run, Scratch, binaries, needs, programs, wait_until};
 
 mod steps;
 
-use steps::{GuideStep, Script, read};
+use steps::{GuideStep, Script, parse_guide};
 
 /// The maximum number of skipped code blocks across all guides. Raise it only for a good reason.
 const NOT_RUN_MAX: usize = 10;
@@ -51,10 +51,10 @@ enum GuideKind {
 }
 
 impl GuideKind {
-    fn of(text: &str) -> Self {
+    fn from_text(text: &str) -> Self {
         if text.contains(CONTAINERS) {
             Self::Containers
-        } else if read(text).iter().any(|step| matches!(step, GuideStep::Needs(_))) {
+        } else if parse_guide(text).iter().any(|step| matches!(step, GuideStep::Needs(_))) {
             Self::Clients
         } else {
             Self::Plain
@@ -138,11 +138,11 @@ impl GuideRunner {
     }
 
     /// Returns whether `coffer status` reports healthy, for each host that is in a cluster.
-    fn healths(&self) -> Vec<bool> {
+    fn health_statuses(&self) -> Vec<bool> {
         let check_health = |shell: &Child| {
             let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
             let mut coffer = clean_command(&binaries::coffer());
-            let run = Run::of(coffer.arg("-H").arg(socket).arg("status"), b"");
+            let run = Run::execute(coffer.arg("-H").arg(socket).arg("status"), b"");
             matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("\nHealthy."))
         };
         self.shells.iter().filter_map(check_health).collect()
@@ -151,7 +151,7 @@ impl GuideRunner {
     /// Waits until all hosts are healthy or, if `is_healthy` is false, until at least one is not.
     fn wait_for_health(&self, line: usize, is_healthy: bool) {
         wait_until(&format!("{}:{line}: healthy: {is_healthy}", self.name), || {
-            let healths = self.healths();
+            let healths = self.health_statuses();
             !healths.is_empty() && healths.iter().all(|healthy| *healthy) == is_healthy
         });
     }
@@ -187,7 +187,9 @@ impl Drop for GuideRunner {
             let pids = format!("ip netns pids {}", self.hosts.host(index));
             let kill = format!("{pids} | xargs -r kill -9; {pids}");
             let is_empty = || {
-                Run::of(clean_command(Path::new("sh")).args(["-c", &kill]), b"").stdout.is_empty()
+                Run::execute(clean_command(Path::new("sh")).args(["-c", &kill]), b"")
+                    .stdout
+                    .is_empty()
             };
             let mut attempts = 0..500;
             while attempts.next().is_some() && !is_empty() {
@@ -202,10 +204,10 @@ impl Drop for GuideRunner {
 
 /// Runs all guides of one kind. They run in parallel because they mostly wait.
 fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
-    let is_kind = |(_, text): &(String, String)| GuideKind::of(text) == kind;
+    let is_kind = |(_, text): &(String, String)| GuideKind::from_text(text) == kind;
     let mut runners = Vec::new();
     for (name, text) in guides().into_iter().filter(is_kind) {
-        let steps = read(&text);
+        let steps = parse_guide(&text);
         let Some(count) =
             steps.iter().filter_map(GuideStep::script).map(|script| script.host).max()
         else {
@@ -257,7 +259,7 @@ fn container_guides_work_as_written() {
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
-        Run::of(docker.args(args), b"").word()
+        Run::execute(docker.args(args), b"").assert_ok_trimmed()
     };
     let container = docker(&["create", image, "sh", "-c", CONTAINER]);
     let texts: Vec<String> = guides().into_iter().map(|(_, text)| text).collect();
@@ -274,12 +276,12 @@ fn container_guides_work_as_written() {
 fn few_guide_blocks_are_skipped() {
     let mut skipped = Vec::new();
     for (name, text) in guides() {
-        for step in read(&text) {
+        for step in parse_guide(&text) {
             let GuideStep::NotRun { line, reason } = step else { continue };
             for test in reason.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
                 let mut grep = clean_command(Path::new("grep"));
                 grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);
-                let run = Run::of(grep.current_dir(binaries::source_tree()), b"");
+                let run = Run::execute(grep.current_dir(binaries::source_tree()), b"");
                 assert_eq!(run.code, Some(0), "{name}:{line} names {test}, which does not exist");
             }
             skipped.push(format!("{name}:{line}: {reason}"));
@@ -312,7 +314,8 @@ fn commands_named_in_guides_exist() {
             let words = words.map(|word| word.trim_matches('\''));
             let words: Vec<&str> = words.filter(|word| word.is_ascii()).collect();
             let command = words.iter().take_while(|word| !word.starts_with('-'));
-            let help = Run::of(clean_command(&binaries::coffer()).args(command).arg("--help"), b"");
+            let help =
+                Run::execute(clean_command(&binaries::coffer()).args(command).arg("--help"), b"");
             let mut flags = words.iter().filter(|word| word.starts_with("--"));
             let is_known = |flag: &&str| help.stdout.contains(flag.split('=').next().unwrap());
             if help.code != Some(0) || !flags.all(is_known) {

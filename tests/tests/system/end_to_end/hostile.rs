@@ -51,7 +51,7 @@ fn start_once(node: &Node, name: &str, flags: &str, command: &[&str]) {
     node.coffer(&[&line.split_whitespace().collect::<Vec<_>>(), command].concat()).assert_ok();
 }
 
-fn error_of(node: &Node, service: &str) -> String {
+fn wait_for_task_error(node: &Node, service: &str) -> String {
     wait_for("the task fails", || {
         let error = node
             .coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service])
@@ -131,14 +131,14 @@ fn task_is_blocked_from_node_port_but_not_others() {
 fn fork_bomb_and_memory_hog_are_contained() {
     let node = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]);
     let daemon = start_without_warning(&node, "tasks are not limited");
-    node.secret("pw", b"before");
+    node.create_secret("pw", b"before");
     let reader = ["sh", "-c", "while sleep 0.2; do cat /run/secrets/pw; echo; done"];
     start_once(&node, "neighbour", "--secret pw", &reader);
-    node.logs_with("neighbour", "before");
+    node.wait_for_logs("neighbour", "before");
 
     let bomb = "import os\nwhile True:\n try: os.fork()\n except OSError: os.write(1, b'full\\n'); os.execlp('sleep', 'sleep', '1000')";
     start_once(&node, "bomb", "--limit-pids 20", &["python3", "-c", bomb]);
-    node.logs_with("bomb", "full");
+    node.wait_for_logs("bomb", "full");
     let hog = |mib| format!("all = [b'x' * (1 << 20) for _ in range({mib})]");
     for (name, flags, mib, limit) in [
         ("bounded", "--limit-memory 32m", 100, "its --limit-memory"),
@@ -146,12 +146,12 @@ fn fork_bomb_and_memory_hog_are_contained() {
         ("unbounded", "", 1_000, "--tasks-memory"),
     ] {
         start_once(&node, name, flags, &["python3", "-c", &hog(mib)]);
-        let error = error_of(&node, name);
+        let error = wait_for_task_error(&node, name);
         assert!(error.contains("out of memory") && error.contains(limit), "{name}: {error}");
     }
 
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"after").assert_ok();
-    node.logs_with("neighbour", "after");
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"after").assert_ok();
+    node.wait_for_logs("neighbour", "after");
     daemon.stop();
 }
 
@@ -164,13 +164,13 @@ fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
         [("usual", "", "threads: 4096"), ("few", "--limit-pids 7", "threads: 7")]
     {
         start_once(&node, name, flags, &["python3", "-c", THREADS]);
-        assert!(node.logs_with(name, "threads:").0.contains(expected), "{name}");
+        assert!(node.wait_for_logs(name, "threads:").0.contains(expected), "{name}");
     }
     // Check only a lower bound on the elapsed time, which also holds on a busy machine.
     let script = "import time\nbegan, end = time.time(), time.process_time() + 0.3\n\
                  while time.process_time() < end: pass\nprint('is slowed:', time.time() - began > 0.8)";
     start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", script]);
-    assert!(node.logs_with("slow", "is slowed:").0.contains("True"));
+    assert!(node.wait_for_logs("slow", "is slowed:").0.contains("True"));
     let limits = node.coffer(&["service", "inspect", "slow"]).assert_ok();
     assert!(limits.contains("\"NanoCPUs\": 250000000"), "{limits}");
     let limits = node.coffer(&["service", "inspect", "--pretty", "slow"]).assert_ok();
@@ -196,7 +196,10 @@ fn oom_protection_covers_the_daemon_but_not_tasks() {
     let daemon = start_without_warning(&node, "may kill cofferd");
     let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
     assert!(score.starts_with('-'), "{score}");
-    assert_eq!(node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).word(), "0");
+    assert_eq!(
+        node.coffer(&["run", "--", "cat", "/proc/self/oom_score_adj"]).assert_ok_trimmed(),
+        "0"
+    );
 }
 
 #[test]
@@ -214,13 +217,13 @@ fn task_holding_its_pipe_lock_does_not_block_daemon() {
     let threads = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     wait_until("all tasks hold their locks", || {
         daemon
-            .family()
+            .process_tree()
             .iter()
             .filter(|process| is_python(process.pid) && threads(process.pid) == 3)
             .count()
             == 4
     });
-    node.secret("pw", b"the daemon answers");
+    node.create_secret("pw", b"the daemon answers");
     node.coffer(&["service", "rm", "holder"]).assert_ok();
     daemon.stop();
 }

@@ -35,7 +35,7 @@ impl<'a> OpenBao<'a> {
     fn run(&self, args: &[&str]) -> Run {
         let mut command = command_on(&self.host, &self.program);
         command.args(args).env("BAO_ADDR", "https://127.0.0.1:8200");
-        Run::of(command.env("BAO_CACERT", self.ca()).env("BAO_TOKEN", "root"), b"")
+        Run::execute(command.env("BAO_CACERT", self.ca()).env("BAO_TOKEN", "root"), b"")
     }
 }
 
@@ -71,7 +71,7 @@ fn import_from_openbao_works_and_verifies_tls() {
         let mut command = command_on(&bao.host, &binaries::coffer());
         command.arg("-H").arg(format!("unix://{}", node.socket().display()));
         command.args(["import", "vault", "--format", "{{.Source}}: {{.Result}}"]).args(args);
-        Run::of(command.env("VAULT_TOKEN", "root"), b"")
+        Run::execute(command.env("VAULT_TOKEN", "root"), b"")
     };
     // Without `--ca`, the server's certificate is not trusted.
     let untrusted = import(&["/"]);

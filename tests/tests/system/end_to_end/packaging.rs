@@ -15,7 +15,7 @@ fn make(target: &str, root: &Path) -> String {
     let mut make = clean_command(Path::new("make"));
     make.arg(target).arg(format!("DESTDIR={}", root.display()));
     make.arg(format!("PROGRAMS={}", programs().display()));
-    Run::of(make.current_dir(source_tree()), b"").assert_ok()
+    Run::execute(make.current_dir(source_tree()), b"").assert_ok()
 }
 
 /// Returns the relative paths of all files under a directory.
@@ -99,43 +99,43 @@ fn tasks_work_with_the_systemd_units_capabilities() {
     command.arg(supervisor.get_program()).args(supervisor.get_args());
     let daemon = Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let create_args =
         ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
     let script = "cat /run/secrets/pw; echo; exec sleep 1000";
     node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
-    node.logs_with("web", "value");
+    node.wait_for_logs("web", "value");
     daemon.stop();
     node.assert_nothing_runs();
 }
 
 /// Installs a script through a separate process. See `binaries::installed` for the reason.
 #[track_caller]
-fn program(scratch: &Scratch, path: &str, script: &str) {
+fn install_script(scratch: &Scratch, path: &str, script: &str) {
     let draft = scratch.file("draft", format!("#!/bin/sh\n{script}\n").as_bytes());
     let mut install = Command::new("install");
     install.args(["-D", "-m", "755"]).arg(draft).arg(scratch.path(path));
-    Run::of(&mut install, b"").assert_ok();
+    Run::execute(&mut install, b"").assert_ok();
 }
 
 /// Builds a package of small wrapper scripts, because the real binaries are slow to pack.
 #[track_caller]
-fn package(scratch: &Scratch) -> String {
+fn build_package(scratch: &Scratch) -> String {
     for name in ["coffer", "cofferd"] {
         let script = format!("exec {} \"$@\"", programs().join(name).display());
-        program(scratch, &format!("programs/{name}"), &script);
+        install_script(scratch, &format!("programs/{name}"), &script);
     }
     let mut pack = clean_command(&source_tree().join("packaging/deb"));
     pack.arg("all").arg(scratch.dir());
     pack.arg(format!("PROGRAMS={}", scratch.path("programs").display()));
-    let run = Run::of(&mut pack, b"");
+    let run = Run::execute(&mut pack, b"");
     assert_eq!(run.code, Some(0), "{run:?}");
     let name = format!("coffer_{}_all.deb", env!("CARGO_PKG_VERSION"));
     scratch.path(&name).display().to_string()
 }
 
 /// Creates a directory that dpkg accepts as the root of a systemd host.
-fn host(scratch: &Scratch) -> PathBuf {
+fn create_fake_root(scratch: &Scratch) -> PathBuf {
     let root = scratch.path("root");
     for directory in ["etc", "run/systemd/system", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
         fs::create_dir_all(root.join(directory)).unwrap();
@@ -145,7 +145,7 @@ fn host(scratch: &Scratch) -> PathBuf {
     }
     let calls = scratch.path("calls").display().to_string();
     let script = format!("case \"$*\" in *is-enabled*) echo enabled;; esac; echo \"$*\" >>{calls}");
-    program(scratch, "systemd/systemctl", &script);
+    install_script(scratch, "systemd/systemctl", &script);
     root
 }
 
@@ -160,7 +160,7 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
     dpkg.envs(environment.iter().copied());
     dpkg.arg(format!("--root={}", scratch.path("root").display())).arg("--log=/dev/null");
     dpkg.args(["--force-script-chrootless", "--force-depends", "--force-unsafe-io"]).args(args);
-    let run = Run::of(&mut dpkg, b"");
+    let run = Run::execute(&mut dpkg, b"");
     assert_eq!(run.code, Some(0), "{run:?}");
     let calls = fs::read_to_string(scratch.path("calls")).unwrap();
     let verb_of = |line: &str| {
@@ -178,9 +178,10 @@ fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     needs::root();
     needs::programs(&["dpkg-deb", "deb-systemd-helper", "make"]);
     let scratch = Scratch::new();
-    let root = host(&scratch);
-    let package = package(&scratch);
-    let files = Run::of(Command::new("dpkg-deb").args(["--contents", &package]), b"").assert_ok();
+    let root = create_fake_root(&scratch);
+    let package = build_package(&scratch);
+    let files =
+        Run::execute(Command::new("dpkg-deb").args(["--contents", &package]), b"").assert_ok();
     assert!(files.contains("usr/share/doc/coffer/changelog.gz"), "{files}");
     let install = || dpkg(&scratch, &["--install", &package], &[]).1;
     let has_group = || fs::read_to_string(root.join("etc/group")).unwrap().contains("coffer:");

@@ -61,8 +61,8 @@ fn rollback_during_a_canary_restores_the_working_password() {
 
     let daemon = start_with_mount(&node, root);
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("db", b"one");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
+    node.create_secret("db", b"one");
+    node.coffer_with_input(&["secret", "rotate", "db", "-"], b"two").assert_ok();
     let create_args =
         ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
     let rest = ["--update-monitor", "1h", "--", "sh", "-c", CLIENT, MOUNT_POINT, &address];
@@ -72,7 +72,7 @@ fn rollback_during_a_canary_restores_the_working_password() {
     wait_until("all tasks log in", || count("accepted two") == 3);
 
     let canary_args = ["secret", "rotate", "--canary", "1", "--detach", "db", "-"];
-    node.coffer_reading(&canary_args, b"three").assert_ok();
+    node.coffer_with_input(&canary_args, b"three").assert_ok();
     wait_until("the canary is refused", || count("refused three") == 1);
     let rollback = || node.coffer(&["secret", "rollback", "db"]);
     assert_eq!(rollback().assert_ok(), "db: v3 -> v2 (canary aborted)\n");

@@ -12,13 +12,13 @@ fn reads_are_summarized_by_reader_and_version() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     for _ in 0..120 {
         node.coffer(&["secret", "read", "pw"]).assert_ok();
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let mut sudo_read = node.coffer_command(&["secret", "read", "pw"]);
-    Run::of(sudo_read.env("SUDO_UID", "65534"), b"").assert_ok();
+    Run::execute(sudo_read.env("SUDO_UID", "65534"), b"").assert_ok();
     wait_until("all reads are counted", || {
         let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
         lines.contains("read 1 120\n") && lines.contains("read 2 1\n")

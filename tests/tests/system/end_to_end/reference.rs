@@ -18,7 +18,7 @@ work with every `coffer` command, and are listed only once.
 /// Appends the section of a command, and then those of its subcommands.
 fn add_sections(words: &[&str], sections: &mut Vec<String>) {
     let mut command = Command::new(binaries::programs().join(words[0]));
-    let help = Run::of(command.env_clear().args(&words[1..]).arg("--help"), b"").assert_ok();
+    let help = Run::execute(command.env_clear().args(&words[1..]).arg("--help"), b"").assert_ok();
     let text = if words.len() == 1 { help.clone() } else { without_global_options(&help) };
     let text = text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
     let heading = if words.len() > 2 { "###" } else { "##" };

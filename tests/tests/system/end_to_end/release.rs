@@ -15,7 +15,7 @@ fn release_files_are_complete_signed_and_installable() {
     let scratch = Scratch::new();
     let mut bash = clean_command(Path::new("bash"));
     bash.arg(source_tree().join("tests/tests/system/end_to_end/release/check"));
-    let run = Run::of(bash.arg(source_tree()).arg(tools).current_dir(scratch.dir()), b"");
+    let run = Run::execute(bash.arg(source_tree()).arg(tools).current_dir(scratch.dir()), b"");
     assert_eq!(run.code, Some(0), "{}{}", run.stdout, run.stderr);
 }
 
@@ -26,5 +26,5 @@ fn workflows_pass_actionlint() {
     let mut lint = clean_command(&tools.join("bin/actionlint"));
     let workflows = std::fs::read_dir(source_tree().join(".github/workflows")).unwrap();
     lint.args(workflows.map(|entry| entry.unwrap().path()));
-    Run::of(lint.current_dir(source_tree()), b"").succeeded();
+    Run::execute(lint.current_dir(source_tree()), b"").assert_success();
 }

@@ -8,13 +8,13 @@ use coffer_tests::node::clean_command;
 use coffer_tests::{Node, Run, binaries, needs, wait_until};
 use serde_json::Value;
 
-use crate::access::people::serving;
+use crate::access::people::with_api_port;
 
-fn piped(node: &Node, args: &str) -> Run {
+fn run_piped(node: &Node, args: &str) -> Run {
     node.coffer(&args.split(' ').collect::<Vec<_>>())
 }
 
-fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
+fn run_in_terminal(node: &Node, variables: &str, args: &str) -> String {
     let coffer = binaries::coffer();
     let socket = node.socket();
     let coffer = coffer.display();
@@ -23,16 +23,16 @@ fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
     needs::programs(&["script"]);
     let mut script = clean_command(Path::new("script"));
     script.env("TERM", "xterm").env_remove("NO_COLOR").args(["-qec", &line, "/dev/null"]);
-    Run::of(&mut script, b"").stdout
+    Run::execute(&mut script, b"").stdout
 }
 
 fn add_service(node: &Node) {
-    node.secret("shop-production-db-password", b"value");
+    node.create_secret("shop-production-db-password", b"value");
     let create_command =
         "service create -d --name web --secret shop-production-db-password -- sh -c";
     node.coffer(&create_command.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>())
         .assert_ok();
-    node.logs_with("web", "up");
+    node.wait_for_logs("web", "up");
 }
 
 #[test]
@@ -44,14 +44,17 @@ fn output_fits_the_terminal_and_respects_no_color() {
     let commands = "status,status --controllers,secret ls,node ls,service ls,service ps web,audit,\
                     swarm ca log,access roles,access ls";
     for args in commands.split(',') {
-        let screen = on_terminal(&node, "NO_COLOR=1", args);
+        let screen = run_in_terminal(&node, "NO_COLOR=1", args);
         assert!(screen.lines().count() > 1 && !screen.contains('\u{1b}'), "{args}:\n{screen}");
         assert!(screen.lines().all(|line| line.chars().count() <= 80), "{args}:\n{screen}");
-        assert!(on_terminal(&node, "", args).contains("\u{1b}[1m"), "{args} has a bold heading");
-        assert!(!piped(&node, args).stdout.contains('\u{1b}'), "{args}");
+        assert!(
+            run_in_terminal(&node, "", args).contains("\u{1b}[1m"),
+            "{args} has a bold heading"
+        );
+        assert!(!run_piped(&node, args).stdout.contains('\u{1b}'), "{args}");
     }
-    assert!(on_terminal(&node, "NO_COLOR=", "node ls").contains("\u{1b}[32mReady"));
-    assert!(on_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31mError"));
+    assert!(run_in_terminal(&node, "NO_COLOR=", "node ls").contains("\u{1b}[32mReady"));
+    assert!(run_in_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31mError"));
 }
 
 #[test]
@@ -59,8 +62,8 @@ fn output_fits_the_terminal_and_respects_no_color() {
 fn long_names_do_not_turn_the_table_into_a_list() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret(&"n".repeat(64), b"value");
-    let screen = on_terminal(&node, "NO_COLOR=1", "secret ls");
+    node.create_secret(&"n".repeat(64), b"value");
+    let screen = run_in_terminal(&node, "NO_COLOR=1", "secret ls");
     let header: Vec<_> = screen.lines().next().unwrap().split_whitespace().collect();
     assert_eq!(header, ["NAME", "UPDATED"], "{screen}");
 }
@@ -70,10 +73,10 @@ fn long_names_do_not_turn_the_table_into_a_list() {
 fn audit_mentions_its_default_limit_once_reached() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    let has_notice = |args| on_terminal(&node, "", args).contains("Showing the last");
+    let has_notice = |args| run_in_terminal(&node, "", args).contains("Showing the last");
     assert!(!has_notice("audit --changes"));
     for number in 0..PAGE_DEFAULT {
-        node.secret(&format!("s{number}"), b"value");
+        node.create_secret(&format!("s{number}"), b"value");
     }
     wait_until("the notice appears", || has_notice("audit --changes"));
     assert!(!has_notice("audit --changes --since 1h"));
@@ -83,8 +86,8 @@ fn audit_mentions_its_default_limit_once_reached() {
 fn volume_that_matches_no_node_causes_a_warning() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret("db", b"value");
-    let run = piped(&node, "volume create shop --secret db --constraint node.labels.app==typo");
+    node.create_secret("db", b"value");
+    let run = run_piped(&node, "volume create shop --secret db --constraint node.labels.app==typo");
     assert!(run.stderr.contains("no node matches") && run.stdout == "shop\n", "{run:?}");
 }
 
@@ -96,25 +99,25 @@ fn errors_explain_which_token_or_key_is_expected() {
         ("cluster join --token hvs.abc 127.0.0.1:1", "SWMTKN-1-"),
         ("backup verify /dev/null", "--identity"),
     ] {
-        let run = piped(&node, args);
+        let run = run_piped(&node, args);
         assert!(run.code == Some(1) && run.stderr.contains(hint), "{run:?}");
     }
 }
 
 #[test]
 fn read_only_commands_support_json_output() {
-    let [node] = nodes().map(serving);
+    let [node] = nodes().map(with_api_port);
     let _daemon = node.start_cluster();
-    assert_eq!(piped(&node, "cluster update --autolock=true").code, Some(0));
+    assert_eq!(run_piped(&node, "cluster update --autolock=true").code, Some(0));
     add_service(&node);
     let stack = node.scratch().file("stack.yml", b"services: {web: {image: nginx}}");
     let [key, backup] = ["key", "backup"].map(|name| node.scratch().path(name));
     let key = key.display();
     let backup = backup.display();
-    let keygen = piped(&node, &format!("backup keygen {key}"));
+    let keygen = run_piped(&node, &format!("backup keygen {key}"));
     let mut words = keygen.stdout.split_whitespace().chain(keygen.stderr.split_whitespace());
     let recipient = words.find(|word| word.starts_with("age1")).unwrap();
-    piped(&node, &format!("backup save -r {recipient} {backup}")).assert_ok();
+    run_piped(&node, &format!("backup save -r {recipient} {backup}")).assert_ok();
     for (args, field) in [
         ("version", "/Server/Version"),
         ("access roles", "/Rights/secret"),
@@ -136,7 +139,7 @@ fn read_only_commands_support_json_output() {
         (&format!("stack config -c {}", stack.display()), "/services/web/image"),
         (&format!("backup verify -i {key} {backup}"), "/ClusterID"),
     ] {
-        let run = piped(&node, &format!("{args} --format json"));
+        let run = run_piped(&node, &format!("{args} --format json"));
         let parsed = serde_json::from_str::<Value>(run.stdout.lines().next().unwrap_or_default());
         assert!(parsed.is_ok_and(|json| json.pointer(field).is_some()), "{args}: {run:?}");
     }
@@ -147,13 +150,13 @@ fn read_only_commands_support_json_output() {
 fn healthy_root_rotation_prints_each_step_once() {
     let nodes = nodes::<2>();
     let _daemons = form(&nodes);
-    let output = piped(&nodes[1], "cluster ca --rotate").stdout;
+    let output = run_piped(&nodes[1], "cluster ca --rotate").stdout;
     let steps: Vec<_> = output.lines().filter(|line| line.starts_with("step ")).collect();
     assert!(!steps.is_empty() && steps.is_sorted_by(|a, b| a < b), "{output}");
     assert_eq!(output.matches("rotated TLS certificates").count(), 1, "{output}");
     assert!(!output.contains("node rm"), "{output}");
 
-    let screen = on_terminal(&nodes[0], "", "cluster ca --rotate");
+    let screen = run_in_terminal(&nodes[0], "", "cluster ca --rotate");
     let (progress, _) = screen.split_once("rotated TLS certificates").unwrap();
     assert_eq!(progress.lines().filter(|line| line.contains("step ")).count(), 1, "{screen:?}");
 }
@@ -161,10 +164,10 @@ fn healthy_root_rotation_prints_each_step_once() {
 #[test]
 fn version_command_works_before_joining_a_cluster() {
     let node = Node::for_test();
-    assert!(piped(&node, "version").assert_ok().contains("Server:\n Error: "));
+    assert!(run_piped(&node, "version").assert_ok().contains("Server:\n Error: "));
     let _daemon = node.start();
     let expected = concat!("Server:\n Version:  ", env!("CARGO_PKG_VERSION"), "\n");
-    assert!(piped(&node, "version").assert_ok().ends_with(expected));
+    assert!(run_piped(&node, "version").assert_ok().ends_with(expected));
 }
 
 #[test]
@@ -172,9 +175,9 @@ fn node_filter_must_name_an_existing_node() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
     add_service(&node);
-    let run = piped(&node, "service ps web --filter node=nosuch");
+    let run = run_piped(&node, "service ps web --filter node=nosuch");
     assert!(run.code == Some(1) && run.stderr.contains("nosuch"), "{run:?}");
-    assert!(piped(&node, "service ps web --filter node=self").assert_ok().contains("web.1"));
+    assert!(run_piped(&node, "service ps web --filter node=self").assert_ok().contains("web.1"));
 }
 
 #[test]
@@ -184,10 +187,10 @@ fn only_the_swarm_alias_prints_dockers_words() {
     {
         let node = Node::for_test();
         let _daemon = node.start();
-        let output = piped(&node, &format!("{command} init")).assert_ok();
+        let output = run_piped(&node, &format!("{command} init")).assert_ok();
         assert!(output.starts_with(first_words), "{output}");
         assert!(output.contains(&format!("coffer {command} join --token")), "{output}");
-        let output = piped(&node, &format!("{command} leave --force")).assert_ok();
+        let output = run_piped(&node, &format!("{command} leave --force")).assert_ok();
         assert_eq!(output, format!("Node left the {command}.\n"));
     }
 }
@@ -195,7 +198,7 @@ fn only_the_swarm_alias_prints_dockers_words() {
 #[test]
 fn get_subcommand_suggests_read_or_inspect() {
     for (group, expected) in [("secret", "'read'"), ("config", "'inspect'")] {
-        let run = Run::of(clean_command(&binaries::coffer()).args([group, "get", "db"]), b"");
+        let run = Run::execute(clean_command(&binaries::coffer()).args([group, "get", "db"]), b"");
         assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");
     }
 }

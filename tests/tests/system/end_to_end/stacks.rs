@@ -32,7 +32,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     let deploy = |word: &str, extra_args: &[&str]| {
         let args = ["stack", "deploy", "-c", file.to_str().unwrap(), "shop"];
         let mut command = node.coffer_command(&[&args[..], extra_args].concat());
-        Run::of(command.env("WORD", word), b"").assert_ok()
+        Run::execute(command.env("WORD", word), b"").assert_ok()
     };
     let output = deploy("here", &[]);
     let expected = [
@@ -43,7 +43,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
         "service shop_idle",
     ];
     assert_eq!(output, expected.map(|part| format!("Creating {part}\n")).concat());
-    node.logs_with("shop_web", "reads onehere");
+    node.wait_for_logs("shop_web", "reads onehere");
     assert_eq!(
         node.coffer(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).assert_ok(),
         "shop 2\n"
@@ -60,7 +60,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
         ),
         "{rotated}"
     );
-    let (output, _) = node.logs_with("shop_web", "reads twothere");
+    let (output, _) = node.wait_for_logs("shop_web", "reads twothere");
     assert!(!output.contains("twohere") && !output.contains("onethere"), "{output}");
     assert_eq!(tasks(), before);
     assert!(!deploy("there", &[]).contains("Rotating"), "nothing changed");
@@ -101,7 +101,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
 fn invalid_stack_changes_nothing() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("own", b"one");
+    node.create_secret("own", b"one");
     let create_args = ["service", "create", "-d", "--name", "shop_web", "--", "sleep", "1000"];
     node.coffer(&create_args).assert_ok();
     let services = |values: &str| format!("secrets: {values}\nservices: {{ a: {{ command: x }} }}");
@@ -139,7 +139,7 @@ fn invalid_stack_changes_nothing() {
     ] {
         let args = ["stack", "deploy", "-c", "-", "shop", flag];
         let args = if flag.is_empty() { &args[..5] } else { &args };
-        let refused = node.coffer_reading(args, text.as_bytes());
+        let refused = node.coffer_with_input(args, text.as_bytes());
         assert_eq!(refused.code, Some(1), "{refused:?}");
         assert!(refused.stderr.contains(expected) && refused.stdout.is_empty(), "{refused:?}");
         let secrets = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
@@ -155,7 +155,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
     let daemon = node.start_cluster();
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     let deploy = |text: &str| {
-        node.coffer_reading(&["stack", "deploy", "--prune", "-c", "-", "shop"], text.as_bytes())
+        node.coffer_with_input(&["stack", "deploy", "--prune", "-c", "-", "shop"], text.as_bytes())
     };
     let first = "
         services:
@@ -207,7 +207,7 @@ fn job_cannot_become_a_long_running_service() {
     let daemon = node.start_cluster();
     let deploy = |mode: &str| {
         let text = format!("services: {{ a: {{ command: 'true', deploy: {{ mode: {mode} }} }} }}");
-        node.coffer_reading(&["stack", "deploy", "-c", "-", "shop"], text.as_bytes())
+        node.coffer_with_input(&["stack", "deploy", "-c", "-", "shop"], text.as_bytes())
     };
     deploy("replicated-job").assert_ok();
     let refused = deploy("replicated");

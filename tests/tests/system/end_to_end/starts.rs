@@ -25,10 +25,10 @@ fn disk_usage(directory: &Path) -> u64 {
 }
 
 /// Fully allocates each segment in a directory, as a non-sparse copy would.
-fn fill(directory: &Path) {
+fn allocate_segments(directory: &Path) {
     for file in fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
         if file.is_dir() {
-            fill(&file);
+            allocate_segments(&file);
             continue;
         }
         let file = fs::File::options().write(true).open(file).unwrap();
@@ -43,7 +43,7 @@ fn crash_loop_does_not_fill_the_disk() {
     let node = Node::for_test();
     let start = |round: u64| {
         let daemon = node.start();
-        node.secret(&format!("round-{round}"), b"value");
+        node.create_secret(&format!("round-{round}"), b"value");
         daemon.kill();
         disk_usage(&node.state_dir())
     };
@@ -62,7 +62,7 @@ fn crash_loop_does_not_fill_the_disk() {
         // A clean shutdown leaves a segment that contains a record.
         daemon.stop();
     }
-    fill(&node.state_dir().join("cluster/audit"));
+    allocate_segments(&node.state_dir().join("cluster/audit"));
     let before = disk_usage(&node.state_dir());
     let after = start(STARTS);
     assert!(after + (16 << 20) <= before, "{before} bytes became {after}");

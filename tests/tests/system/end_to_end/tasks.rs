@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 
-use coffer_tests::processes::{first_with_argument, with_argument};
+use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
 use coffer_tests::{Daemon, Node, needs, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 fn two_replicas_run_and_each_reads_the_secret() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"forty-two");
+    node.create_secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
     let create_args =
         ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
@@ -35,9 +35,9 @@ fn service_logs_keep_stdout_and_stderr_separate() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let script = "echo to out; echo to err >&2; exec sleep 1000";
-    node.service("web", &[], script);
-    node.logs_with("web", "to out");
-    let (out, err) = node.logs_with("web", "to err");
+    node.create_service("web", &[], script);
+    node.wait_for_logs("web", "to out");
+    let (out, err) = node.wait_for_logs("web", "to err");
     assert!(out.contains("| to out\n") && !out.contains("to err"), "{out}");
     assert!(err.contains("| to err\n") && !err.contains("to out"), "{err}");
     daemon.stop();
@@ -47,8 +47,8 @@ fn service_logs_keep_stdout_and_stderr_separate() {
 fn task_runs_with_its_service_settings() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"forty-two");
-    node.coffer_reading(&["config", "create", "app", "-"], b"level=info").assert_ok();
+    node.create_secret("pw", b"forty-two");
+    node.coffer_with_input(&["config", "create", "app", "-"], b"level=info").assert_ok();
     let script = "cat /run/configs/app.conf; echo; ls /run; echo \"$(id -u):$(id -g) $(pwd) $(uname -n) $(stat -c %u:%g /run/secrets/pw)\"; \
                trap 'echo told; exit 3' USR1; while :; do sleep 0.05; done";
     let settings = "-w /usr --hostname box --stop-signal SIGUSR1 --restart-condition on-failure \
@@ -63,13 +63,13 @@ fn task_runs_with_its_service_settings() {
     create_args.extend(user);
     let command = [&create_args[..], &["--", "sh", "-c", script]].concat();
     wait_until("the cluster's feature level is raised", || node.coffer(&command).code == Some(0));
-    let (out, _) = node.logs_with("web", &format!("| {ids} /usr box {ids}"));
+    let (out, _) = node.wait_for_logs("web", &format!("| {ids} /usr box {ids}"));
     assert!(
         ["| level=info", "| configs", "| secrets"].iter().all(|line| out.contains(line)),
         "{out}"
     );
     let message = "config 'app' is in use by the following service: web";
-    node.coffer(&["config", "rm", "app"]).refused_by_daemon(message);
+    node.coffer(&["config", "rm", "app"]).assert_refused_by_daemon(message);
     node.coffer(&["service", "rm", "web"]).assert_ok();
     let retry_flags = ["--name", "tries", "--restart-max-attempts", "1", "--restart-delay", "10ms"];
     let create_args = [&["service", "create", "-d"][..], &retry_flags, &["--", "false"]].concat();
@@ -86,7 +86,7 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     needs::fuse();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let script = "echo \"$V: $(cat /run/secrets/pw)\"; trap 'echo \"got $(cat /run/secrets/pw)\"' HUP; \
                while :; do sleep 0.05; done";
     let monitor = ["--update-monitor", "300ms", "--rollback-monitor", "300ms"];
@@ -120,12 +120,12 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     node.coffer(&["service", "scale", "web=1"]).assert_ok();
     wait_until("one task is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    node.logs_with("web", "got two");
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.wait_for_logs("web", "got two");
     let restart_flags = ["--secret-update", "restart", "--secret-signal", ""];
     node.coffer(&[&["service", "update"][..], &restart_flags, &["web"]].concat()).assert_ok();
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
-    node.logs_with("web", "second: three");
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
+    node.wait_for_logs("web", "second: three");
     let logs = node.coffer(&["service", "logs", "--since", "2099-01-01", "web"]).assert_ok();
     assert_eq!(logs, "");
     daemon.stop();
@@ -167,14 +167,16 @@ fn stopped_task_receives_sigterm_first() {
         "told=told-; trap 'exec sh -c \"sleep 1000; : ${{told}}{name}\"' TERM; echo ready; \
          while :; do sleep 0.05; done"
     );
-    node.service("web", &[], &script);
-    node.logs_with("web", "ready");
+    node.create_service("web", &[], &script);
+    node.wait_for_logs("web", "ready");
     let signal_marker = format!("told-{name}");
-    assert!(with_argument(&signal_marker).is_empty());
+    assert!(find_by_argument(&signal_marker).is_empty());
     node.coffer(&["service", "rm", "web"]).assert_ok();
-    let handler = wait_for("the task was told to stop", || first_with_argument(&signal_marker));
+    let handler = wait_for("the task was told to stop", || find_oldest_by_argument(&signal_marker));
     handler.signal(Signal::KILL).unwrap();
-    wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
+    wait_until("the task is gone", || {
+        find_by_argument(name).iter().all(|pid| *pid == daemon.pid())
+    });
     daemon.stop();
 }
 
@@ -184,7 +186,7 @@ fn failed_task_stays_listed_and_is_replaced() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let script = "echo once; exit 3";
-    node.service("web", &[], script);
+    node.create_service("web", &[], script);
     let format = "{{.Name}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
     let tasks =
         || node.coffer(&["service", "ps", "--no-trunc", "--format", format, "web"]).assert_ok();
@@ -195,7 +197,7 @@ fn failed_task_stays_listed_and_is_replaced() {
     // The replacement starts after the same default delay as in Swarm.
     wait_until("a replacement task exists", || tasks().lines().count() >= 2);
     assert!(tasks().lines().any(is_failed), "{}", tasks());
-    node.logs_with("web", "once");
+    node.wait_for_logs("web", "once");
     daemon.stop();
 }
 
@@ -257,7 +259,7 @@ fn task_binds_only_low_ports_that_the_node_allows() {
                   \x20 except PermissionError: print(port, 'is refused', flush=True)";
     let create_args = ["service", "create", "-d", "--name", "web", "--restart-condition", "none"];
     node.coffer(&[&create_args[..], &["--", "python3", "-c", script]].concat()).assert_ok();
-    let (out, _) = node.logs_with("web", "| 80 ");
+    let (out, _) = node.wait_for_logs("web", "| 80 ");
     assert!(out.contains("| 79 is refused\n") && out.contains("| 80 listens\n"), "{out}");
     daemon.stop();
 }
@@ -266,11 +268,11 @@ fn task_binds_only_low_ports_that_the_node_allows() {
 fn task_sees_only_its_granted_secrets() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("mine", b"1");
-    node.secret("other", b"2");
+    node.create_secret("mine", b"1");
+    node.create_secret("other", b"2");
     let script = "ls -A /run /run/secrets; (echo x > /run/secrets/mine) 2> /dev/null || echo kept";
-    node.service("web", &["mine"], script);
-    let (out, _) = node.logs_with("web", "kept");
+    node.create_service("web", &["mine"], script);
+    let (out, _) = node.wait_for_logs("web", "kept");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
     // Without FUSE, the files are symlinks into a directory that is swapped atomically.
@@ -285,13 +287,13 @@ fn task_sees_only_its_granted_secrets() {
 fn unsupervised_task_dies_and_restarts_with_the_daemon() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"forty-two");
+    node.create_secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
-    node.service("web", &["pw"], &script);
-    node.logs_with("web", "forty-two");
+    node.create_service("web", &["pw"], &script);
+    node.wait_for_logs("web", "forty-two");
     daemon.kill();
     let daemon = node.start();
-    node.logs_with("web", "forty-two");
+    node.wait_for_logs("web", "forty-two");
     daemon.stop();
 }
 
@@ -299,7 +301,7 @@ fn unsupervised_task_dies_and_restarts_with_the_daemon() {
 fn run_forwards_output_and_exit_code() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret("pw", b"value");
+    node.create_secret("pw", b"value");
     let script = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
     let run = node.coffer(&["run", "--secret", "pw", "--", "sh", "-c", script]);
     let lines = run.stdout.lines().count();

@@ -7,11 +7,11 @@ use serde_json::Value;
 fn templated_config_is_rendered_per_task_and_follows_rotations() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let template =
         br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
     let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
-    node.coffer_reading(&create_args, template).assert_ok();
+    node.coffer_with_input(&create_args, template).assert_ok();
     let inspected: Value =
         serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).assert_ok()).unwrap();
     assert_eq!(inspected[0]["Spec"]["Templating"]["Name"], "golang");
@@ -33,24 +33,24 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     for slot in ["1", "2"] {
         // As in Swarm, `env` returns a variable's value without expanding it.
         let line = format!("url=db://{{{{.Service.Name}}}}:one@{host}/{slot}");
-        node.logs_with("web", &line);
-        node.logs_with("web", &format!("web-{slot}\n"));
+        node.wait_for_logs("web", &line);
+        node.wait_for_logs("web", &format!("web-{slot}\n"));
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
-    node.logs_with("web", &format!(":two@{host}/1"));
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
+    node.wait_for_logs("web", &format!(":two@{host}/1"));
 
     let message = "line 1 of a template: there is no such function";
-    let rotation = node.coffer_reading(&["config", "rotate", "app", "-"], b"{{hunter2}}");
-    rotation.refused_by_daemon(message);
+    let rotation = node.coffer_with_input(&["config", "rotate", "app", "-"], b"{{hunter2}}");
+    rotation.assert_refused_by_daemon(message);
     let create_args = ["secret", "create", "--template-driver", "golang", "other", "-"];
-    node.coffer_reading(&create_args, b"{{hunter2}}").refused_by_daemon(message);
+    node.coffer_with_input(&create_args, b"{{hunter2}}").assert_refused_by_daemon(message);
     let create_args = ["secret", "create", "--template-driver", "bogus", "other", "-"];
-    let refused = node.coffer_reading(&create_args, b"x");
-    refused.refused_by_daemon("unknown template driver: only golang is supported");
+    let refused = node.coffer_with_input(&create_args, b"x");
+    refused.assert_refused_by_daemon("unknown template driver: only golang is supported");
 
     // A rendering error reveals its location, but none of the template's contents.
     let create_args = ["secret", "create", "--template-driver", "golang", "lost", "-"];
-    node.coffer_reading(&create_args, b"hunter2\n{{secret \"hunter3\"}}").assert_ok();
+    node.coffer_with_input(&create_args, b"hunter2\n{{secret \"hunter3\"}}").assert_ok();
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
         .assert_ok();
     coffer_tests::wait_until("the task reports why it cannot start", || {

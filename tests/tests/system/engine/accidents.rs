@@ -8,7 +8,7 @@ use coffer_tests::{faketime, wait_until};
 use rustix::process::Signal;
 
 use super::consumers::{docker, remove};
-use super::volumes::node_beside;
+use super::volumes::node_for_engine;
 use crate::access::people::words;
 
 const DAY: i64 = 86_400;
@@ -27,15 +27,16 @@ fn read_in_app(engine: &Engine, file: &str) -> String {
 #[ignore = "needs Docker: run .ci/run"]
 fn container_gets_a_valid_certificate_after_a_clock_jump() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let environment = faketime::environment(&node);
     let node = node.with_environment(environment);
     let _daemon = node.start_cluster();
-    node.secret("pw", b"one");
-    node.coffer(&words("volume create shop --secret pw --cert tls")).succeeded();
+    node.create_secret("pw", b"one");
+    node.coffer(&words("volume create shop --secret pw --cert tls")).assert_success();
     start_app(&engine);
     let is_certificate_valid = || {
-        let validity = Validity::of_first(read_in_app(&engine, "tls/cert.pem").as_bytes())?;
+        let validity =
+            Validity::from_first_certificate(read_in_app(&engine, "tls/cert.pem").as_bytes())?;
         Some((validity.not_before_secs..validity.not_after_secs).contains(&clock::now().secs()))
     };
     assert_eq!(is_certificate_valid(), Some(true));
@@ -48,7 +49,7 @@ fn container_gets_a_valid_certificate_after_a_clock_jump() {
         node.coffer(&words("swarm time --set-back --yes")).code == Some(0)
     });
     wait_until("the certificate is valid again", || is_certificate_valid() == Some(true));
-    node.coffer_reading(&words("secret rotate --wait pw -"), b"two").succeeded();
+    node.coffer_with_input(&words("secret rotate --wait pw -"), b"two").assert_success();
     assert_eq!(read_in_app(&engine, "pw"), "two");
     remove(&engine, &["app"]);
 }
@@ -58,14 +59,14 @@ fn container_gets_a_valid_certificate_after_a_clock_jump() {
 fn container_keeps_its_volume_when_its_manager_stops_serving() {
     let engine = Engine::for_test();
     let [restored, absent] = nodes::<2>();
-    let nodes = [node_beside(&engine).with_address(), restored, absent];
+    let nodes = [node_for_engine(&engine).with_address(), restored, absent];
     let [witness, restored, absent] = &nodes;
     let Ok([witness_daemon, restored_daemon, absent_daemon]) = <[_; 3]>::try_from(form(&nodes))
     else {
         panic!("each node has a daemon");
     };
-    witness.secret("pw", b"one");
-    witness.coffer(&words("volume create shop --secret pw")).succeeded();
+    witness.create_secret("pw", b"one");
+    witness.coffer(&words("volume create shop --secret pw")).assert_success();
     start_app(&engine);
     let witness_id = id(witness);
 
@@ -74,7 +75,7 @@ fn container_keeps_its_volume_when_its_manager_stops_serving() {
     absent_daemon.kill();
     let restored_daemon = restored.start();
     wait_for_write(witness);
-    witness.secret("lost", b"value");
+    witness.create_secret("lost", b"value");
     // The next entry carries the commit index to the disk.
     wait_for_write(witness);
     witness_daemon.signal(Signal::KILL);
@@ -89,9 +90,9 @@ fn container_keeps_its_volume_when_its_manager_stops_serving() {
     assert_eq!(read_in_app(&engine, "pw"), "one");
 
     // Follow the warning's advice.
-    absent.coffer(&["node", "demote", &witness_id]).succeeded();
+    absent.coffer(&["node", "demote", &witness_id]).assert_success();
     wait_until("the witness is a worker", || has_session(witness));
-    absent.coffer_reading(&words("secret rotate pw -"), b"two").succeeded();
+    absent.coffer_with_input(&words("secret rotate pw -"), b"two").assert_success();
     wait_until("the container reads the new value", || read_in_app(&engine, "pw") == "two");
     remove(&engine, &["app"]);
 }

@@ -22,7 +22,7 @@ struct Comparison<'a> {
 }
 
 /// Masks IDs, tokens, times and addresses, which differ between the daemons.
-fn masked(text: &str) -> String {
+fn mask_variable_fields(text: &str) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || "-:.+/=".contains(c);
     let mask = |word: &str| {
         let is_id = |word: &str| {
@@ -59,8 +59,8 @@ impl Comparison<'_> {
         let mut docker = self.engine.client();
         docker.current_dir(self.dir).env("DOCKER_CONFIG", self.dir);
         docker.env("DOCKER_HOST", format!("unix://{socket}")).args(args);
-        let Run { code, stdout, stderr } = Run::of(&mut docker, input.as_bytes());
-        Run { code, stdout: masked(&stdout), stderr: masked(&stderr) }
+        let Run { code, stdout, stderr } = Run::execute(&mut docker, input.as_bytes());
+        Run { code, stdout: mask_variable_fields(&stdout), stderr: mask_variable_fields(&stderr) }
     }
 
     /// Runs a command against both daemons and records any difference.
@@ -378,7 +378,7 @@ fn docker_python_sdk_completes_a_full_lifecycle() {
         &address,
         &engine_socket,
     ]);
-    let run = Run::of(&mut python, b"");
+    let run = Run::execute(&mut python, b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.stop();
     drop(engine);
@@ -401,18 +401,18 @@ fn bollard_completes_a_full_lifecycle() {
     let (engine, node) = node();
     let daemon = node.start();
     let address = node.address().expect("the node has an address").to_owned();
-    let run = Run::of(Command::new(client).arg(node.socket()).arg(address), b"");
+    let run = Run::execute(Command::new(client).arg(node.socket()).arg(address), b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.stop();
     drop(engine);
 }
 
 /// Runs Docker's client against a node that has no engine.
-fn client_of(node: &Node, line: &str) -> Run {
+fn run_docker_client(node: &Node, line: &str) -> Run {
     let mut docker = docker();
     docker.env("DOCKER_CONFIG", node.scratch().path("client"));
     docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
-    Run::of(docker.args(line.split(' ')), b"")
+    Run::execute(docker.args(line.split(' ')), b"")
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn client_of(node: &Node, line: &str) -> Run {
 fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     let node = Node::for_test().with_address();
     let daemon = node.start();
-    let run = |line: &str| client_of(&node, line);
+    let run = |line: &str| run_docker_client(&node, line);
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>());
     for flag in ["--max-snapshots 2", "--default-addr-pool 2.0.0.0/16", "--task-history-limit -1"] {
         let line = format!("swarm init {flag}");
@@ -490,7 +490,7 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
         shell.args(["-ec", lines]).current_dir(&dir).env("DOCKER_CONFIG", &dir);
         let docker_dir = Path::new(docker.get_program()).parent().unwrap().display();
         shell.env("PATH", format!("{docker_dir}:/usr/bin:/bin"));
-        Run::of(&mut shell, b"")
+        Run::execute(&mut shell, b"")
     };
     let (node_ip, _) = node
         .address()
@@ -509,7 +509,7 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
-    node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
+    node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).assert_ok_trimmed();
     // Ignore stderr, where Docker reports the new context.
     let run = shell(&with_node_ip(guide_script("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");

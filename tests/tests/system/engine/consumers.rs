@@ -8,12 +8,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use coffer_tests::engine::Engine;
-use coffer_tests::wait::holds_for;
+use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Run, cluster, needs, wait_for, wait_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 
-use super::volumes::{link_driver, node_beside};
+use super::volumes::{link_driver, node_for_engine};
 use crate::access::people::{as_root, words};
 
 /// A script that prints the password at startup and on each SIGHUP, and fails if it is "bad".
@@ -25,7 +25,7 @@ const RESTART: &str = "--label=coffer.on-rotation=restart";
 
 pub(crate) fn docker(engine: &Engine, args: &[&str]) -> Run {
     let host = format!("unix://{}", engine.socket().display());
-    Run::of(engine.client().args(["--host", &host]).args(args), b"")
+    Run::execute(engine.client().args(["--host", &host]).args(args), b"")
 }
 
 fn start(engine: &Engine, name: &str, flags: &[&str]) {
@@ -53,7 +53,7 @@ fn state(engine: &Engine, name: &str, field: &str) -> String {
 }
 
 fn create_volume(node: &Node) {
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     node.coffer(&["volume", "create", "shop", "--secret", "pw"]).assert_ok();
 }
 
@@ -63,14 +63,14 @@ pub(crate) fn wait_for_consumers(node: &Node, expected: &str) {
 }
 
 fn rotate(node: &Node, value: &str) -> Run {
-    node.coffer_reading(&["secret", "rotate", "--wait", "pw", "-"], value.as_bytes())
+    node.coffer_with_input(&["secret", "rotate", "--wait", "pw", "-"], value.as_bytes())
 }
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn only_containers_that_opt_in_are_restarted_or_signaled() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
     create_volume(&node);
     start(&engine, "plain", &[]);
@@ -123,7 +123,7 @@ case " $* " in *" start "*) sleep 2 ;; esac"#;
 #[ignore = "needs Docker: run .ci/run"]
 fn audit_names_a_container_that_is_still_restarting() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let _daemon = node.start_cluster();
     create_volume(&node);
     let wrapper = node.scratch().file("runc", SLOW_RUNC.as_bytes());
@@ -166,7 +166,7 @@ const LEASE_BREAK: Duration = Duration::from_secs(45);
 fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     needs::programs(&["python3"]);
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
     create_volume(&node);
     start(&engine, "web", &[]);
@@ -200,7 +200,7 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     holder.wait().unwrap();
 
     let (mut holder, started_at) = take_lease("F_RDLCK");
-    node.coffer(&["cluster", "leave", "--force"]).succeeded();
+    node.coffer(&["cluster", "leave", "--force"]).assert_success();
     wait_until("the volume is emptied", || fs::metadata(&path).is_err());
     assert!(started_at.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
     holder.wait().unwrap();
@@ -212,8 +212,8 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
 #[ignore = "needs Docker: run .ci/run"]
 fn restarts_roll_node_by_node_and_stop_on_failure() {
     let engines = Engine::start_many(2);
-    let manager = node_beside(&engines[0]).with_address();
-    let worker = node_beside(&engines[1]).with_address();
+    let manager = node_for_engine(&engines[0]).with_address();
+    let worker = node_for_engine(&engines[1]).with_address();
     let daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     create_volume(&manager);
@@ -226,7 +226,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     let [first, second] = [0, 1].map(|i| {
         let mut date = Command::new("date");
         date.args(["+%s", "-d", &state(&engines[i], "web", "StartedAt")]);
-        Run::of(&mut date, b"").word().parse::<u64>().unwrap()
+        Run::execute(&mut date, b"").assert_ok_trimmed().parse::<u64>().unwrap()
     });
     assert!(
         first.abs_diff(second) >= 5,
@@ -236,7 +236,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     let run = rotate(&manager, "bad");
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("container web failed after its restart: it exited"), "{run:?}");
-    holds_for("the other node is spared", Duration::from_secs(3), || {
+    assert_holds_for("the other node is spared", Duration::from_secs(3), || {
         let mut values = [0, 1].map(|i| reads(&engines[i], "web"));
         values.sort();
         values == ["one two", "one two bad"]
@@ -264,10 +264,10 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
 #[ignore = "needs Docker: run .ci/run"]
 fn containers_restart_after_reboot_once_their_volume_is_ready() {
     let mut engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let mut daemon = node.start_cluster();
     create_volume(&node);
-    node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+    node.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
     let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
     // Signal this container once. If the daemon sent the signal through the engine, Docker would
     // treat it as a manual stop and not restart the container after the reboot.
@@ -283,14 +283,14 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     for (is_daemon_first, expected) in [(true, "one two two"), (false, "one two two two")] {
         engine.shut_down();
         daemon.stop_with(Signal::TERM);
-        forget_run_dir(&node);
+        remove_run_dir(&node);
         let early_daemon = is_daemon_first.then(|| node.start());
         engine.boot(&link_driver(&node));
         assert_eq!(state(&engine, "web", "Status"), "exited");
         let error = state(&engine, "web", "Error");
         assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
         daemon = early_daemon.unwrap_or_else(|| node.start());
-        node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+        node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
         wait_until(&format!("the container is started after: {error}"), || {
             reads(&engine, "web") == expected
         });
@@ -302,8 +302,8 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
 }
 
 /// Removes what a reboot removes: the run directory and the mounts in it.
-fn forget_run_dir(node: &Node) {
+fn remove_run_dir(node: &Node) {
     let mut unmount = Command::new("umount");
-    Run::of(unmount.args(["--recursive", "--lazy"]).arg(node.run_dir().join("volumes")), b"");
+    Run::execute(unmount.args(["--recursive", "--lazy"]).arg(node.run_dir().join("volumes")), b"");
     fs::remove_dir_all(node.run_dir()).unwrap();
 }

@@ -5,7 +5,7 @@ use coffer_tests::{cluster, wait_until};
 use rustix::process::Signal;
 
 use super::images::states;
-use super::mixed::running;
+use super::mixed::running_containers;
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
@@ -27,10 +27,10 @@ fn rejected_container_is_rescheduled_and_survives_an_engine_hang() {
     let args = [&create_args[..], &health, &["localhost/box:1", "sleep", "1000"]].concat();
     wait_until("the cluster supports images", || manager.coffer(&args).code == Some(0));
     wait_until("both containers run on the engine with the image", || {
-        running(&image_engine).len() == 2
+        running_containers(&image_engine).len() == 2
     });
     assert!(states(&manager, "web").contains("Rejected"), "{}", states(&manager, "web"));
-    let before = running(&image_engine);
+    let before = running_containers(&image_engine);
     let are_healthy = || states(&manager, "web").matches("Running").count() == 2;
     wait_until("both tasks are healthy", are_healthy);
     image_engine.signal(Signal::STOP);
@@ -42,7 +42,7 @@ fn rejected_container_is_rescheduled_and_survives_an_engine_hang() {
     assert!(are_healthy(), "{}", states(&manager, "web"));
     image_engine.signal(Signal::CONT);
     wait_until("the engine responds again", || hung_count() == 0);
-    assert_eq!(running(&image_engine), before, "{}", states(&manager, "web"));
+    assert_eq!(running_containers(&image_engine), before, "{}", states(&manager, "web"));
     worker_daemon.stop();
     daemon.stop();
 }

@@ -40,28 +40,28 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let (engine, image, node) = node();
     let daemon = Daemon::start(&node, node.supervisor());
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("pw", b"one");
-    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").assert_ok();
-    node.coffer_reading(&["config", "create", "plain", "-"], b"plain").assert_ok();
+    node.create_secret("pw", b"one");
+    node.coffer_with_input(&["config", "create", "conf", "-"], b"port=1").assert_ok();
+    node.coffer_with_input(&["config", "create", "plain", "-"], b"plain").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/app/conf", "--config", "plain"];
     let create_args = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
     let health = ["--health-cmd", "test -e /run/secrets/pw", "--health-interval", "100ms"];
     let args = [&create_args[..], &grants, &health, &[image, "sh", "-c", READER]].concat();
     wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
-    let (output, _) = node.logs_with("web", "reads one");
+    let (output, _) = node.wait_for_logs("web", "reads one");
     assert!(output.contains("conf port=1 plain web 0"), "{output}");
     node.assert_no_mount();
     wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
-    let task = node.coffer(&["service", "ps", "-q", "--no-trunc", "web"]).word();
+    let task = node.coffer(&["service", "ps", "-q", "--no-trunc", "web"]).assert_ok_trimmed();
     assert_eq!(container["Names"][0].as_str(), Some(&*format!("/web.1.{task}")));
     assert_eq!(container["Labels"]["com.docker.swarm.service.name"], "web");
     for round in 0..2 {
         kill_daemon(&node);
         let value = format!("value-{round}");
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
-        let logs = node.logs_with("web", &format!("reads {value}"));
+        node.coffer_with_input(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
+        let logs = node.wait_for_logs("web", &format!("reads {value}"));
         assert_reads_survived(&daemon, logs, round + 1);
     }
     let [current] = &containers(&engine)[..] else { panic!("expected exactly one container") };
@@ -72,9 +72,9 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
     // With `--secret-update restart`, the container is replaced only when a value changes.
     let restart_args = ["--secret", "pw", "--secret-update", "restart", image, "sh", "-c", READER];
     node.coffer(&[&create_args[..], &restart_args].concat()).assert_ok();
-    node.logs_with("web", "reads value-1");
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"last").assert_ok();
-    node.logs_with("web", "reads last");
+    node.wait_for_logs("web", "reads value-1");
+    node.coffer_with_input(&["secret", "rotate", "pw", "-"], b"last").assert_ok();
+    node.wait_for_logs("web", "reads last");
     assert_eq!(states(&node, "web").lines().count(), 2, "{}", states(&node, "web"));
     node.coffer(&["service", "rm", "web"]).assert_ok();
     daemon.stop();
@@ -95,13 +95,13 @@ fn exited_container_is_reported_and_removed() {
     create("entry", &["--entrypoint", "echo 'from here'"], &[image, "to", "there"]);
     create("nothing", &[], &[image, "/no/such/program"]);
     create("missing", &[], &["localhost/no/such/image"]);
-    node.coffer_reading(&["config", "create", "conf", "-"], b"x").assert_ok();
+    node.coffer_with_input(&["config", "create", "conf", "-"], b"x").assert_ok();
     create("over", &["--config", "source=conf,target=/bin"], &[image, "true"]);
     wait_until("the task has failed", || states(&node, "code").contains("Failed"));
     assert!(states(&node, "code").contains("task: non-zero exit (3)"), "{}", states(&node, "code"));
-    let (out, err) = node.logs_with("code", "err");
+    let (out, err) = node.wait_for_logs("code", "err");
     assert!(out.contains("out") && err.contains("err"), "{out}{err}");
-    node.logs_with("entry", "from here to there");
+    node.wait_for_logs("entry", "from here to there");
     wait_until("the task is complete", || states(&node, "entry").contains("Complete"));
     for (name, reason) in [
         ("nothing", "/no/such/program"),
@@ -116,12 +116,12 @@ fn exited_container_is_reported_and_removed() {
         &["--stop-grace-period", "100ms"],
         &[image, "sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"],
     );
-    node.logs_with("deaf", "ready");
+    node.wait_for_logs("deaf", "ready");
     // If the container's helper process is killed, the daemon still finds and removes the
     // container.
     let helper = wait_for("the container's helper", || {
         let name_of = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        daemon.family().into_iter().find(|process| name_of(process.pid) == "cofferd-docker\n")
+        daemon.process_tree().into_iter().find(|process| name_of(process.pid) == "cofferd-docker\n")
     });
     let helper = Pid::from_raw(helper.pid.try_into().unwrap()).unwrap();
     kill_process(helper, Signal::KILL).unwrap();
@@ -138,7 +138,7 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display())).args(args);
-        Run::of(&mut docker, b"").assert_ok()
+        Run::execute(&mut docker, b"").assert_ok()
     };
     docker(&["create", "--name", "base", image, "true"]);
     let check = "HEALTHCHECK --interval=100ms --retries=2 CMD test ! -e /sick";
@@ -169,7 +169,7 @@ fn container_starts_with_its_service_settings() {
     let dir = node.scratch().path("shared");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("file"), "from the node").unwrap();
-    node.secret("pw", b"one");
+    node.create_secret("pw", b"one");
     let bind = format!("type=bind,source={},target=/shared,readonly", dir.display());
     let flags = [
         "--mount",
@@ -204,7 +204,7 @@ fn container_starts_with_its_service_settings() {
     let create_args = ["service", "create", "-d", "--name", "web"];
     let args = [&create_args[..], &flags, &[image, "sh", "-c", script]].concat();
     wait_until("the cluster supports images", || node.coffer(&args).code == Some(0));
-    let (output, _) = node.logs_with("web", "closed");
+    let (output, _) = node.wait_for_logs("web", "closed");
     assert!(output.contains("reads one from the node") && output.contains("writes"), "{output}");
     assert!(output.contains("10.0.0.1 db"), "{output}");
     let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
@@ -233,7 +233,7 @@ fn container_starts_with_its_service_settings() {
     node.coffer(&["service", "scale", "-d", "web=2"]).assert_ok();
     let update_args = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
     node.coffer(&update_args).assert_ok();
-    let (output, _) = node.logs_with("web", "closed");
+    let (output, _) = node.wait_for_logs("web", "closed");
     assert!(output.contains("reads one"), "{output}");
     daemon.stop();
 }
@@ -242,10 +242,10 @@ fn container_starts_with_its_service_settings() {
 #[ignore = "needs Docker: run .ci/run"]
 fn private_image_is_pulled_with_a_registry_secret() {
     let (engine, image, node) = node();
-    let registry = Registry::with(&engine, image);
+    let registry = Registry::serve_image(&engine, image);
     let daemon = node.start_cluster();
     let create_args = ["secret", "create", "ghcr", "-"];
-    assert_eq!(node.coffer_reading(&create_args, b"user:password\n").code, Some(0));
+    assert_eq!(node.coffer_with_input(&create_args, b"user:password\n").code, Some(0));
     let registry_addr = engine.host(registry.port());
     let image = format!("{registry_addr}/private/box:1");
     let create_once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
@@ -258,7 +258,7 @@ fn private_image_is_pulled_with_a_registry_secret() {
     let reason = states(&node, "stranger");
     assert!(reason.contains("cannot fetch image") && !reason.contains("password"), "{reason}");
     create("friend", &["--registry-secret", "ghcr"]);
-    node.logs_with("friend", "it runs");
+    node.wait_for_logs("friend", "it runs");
     create("thief", &[]);
     wait_until("the cached image is refused", || {
         states(&node, "thief").contains("a private image needs")
@@ -277,12 +277,12 @@ fn private_image_is_pulled_with_a_registry_secret() {
         let mut docker = engine.client();
         docker.env("DOCKER_CONFIG", &dir);
         docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display())).args(args);
-        Run::of(&mut docker, b"")
+        Run::execute(&mut docker, b"")
     };
     let auth_flags = ["--with-registry-auth", "--no-resolve-image", "--restart-condition", "none"];
     let service_args = ["--name", "other", &image, "echo", "it", "runs"];
     docker(&[&["service", "create", "-d"][..], &auth_flags, &service_args].concat()).assert_ok();
-    node.logs_with("other", "it runs");
+    node.wait_for_logs("other", "it runs");
     let names = || node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert!(names().contains("other.registry-auth"), "{}", names());
     docker(&["service", "rm", "other"]).assert_ok();

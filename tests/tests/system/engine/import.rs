@@ -52,7 +52,7 @@ fn swarm_import_copies_secrets_and_removes_its_temporary_service() {
     assert_eq!(listing.assert_ok(), "db-password\n");
     for object in ["secret db-password", "config web"] {
         let (class, name) = object.split_once(' ').expect("two words");
-        let rotation = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
+        let rotation = node.coffer_with_input(&[class, "rotate", name, "-"], b"correct horse");
         assert_eq!(
             rotation.assert_ok(),
             format!("{name} already has this value: nothing was changed\n")

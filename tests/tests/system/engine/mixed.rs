@@ -12,7 +12,7 @@ use super::images::containers;
 /// A script that sleeps until SIGTERM.
 const SLEEPER: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
 
-pub(super) fn running(engine: &Engine) -> Vec<String> {
+pub(super) fn running_containers(engine: &Engine) -> Vec<String> {
     let running =
         containers(engine).into_iter().filter(|container| container["State"] == "running");
     running.filter_map(|container| container["Id"].as_str().map(str::to_owned)).collect()
@@ -23,7 +23,7 @@ fn read(engine: &Engine, container: &str) -> String {
     let mut docker = engine.client();
     docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
     let files = ["/run/secrets/pw", "/run/secrets/sub/dir/pw", "/app/conf"];
-    Run::of(docker.args(["exec", container, "cat"]).args(files), b"").stdout
+    Run::execute(docker.args(["exec", container, "cat"]).args(files), b"").stdout
 }
 
 /// Returns whether the service catalog has a node with this address.
@@ -51,10 +51,10 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
     cluster::join(&worker, &managers[0], &token).assert_ok();
     let joined = stock.join(&stock.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", stock.log());
-    managers[0].secret("pw", b"first");
+    managers[0].create_secret("pw", b"first");
     let create_args =
         ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
-    managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").assert_ok();
+    managers[0].coffer_with_input(&["config", "create", "conf", "-"], b"!").assert_ok();
     let nested_targets =
         ["--secret", "source=pw,target=sub/dir/pw", "--config", "source=conf,target=app/conf"];
     let create_args = [&create_args[..], &nested_targets].concat();
@@ -68,21 +68,22 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
         managers[0].coffer(&args.concat()).code == Some(0)
     });
     wait_until("each engine runs two containers", || {
-        [&stock, &worker_engine].map(|engine| running(engine).len()) == [2, 2]
+        [&stock, &worker_engine].map(|engine| running_containers(engine).len()) == [2, 2]
     });
-    let original_ids = running(&worker_engine);
+    let original_ids = running_containers(&worker_engine);
     for round in 0..3 {
         let leader = cluster::leader(&managers.iter().collect::<Vec<_>>());
         daemons[leader].take().expect("the daemon is running").kill();
         let survivor = &managers[(leader + 1) % 3];
         let value = format!("value-{round}");
         wait_until("there is another leader", || {
-            survivor.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code
+            survivor.coffer_with_input(&["secret", "rotate", "pw", "-"], value.as_bytes()).code
                 == Some(0)
         });
         let value = format!("{value}{value}!");
         wait_until("all containers read the new value", || {
-            let engines = [&stock, &worker_engine].map(|engine| (engine, running(engine)));
+            let engines =
+                [&stock, &worker_engine].map(|engine| (engine, running_containers(engine)));
             engines.iter().all(|(engine, ids)| {
                 ids.len() == 2 && ids.iter().all(|container| read(engine, container) == value)
             })
@@ -94,7 +95,7 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
         wait_until("the restarted manager is a voter again", || cluster::voters(survivor) == 3);
     }
     assert_eq!(
-        running(&worker_engine),
+        running_containers(&worker_engine),
         original_ids,
         "the Coffer worker's containers should not be replaced"
     );

@@ -78,8 +78,8 @@ fn files() -> PathBuf {
 }
 
 #[track_caller]
-fn succeeded(command: &mut Command) -> String {
-    let run = Run::of(command, b"");
+fn run_ok(command: &mut Command) -> String {
+    let run = Run::execute(command, b"");
     assert_eq!(run.code, Some(0), "{command:?}: {run:?}");
     run.stdout
 }
@@ -87,7 +87,7 @@ fn succeeded(command: &mut Command) -> String {
 /// Runs Docker's client directly against the engine.
 fn docker(engine: &Engine, line: &str) -> String {
     let host = format!("unix://{}", engine.socket().display());
-    succeeded(engine.client().env("DOCKER_HOST", host).current_dir(files()).args(line.split(' ')))
+    run_ok(engine.client().env("DOCKER_HOST", host).current_dir(files()).args(line.split(' ')))
 }
 
 fn wait_empty(description: &str, list: impl Fn() -> String) {
@@ -100,7 +100,7 @@ fn build_images(engine: &Engine) {
         let mut import = Command::new("sh");
         import.args(["-ec", r#"tar -c . | "$0" -H "unix://$1" import - "base/$2""#]);
         import.arg(engine.client().get_program()).arg(engine.socket()).arg(name);
-        succeeded(import.current_dir(root));
+        run_ok(import.current_dir(root));
     }
     for (name, base, signal) in IMAGES {
         let args = format!("BASE=base/{base} --build-arg NAME={name} --build-arg SIGNAL={signal}");
@@ -130,7 +130,7 @@ impl Machine<'_> {
             "coffer" => self.node.coffer_command(&[]),
             _ => self.engine.client(),
         };
-        succeeded(client.env("DOCKER_HOST", host).current_dir(dir).args(line.split(' ')))
+        run_ok(client.env("DOCKER_HOST", host).current_dir(dir).args(line.split(' ')))
     }
 
     /// Waits until the published port's response to this request contains all of `texts`.

@@ -37,7 +37,7 @@ impl Machine {
         let mut docker = self.engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", self.node.socket().display()));
         docker.env("DOCKER_CONFIG", self.node.scratch().path("client"));
-        Run::of(docker.args(line.split(' ').map(|word| word.replace('~', " "))), b"")
+        Run::execute(docker.args(line.split(' ').map(|word| word.replace('~', " "))), b"")
     }
 
     fn bridges(&self) -> String {
@@ -71,8 +71,14 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     );
     let internal = machine.docker("network create -d overlay --internal proxy");
     assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
-    assert_eq!(machine.docker("network create -d overlay --attachable proxy").word(), "proxy");
-    assert_eq!(machine.docker("network inspect -f {{.Attachable}} proxy").word(), "true");
+    assert_eq!(
+        machine.docker("network create -d overlay --attachable proxy").assert_ok_trimmed(),
+        "proxy"
+    );
+    assert_eq!(
+        machine.docker("network inspect -f {{.Attachable}} proxy").assert_ok_trimmed(),
+        "true"
+    );
     wait_until("the cluster supports networks", || machine.docker(&deploy).code == Some(0));
     wait_until("web has a terminal and has reached db", || {
         machine.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
@@ -81,11 +87,14 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     assert!(machine.bridges().contains("10.213.1.0/24"), "{}", machine.bridges());
     let ports = || machine.docker("service ps --format {{.Ports}} shop_db").assert_ok();
     wait_until("the published port is reported", || ports().contains("->80/tcp"));
-    let task = machine.docker("service ps -q shop_db").word();
+    let task = machine.docker("service ps -q shop_db").assert_ok_trimmed();
     let container = machine
         .docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}"))
-        .word();
-    assert_eq!(machine.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
+        .assert_ok_trimmed();
+    assert_eq!(
+        machine.docker(&format!("exec {container} cat /index.html")).assert_ok_trimmed(),
+        "from-db"
+    );
     let coffer_ps = machine.node.coffer(&[
         "service",
         "ps",
@@ -96,7 +105,7 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     assert_eq!(coffer_ps.assert_ok(), format!("{container} {}", ports()));
     let driver =
         machine.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
-    assert_eq!(driver.word(), "local");
+    assert_eq!(driver.assert_ok_trimmed(), "local");
     for (flags, expected) in [
         ("--mode replicated-job --replicas 2 --max-concurrent 1", "0/1 (2/2 completed)\n"),
         ("--mode global-job", "0/0 (1/1 completed)\n"),

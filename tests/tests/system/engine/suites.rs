@@ -34,13 +34,13 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn of(source: &Path, libraries: &Path, socket: &Path) -> Self {
+    fn run_suites(source: &Path, libraries: &Path, socket: &Path) -> Self {
         let mut pytest = Command::new("python3");
         pytest.args(["-m", "pytest", "-p", "no:cacheprovider", "--timeout=300", "-rpfE"]);
         pytest.args(SUITES.map(|suite| format!("tests/integration/{suite}_test.py")));
         pytest.current_dir(source).env("PYTHONPATH", libraries);
         pytest.env("DOCKER_HOST", format!("unix://{}", socket.display()));
-        let Run { stdout, stderr, .. } = Run::of(&mut pytest, b"");
+        let Run { stdout, stderr, .. } = Run::execute(&mut pytest, b"");
         let mut tests = BTreeMap::new();
         for line in stdout.lines() {
             let mut words = line.split(' ');
@@ -72,7 +72,7 @@ fn engine() -> Engine {
 }
 
 /// Returns the documentation section about these suites.
-fn documented() -> String {
+fn docs_section() -> String {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
     let (_, section) =
         text.split_once("## docker-py's own tests").expect("the guide has this section");
@@ -81,7 +81,7 @@ fn documented() -> String {
 
 /// Returns the tests in the first column of the section's table. Each row must give a reason in the
 /// second.
-fn listed(section: &str) -> BTreeSet<&str> {
+fn listed_tests(section: &str) -> BTreeSet<&str> {
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
     let rows = rows.inspect(|(tests, reason)| assert!(reason.len() > 2, "{tests} has no reason"));
     rows.flat_map(|(tests, _)| tests.split('`').step_by(2))
@@ -102,8 +102,8 @@ fn docker_py_failures_match_the_documentation() {
     let daemon = node.start();
     let [coffer_socket, swarm_socket] = [node.socket(), swarm.socket()];
     let (coffer, docker) = std::thread::scope(|scope| {
-        let docker_run = scope.spawn(|| Outcome::of(&source, &libraries, &swarm_socket));
-        (Outcome::of(&source, &libraries, &coffer_socket), docker_run.join().unwrap())
+        let docker_run = scope.spawn(|| Outcome::run_suites(&source, &libraries, &swarm_socket));
+        (Outcome::run_suites(&source, &libraries, &coffer_socket), docker_run.join().unwrap())
     });
     println!("{}\nCoffer: {}\nDocker Engine: {}", coffer.output, coffer.score(), docker.score());
     assert!(docker.tests.values().any(|has_passed| *has_passed), "{}", docker.output);
@@ -111,8 +111,8 @@ fn docker_py_failures_match_the_documentation() {
         |test: &&String| docker.tests[*test] && coffer.tests.get(*test) != Some(&true);
     let failed = docker.tests.keys().filter(fails_only_here);
     let failed: BTreeSet<&str> = failed.filter_map(|test| test.rsplit("::").next()).collect();
-    let section = documented();
-    let listed = listed(&section);
+    let section = docs_section();
+    let listed = listed_tests(&section);
     // Some tests are racy and occasionally fail against Docker too. That must not remove them from
     // the list.
     let failing = coffer.tests.iter().filter(|(_, has_passed)| !**has_passed);

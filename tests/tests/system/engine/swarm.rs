@@ -63,7 +63,7 @@ impl Machines {
             .env("DOCKER_CONFIG", &self.dir)
             .env("DOCKER_HOST", format!("unix://{}", engine.socket().display()))
             .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
-        Run::of(&mut shell, b"")
+        Run::execute(&mut shell, b"")
     }
 
     /// Runs a shell command that must succeed, and returns its trimmed output.

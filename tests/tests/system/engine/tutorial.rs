@@ -92,7 +92,7 @@ struct Shell<'a> {
 impl Shell<'_> {
     /// Adapts a command to this test. It substitutes the addresses, and uses node IDs because all
     /// hosts share one name.
-    fn line(&self, command: &TutorialCommand) -> String {
+    fn adapt_command(&self, command: &TutorialCommand) -> String {
         let mut line = command.line.trim_end_matches(COFFER_ONLY_MARKER).to_owned();
         for index in 0..self.nodes.len() {
             line = line.replace(&format!("10.0.0.{}", index + 1), &self.hosts.address(index));
@@ -110,13 +110,13 @@ impl Shell<'_> {
     fn run(&self, command: &TutorialCommand) -> Run {
         let socket = format!("unix://{}", self.nodes[command.host - 1].socket().display());
         let mut shell = Command::new("sh");
-        shell.args(["-c", &self.line(command)]).current_dir(self.dir).env_clear();
+        shell.args(["-c", &self.adapt_command(command)]).current_dir(self.dir).env_clear();
         let coffer = binaries::coffer();
         let path = [coffer.parent().unwrap(), self.client.parent().unwrap()];
         let path = path.map(|dir| dir.display().to_string()).join(":");
         shell.env("PATH", format!("{path}:/usr/bin:/bin")).env("DOCKER_CONFIG", self.dir);
         shell.env("COFFER_HOST", &socket).env("DOCKER_HOST", &socket);
-        Run::of(&mut shell, self.prompt_input(command).as_bytes())
+        Run::execute(&mut shell, self.prompt_input(command).as_bytes())
     }
 
     /// Returns the input that the reader would paste at the command's prompt.

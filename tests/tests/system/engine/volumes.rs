@@ -37,7 +37,7 @@ const PACKAGES: [&str; 20] = [
 
 /// Returns the Compose file and the commands from the documentation, with a local image that needs
 /// no network.
-fn documented() -> (String, String) {
+fn documented_example() -> (String, String) {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
     let (_, section) = text.split_once("## Plain Compose").expect("the guide has this section");
     let mut blocks = section.split("```").skip(1).step_by(2);
@@ -70,7 +70,7 @@ pub(super) fn link_driver(node: &Node) -> String {
 }
 
 /// Returns a node that serves volumes to this engine.
-pub(crate) fn node_beside(engine: &Engine) -> Node {
+pub(crate) fn node_for_engine(engine: &Engine) -> Node {
     engine.image();
     let node = Node::for_test();
     let plugins = node.scratch().path("plugins");
@@ -104,7 +104,7 @@ fn run_script(node: &Node, compose: &str, socket: &Path, script: &str) -> Run {
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
         .env("DOCKER_CONFIG", &dir)
         .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
-    Run::of(&mut shell, b"")
+    Run::execute(&mut shell, b"")
 }
 
 #[test]
@@ -112,11 +112,11 @@ fn run_script(node: &Node, compose: &str, socket: &Path, script: &str) -> Run {
 fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let compose = old_compose();
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
-    node.secret("db-password", b"one");
+    node.create_secret("db-password", b"one");
     let dir = node.scratch().path("shop");
-    let (file, lines) = documented();
+    let (file, lines) = documented_example();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("compose.yml"), file).unwrap();
     let shell = |script: &str| run_script(&node, &compose, &engine.socket(), script);
@@ -126,7 +126,7 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     // down for a while.
     let read_secret = || shell("docker exec $(docker ps -q) cat /run/secrets/db-password");
     let rotate = |value: &[u8]| {
-        node.coffer_reading(&["secret", "rotate", "db-password", "-"], value).assert_ok();
+        node.coffer_with_input(&["secret", "rotate", "db-password", "-"], value).assert_ok();
     };
     rotate(b"two");
     wait_until("the container reads the next version", || read_secret().stdout == "two");
@@ -165,22 +165,22 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
 #[ignore = "needs Docker: run .ci/run"]
 fn container_keeps_its_volume_across_promotion_and_demotion() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let [manager] = cluster::nodes();
     let node = node.with_address();
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
-    manager.secret("db-password", b"initial");
-    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
+    manager.create_secret("db-password", b"initial");
+    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_success();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     let shell = |script: &str| run_script(&node, "false", &engine.socket(), script);
     let volume = "--volume-driver coffer -v shop:/run/secrets";
     shell(&format!("docker run -d --name web --network none {volume} box:1 sleep 1000"))
-        .succeeded();
+        .assert_success();
     for change in ["promote", "demote"] {
         manager.coffer(&["node", change, &id]).assert_ok();
         manager
-            .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
+            .coffer_with_input(&["secret", "rotate", "db-password", "-"], change.as_bytes())
             .assert_ok();
         wait_until("the container reads the new version", || {
             let run = shell("docker exec web cat /run/secrets/db-password");
@@ -188,7 +188,7 @@ fn container_keeps_its_volume_across_promotion_and_demotion() {
             run.stdout == change
         });
     }
-    shell("docker rm -f web").succeeded();
+    shell("docker rm -f web").assert_success();
 }
 
 /// A Compose project with a long-running service, and a job that calls it by name and exits.
@@ -211,9 +211,9 @@ volumes:
 fn compose_v1_and_v2_work_through_coffers_socket() {
     let compose_v1 = old_compose();
     let engine = Engine::with_networks();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
-    node.secret("db-password", b"one");
+    node.create_secret("db-password", b"one");
     node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_ok();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());

@@ -9,7 +9,7 @@ fn write(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
     Call { client: 0, manager: 0, key: 0, start, end, kind: CallKind::Write { value, result } }
 }
 
-fn lost(start: u64, value: u64) -> Call {
+fn unanswered_write(start: u64, value: u64) -> Call {
     let kind = CallKind::Write { value, result: None };
     Call { client: 1, manager: 0, key: 0, start, end: u64::MAX, kind }
 }
@@ -42,9 +42,15 @@ fn valid_histories_are_accepted() {
     // Two concurrent writes ordered by their versions, and a read that may see either.
     assert_valid(&[first, write(20, 90, 2, 3, 9), write(20, 80, 3, 2, 8), read(30, 70, 3, 2, 8)]);
     // A write with an unknown outcome may be seen late or never.
-    assert_valid(&[first, lost(20, 2), read(30, 40, 1, 1, 6)]);
-    assert_valid(&[first, lost(20, 2), read(30, 40, 1, 1, 6), read(50, 60, 2, 2, 9)]);
-    assert_valid(&[first, lost(20, 2), lost(21, 4), write(30, 40, 3, 3, 9), read(50, 60, 3, 3, 9)]);
+    assert_valid(&[first, unanswered_write(20, 2), read(30, 40, 1, 1, 6)]);
+    assert_valid(&[first, unanswered_write(20, 2), read(30, 40, 1, 1, 6), read(50, 60, 2, 2, 9)]);
+    assert_valid(&[
+        first,
+        unanswered_write(20, 2),
+        unanswered_write(21, 4),
+        write(30, 40, 3, 3, 9),
+        read(50, 60, 3, 3, 9),
+    ]);
 }
 
 #[test]

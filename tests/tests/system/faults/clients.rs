@@ -42,7 +42,7 @@ pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<Stri
             let next_value = &next_value;
             let calls = &calls;
             scope.spawn(move || {
-                let client_calls = Client::new(nodes, number, start).work(is_over, next_value);
+                let client_calls = Client::new(nodes, number, start).run(is_over, next_value);
                 calls.lock().expect("no client panics").extend(client_calls);
             });
         }
@@ -108,7 +108,7 @@ impl Client {
         Call { client: self.number, manager: 0, key, start, end, kind }
     }
 
-    fn work(self, is_over: &AtomicBool, next_value: &AtomicU64) -> Vec<Call> {
+    fn run(self, is_over: &AtomicBool, next_value: &AtomicU64) -> Vec<Call> {
         let mut rng = SeededRng::new(0x1234_5678 + self.number as u64 * 77);
         let mut calls = Vec::new();
         while !is_over.load(Ordering::Relaxed) {

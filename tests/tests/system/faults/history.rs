@@ -50,7 +50,7 @@ impl Call {
 }
 
 /// Formats a history with one call per line, ordered by start time.
-pub fn text(calls: &[Call]) -> String {
+pub fn format_history(calls: &[Call]) -> String {
     let mut sorted: Vec<&Call> = calls.iter().collect();
     sorted.sort_by_key(|call| call.start);
     let mut text = String::new();

@@ -50,7 +50,7 @@ fn run_fault_rounds(
             kinds = (0..KINDS).collect();
         }
         let kind = kinds.swap_remove(rng.below(kinds.len()));
-        let victim = victim(cluster, rng);
+        let victim = pick_victim(cluster, rng);
         let description = inject_fault(cluster, rng, kind, victim);
         println!("{:>6} ms: {description}", start.elapsed().as_millis());
         sleep(Duration::from_millis(
@@ -67,7 +67,7 @@ fn run_fault_rounds(
 }
 
 /// Picks the leader half of the time, and a random manager otherwise.
-fn victim(cluster: &FaultyCluster, rng: &mut SeededRng) -> usize {
+fn pick_victim(cluster: &FaultyCluster, rng: &mut SeededRng) -> usize {
     let random_index = rng.below(cluster.nodes.len());
     if rng.next_bool() { cluster.leader().unwrap_or(random_index) } else { random_index }
 }
@@ -99,35 +99,37 @@ fn inject_fault(
         }
         4 => {
             for other in others() {
-                cluster.rule(victim, other, |rule| rule.is_held = true);
-                cluster.rule(other, victim, |rule| rule.is_held = true);
+                cluster.update_rule(victim, other, |rule| rule.is_held = true);
+                cluster.update_rule(other, victim, |rule| rule.is_held = true);
             }
             format!("{victim} is cut off")
         }
         5 => {
-            others().for_each(|other| cluster.rule(victim, other, |rule| rule.is_held = true));
+            others()
+                .for_each(|other| cluster.update_rule(victim, other, |rule| rule.is_held = true));
             format!("traffic from {victim} is blocked")
         }
         6 => {
-            others().for_each(|other| cluster.rule(other, victim, |rule| rule.is_held = true));
+            others()
+                .for_each(|other| cluster.update_rule(other, victim, |rule| rule.is_held = true));
             format!("traffic to {victim} is blocked")
         }
         7 => {
             let other = (victim + 1) % count;
-            cluster.rule(victim, other, |rule| rule.is_held = true);
-            cluster.rule(other, victim, |rule| rule.is_held = true);
+            cluster.update_rule(victim, other, |rule| rule.is_held = true);
+            cluster.update_rule(other, victim, |rule| rule.is_held = true);
             format!("{victim} and {other} are cut off from each other")
         }
         8 => {
             let delay = u64::try_from(10 + rng.below(150)).expect("the duration fits in u64");
             for (from, to) in pairs(count) {
-                cluster.rule(from, to, |rule| rule.delay_ms = delay);
+                cluster.update_rule(from, to, |rule| rule.delay_ms = delay);
             }
             format!("all traffic is delayed by {delay} ms and reordered")
         }
         9 => {
             for (from, to) in pairs(count) {
-                cluster.rule(from, to, |rule| rule.breaks += 1);
+                cluster.update_rule(from, to, |rule| rule.breaks += 1);
             }
             "every connection breaks".to_owned()
         }
@@ -138,7 +140,7 @@ fn inject_fault(
         }
         11 => {
             for (from, to) in pairs(count) {
-                cluster.rule(from, to, |rule| rule.lost_percent = 5);
+                cluster.update_rule(from, to, |rule| rule.lost_percent = 5);
             }
             "5% of packets are lost and retransmitted".to_owned()
         }

@@ -27,7 +27,7 @@ pub struct FaultyCluster<'a> {
 pub fn nodes<const COUNT: usize>() -> Vec<Node> {
     let prepare = |node: Node| {
         let node =
-            node.with_address().behind_proxy(&unique_address()).with_log_segments_of(1 << 20);
+            node.with_address().behind_proxy(&unique_address()).with_log_segment_size(1 << 20);
         let environment = faketime::environment(&node);
         node.with_environment(environment)
     };
@@ -48,7 +48,7 @@ impl<'a> FaultyCluster<'a> {
         let (guest, nodes) = nodes.split_last().expect("there is a guest");
         let mut rng = SeededRng::new(seed);
         let faulty_index = rng.below(nodes.len());
-        let disk = (faulty_index, BadDisk::under(&nodes[faulty_index]));
+        let disk = (faulty_index, BadDisk::mount_for(&nodes[faulty_index]));
         let rng = Mutex::new(rng);
         let cluster = Self { nodes, guest, daemons, proxies, disk, rng };
         for (index, node) in nodes.iter().enumerate() {
@@ -96,16 +96,16 @@ impl<'a> FaultyCluster<'a> {
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
-            self.forget_unflushed(index);
+            self.discard_unflushed(index);
         }
         if daemon.is_none() {
             let spawned = Daemon::spawn(self.node(index), self.node(index).cofferd());
             self.proxies.set_pid(index, Some(spawned.pid()));
-            *daemon = Some(spawned.ready());
+            *daemon = Some(spawned.wait_until_ready());
         }
     }
 
-    fn forget_unflushed(&self, index: usize) {
+    fn discard_unflushed(&self, index: usize) {
         if let Some(disk) = self.disk_of(index) {
             disk.power_on(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         }
@@ -121,7 +121,7 @@ impl<'a> FaultyCluster<'a> {
             disk.power_off();
         }
         daemon.kill();
-        self.forget_unflushed(index);
+        self.discard_unflushed(index);
     }
 
     /// Stops a manager with SIGTERM and waits for it to exit.
@@ -132,7 +132,7 @@ impl<'a> FaultyCluster<'a> {
         }
         if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
-            return self.forget_unflushed(index);
+            return self.discard_unflushed(index);
         }
         if let Some(daemon) = daemon.take() {
             daemon.signal(Signal::CONT);
@@ -149,7 +149,7 @@ impl<'a> FaultyCluster<'a> {
     }
 
     /// Changes the proxy rule for traffic from one manager to another.
-    pub fn rule(&self, from: usize, to: usize, change: impl Fn(&mut Rule)) {
+    pub fn update_rule(&self, from: usize, to: usize, change: impl Fn(&mut Rule)) {
         self.proxies.change(|rules| change(&mut rules[from][to]));
     }
 
@@ -166,7 +166,7 @@ impl<'a> FaultyCluster<'a> {
     /// Returns the leader, as reported by the running managers.
     pub fn leader(&self) -> Option<usize> {
         let nodes: Vec<&Node> = self.nodes.iter().collect();
-        coffer_tests::cluster::leader_of(&nodes)
+        coffer_tests::cluster::find_leader(&nodes)
     }
 
     /// Waits until every manager serves a linearizable read.

@@ -43,22 +43,22 @@ impl SupervisedCluster<'_> {
             Duration::from_millis(u64::try_from(300 + rng.below(FAULT_DURATION_MS)).unwrap());
         match kind {
             0 => {
-                let daemon = supervisor::daemon(&self.nodes[index]);
+                let daemon = supervisor::wait_for_daemon(&self.nodes[index]);
                 // Ignore errors, because the daemon may have just been replaced.
                 daemon.signal(Signal::KILL).ok();
                 format!("the daemon of {index} is killed")
             }
             1 => {
-                let daemon = supervisor::daemon(&self.nodes[index]);
+                let daemon = supervisor::wait_for_daemon(&self.nodes[index]);
                 daemon.signal(Signal::STOP).ok();
                 sleep(duration);
                 daemon.signal(Signal::CONT).ok();
                 format!("the daemon of {index} is frozen for {duration:?}")
             }
             2 => {
-                self.hosts.cut(index, true);
+                self.hosts.set_disconnected(index, true);
                 sleep(duration);
-                self.hosts.cut(index, false);
+                self.hosts.set_disconnected(index, false);
                 format!("{index} is cut off for {duration:?}")
             }
             3 => {
@@ -131,14 +131,14 @@ fn rotate(nodes: &[Node], dir: &Path, is_over: &AtomicBool, rotations: &AtomicUs
     }
 }
 
-fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
+fn form_cluster<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
     let mut supervised =
         SupervisedCluster { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
     (0..nodes.len()).for_each(|i| supervised.start(i));
     let (first, others) = nodes.split_first().unwrap();
     first.coffer(&["cluster", "init"]).assert_ok();
     let token = cluster::token(first, "manager");
-    others.iter().for_each(|node| drop(cluster::join(node, first, &token).word()));
+    others.iter().for_each(|node| drop(cluster::join(node, first, &token).assert_ok_trimmed()));
     wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
     supervised
 }
@@ -151,16 +151,16 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let log = dir.join("log");
     let reader = reader::command(log.to_str());
     let nodes: Vec<Node> = (0..3).map(|i| Node::for_test().on_host(&hosts, i)).collect();
-    let length = super::length(SHORT);
+    let length = super::fault_duration(SHORT);
     let seed = SeededRng::seed();
     println!(
         "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --ignored --nocapture"
     );
-    let mut supervised = form(&hosts, &nodes);
+    let mut supervised = form_cluster(&hosts, &nodes);
     let mut rng = SeededRng::new(seed);
     let first = &nodes[0];
     for name in ["a", "b", "c"] {
-        first.secret(name, b"v0");
+        first.create_secret(name, b"v0");
     }
     fs::write(&log, "").unwrap();
     fs::set_permissions(&log, fs::Permissions::from_mode(0o666)).unwrap();

@@ -37,7 +37,7 @@ struct Search<'a> {
 }
 
 /// A call that has been added to the order, with the state needed to backtrack.
-struct Placed {
+struct OrderedCall {
     call: usize,
     value_before: u64,
 }
@@ -47,23 +47,23 @@ impl Search<'_> {
         let mut ordered = vec![0_u64; self.calls.len().div_ceil(64)];
         let mut value = 0;
         let mut from = 0;
-        let mut path = Vec::<Placed>::new();
+        let mut path = Vec::<OrderedCall>::new();
         loop {
             self.steps += 1;
             if self.steps > STEPS_MAX {
                 return Verdict::Unknown;
             }
-            if self.is_over(&ordered) {
+            if self.is_complete(&ordered) {
                 return Verdict::Linearizable;
             }
             if let Some(call) = self.next(&ordered, value, from) {
-                path.push(Placed { call, value_before: value });
+                path.push(OrderedCall { call, value_before: value });
                 set(&mut ordered, call, true);
                 value = self.calls[call].value();
                 from = 0;
                 continue;
             }
-            let Some(Placed { call, value_before }) = path.pop() else {
+            let Some(OrderedCall { call, value_before }) = path.pop() else {
                 return Verdict::NotLinearizable;
             };
             set(&mut ordered, call, false);
@@ -72,7 +72,7 @@ impl Search<'_> {
     }
 
     /// Returns whether every completed call has been added to the order.
-    fn is_over(&self, ordered: &[u64]) -> bool {
+    fn is_complete(&self, ordered: &[u64]) -> bool {
         (0..self.calls.len())
             .all(|index| is_set(ordered, index) || self.calls[index].end == u64::MAX)
     }

@@ -10,7 +10,7 @@ use coffer_tests::http2::{PREFACE, flood_with_data, frame};
 use coffer_tests::stranger::raise_descriptor_limit;
 use coffer_tests::{Node, Operator, Wire, needs, wait_for, wait_until};
 
-use super::{assert_still_serving, kib};
+use super::{assert_still_serving, proc_status_kib};
 
 /// A number of connections that exceeds the daemon's limit.
 const TOO_MANY: usize = 1_100;
@@ -80,7 +80,7 @@ fn invalid_http2_closes_the_connection() {
 fn frame_floods_on_the_socket_use_little_memory() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     let settings = frame(4, 0, 0, &[]);
     // The indexed header ":method: POST", and a never-indexed header with a 100-byte value.
     let header = [&[0x10, 1, b'x', 100][..], &[b'y'; 100]].concat();
@@ -107,7 +107,7 @@ fn frame_floods_on_the_socket_use_little_memory() {
             (0..100_000).take_while(|count| connection.write_all(&next_frames(*count)).is_ok());
         println!("{case}: {} accepted", accepted.count());
     }
-    let growth_kib = kib(&daemon, "VmHWM") - before;
+    let growth_kib = proc_status_kib(&daemon, "VmHWM") - before;
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();
@@ -119,7 +119,7 @@ fn frame_floods_on_the_socket_use_little_memory() {
 fn idle_connections_are_evicted_for_active_clients() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let before = kib(&daemon, "VmRSS");
+    let before = proc_status_kib(&daemon, "VmRSS");
     raise_descriptor_limit(4_096);
     let mut idle_connections = Vec::new();
     let mut slow_connection = None;
@@ -152,7 +152,7 @@ fn idle_connections_are_evicted_for_active_clients() {
         is_closed
     });
     assert_still_serving(&node, &daemon, "after");
-    let growth_kib = kib(&daemon, "VmRSS").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemon, "VmRSS").saturating_sub(before);
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     drop(idle_connections);
     daemon.stop();
@@ -182,8 +182,8 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     let node = Node::for_test();
     raise_descriptor_limit(4_096);
     let daemon = node.start_cluster();
-    let operator = Operator::of(&node);
-    let before = kib(&daemon, "VmRSS");
+    let operator = Operator::new(&node);
+    let before = proc_status_kib(&daemon, "VmRSS");
     let greetings = [
         [PREFACE, &frame(4, 0, 0, &[])].concat(),
         b"GET /_ping HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
@@ -213,7 +213,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
             tokio::time::timeout(Duration::from_secs(5), flood).await
         })
     });
-    let growth_kib = kib(&daemon, "VmHWM").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemon, "VmHWM").saturating_sub(before);
     println!("{accepted_bytes:?} bytes accepted, memory grew by {growth_kib} KiB");
     assert!(growth_kib < 128 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
@@ -226,7 +226,7 @@ fn ping_reports_the_node_state_without_an_api_call() {
     let daemon = manager.start();
     let _worker = worker.start();
     assert_eq!(ping(&manager), "inactive");
-    manager.coffer(&["cluster", "init", "--autolock"]).succeeded();
+    manager.coffer(&["cluster", "init", "--autolock"]).assert_success();
     add_worker(&worker, &manager);
     assert_eq!(ping(&worker), "active/worker");
 

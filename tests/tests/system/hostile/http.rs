@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, needs, wait_until};
 
-use super::{assert_still_serving, kib};
+use super::{assert_still_serving, proc_status_kib};
 
 /// Sends a request, and returns all that the daemon sends before it hangs up or the read times out.
 fn send_request(node: &Node, request: &[u8]) -> String {
@@ -58,7 +58,7 @@ fn disconnected_client_frees_its_connection_slot() {
 fn malformed_http1_requests_get_clear_errors() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     let create_path = "/v1.51/secrets/create";
     let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").into_bytes();
     let smuggled = b"POST /secrets/create HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\
@@ -98,7 +98,7 @@ fn malformed_http1_requests_get_clear_errors() {
         response.matches("HTTP/1.1").count() <= 2 && !response.contains("200 OK"),
         "{response}"
     );
-    let growth_kib = kib(&daemon, "VmHWM") - before;
+    let growth_kib = proc_status_kib(&daemon, "VmHWM") - before;
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();

@@ -8,7 +8,7 @@ use coffer_core::limits::VERSIONS_KEPT_DEFAULT;
 use coffer_tests::wire::{Stream, field};
 use coffer_tests::{Node, Wire};
 
-use super::{assert_still_serving, kib};
+use super::{assert_still_serving, proc_status_kib};
 
 /// The limit on open calls per connection (`STREAMS_PER_CONNECTION_MAX`).
 const STREAMS_MAX: usize = 1_000;
@@ -26,20 +26,20 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let count = size("COFFER_TEST_WATCHERS", 1_500);
-    let before = kib(&daemon, "VmRSS");
+    let before = proc_status_kib(&daemon, "VmRSS");
     let wires: Vec<_> = (0..count.div_ceil(STREAMS_MAX)).map(|_| Wire::of(&node)).collect();
     let watch = |wire| Wire::stream(wire, "/coffer.v1.Events/Watch", Vec::new()).unwrap();
     let slots = wires.iter().flat_map(|wire| std::iter::repeat_n(wire, STREAMS_MAX));
     let mut watchers: Vec<Stream<'_>> = slots.take(count).map(watch).collect();
     let start = Instant::now();
-    let id = node.secret("seen-by-all", b"value");
+    let id = node.create_secret("seen-by-all", b"value");
     assert!(start.elapsed() < Duration::from_secs(10), "a write should not wait for watchers");
     for watcher in &mut watchers {
         // Skip other events. The manager may have only just published its node description.
         let mut next_message = || watcher.message().unwrap().expect("the stream stays open");
         while !String::from_utf8_lossy(&next_message()).contains(&id) {}
     }
-    let growth_kib = kib(&daemon, "VmRSS").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemon, "VmRSS").saturating_sub(before);
     let elapsed = start.elapsed();
     println!("{count} watchers: {growth_kib} KiB, notified in {elapsed:?}");
     assert!(elapsed < Duration::from_secs(20), "notified in {elapsed:?}");
@@ -57,7 +57,7 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
 fn thousands_of_rotations_keep_only_the_newest_versions() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"value");
+    node.create_secret("db", b"value");
     let wire = Wire::of(&node);
     let value = vec![b'v'; 10_000];
     let request = field(1, &[field(1, b"db"), field(2, &value)].concat());
@@ -70,9 +70,9 @@ fn thousands_of_rotations_keep_only_the_newest_versions() {
         start.elapsed()
     };
     let first = time_rotations(versions / 2);
-    let before = kib(&daemon, "VmRSS");
+    let before = proc_status_kib(&daemon, "VmRSS");
     let second = time_rotations(versions / 2);
-    let growth_kib = kib(&daemon, "VmRSS").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemon, "VmRSS").saturating_sub(before);
     println!("{versions} versions: {first:?}, then {second:?} and {growth_kib} KiB more");
     let listing = node.coffer(&["secret", "versions", "-q", "db"]).assert_ok();
     let expected = usize::try_from(VERSIONS_KEPT_DEFAULT).unwrap();
@@ -107,9 +107,9 @@ fn cost_per_secret_stays_constant_as_the_store_grows() {
         wire.call("/coffer.v1.Secrets/Create", batch.concat()).unwrap();
         start.elapsed()
     };
-    let before = kib(&daemon, "VmRSS");
+    let before = proc_status_kib(&daemon, "VmRSS");
     let times: Vec<Duration> = (0..secrets / BATCH).map(|batch| create(batch * BATCH)).collect();
-    let growth_kib = kib(&daemon, "VmRSS").saturating_sub(before);
+    let growth_kib = proc_status_kib(&daemon, "VmRSS").saturating_sub(before);
     let early_times = &times[..5];
     let late_times = &times[times.len() - 5..];
     let median = |times: &[Duration]| {

@@ -3,11 +3,11 @@
 
 use coffer_core::access::{CALLS, CallRule};
 use coffer_core::limits::REQUEST_BYTES_MAX;
-use coffer_tests::wire::{field, number, varint};
+use coffer_tests::wire::{field, varint, varint_field};
 use coffer_tests::{Node, Wire};
 use tonic::Code;
 
-use super::{assert_still_serving, kib};
+use super::{assert_still_serving, proc_status_kib};
 
 const INVALID_UTF8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
 
@@ -67,7 +67,7 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
         let end = varint(1000 << 3 | 4);
         let message = [start.repeat(depth), end.repeat(depth)].concat();
         for (_, _, path, rule) in CALLS {
-            let code = wire.code(path, message.clone());
+            let code = wire.call_for_code(path, message.clone());
             // Node-to-node calls are not available on the socket.
             let is_open = matches!(
                 rule,
@@ -97,7 +97,7 @@ fn million_tiny_fields_use_bounded_memory() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     // Try repeated fields in the request itself, and in a nested message.
     for (path, number, is_nested) in [
         ("Secrets/Create", 1, false),
@@ -119,10 +119,10 @@ fn million_tiny_fields_use_bounded_memory() {
             assert_eq!(status.code(), expected, "{path}, {number}: {status}");
         }
     }
-    let unknown_fields = number(99, 1).repeat(REQUEST_BYTES_MAX / 3 - 1);
+    let unknown_fields = varint_field(99, 1).repeat(REQUEST_BYTES_MAX / 3 - 1);
     // Unknown fields are ignored.
-    assert_eq!(wire.code("/coffer.v1.Secrets/List", unknown_fields), Code::Ok);
-    let growth_kib = kib(&daemon, "VmHWM") - before;
+    assert_eq!(wire.call_for_code("/coffer.v1.Secrets/List", unknown_fields), Code::Ok);
+    let growth_kib = proc_status_kib(&daemon, "VmHWM") - before;
     assert!(growth_kib < 64 << 10, "{growth_kib} KiB for messages of {REQUEST_BYTES_MAX} bytes");
     println!("peak memory growth: {growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
@@ -135,10 +135,10 @@ fn oversized_message_is_rejected_without_buffering() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
-    let before = kib(&daemon, "VmHWM");
+    let before = proc_status_kib(&daemon, "VmHWM");
     for length in [REQUEST_BYTES_MAX + 1, 64 << 20] {
         for path in ["/coffer.v1.Secrets/Create", "/coffer.v1.Secrets/List"] {
-            let code = wire.code(path, vec![0x78; length]);
+            let code = wire.call_for_code(path, vec![0x78; length]);
             // The daemon may hang up before it has received the whole message.
             let is_refused = matches!(
                 code,
@@ -151,7 +151,7 @@ fn oversized_message_is_rejected_without_buffering() {
             assert!(is_refused, "{path}, {length} bytes: {code:?}");
         }
     }
-    let growth_kib = kib(&daemon, "VmHWM") - before;
+    let growth_kib = proc_status_kib(&daemon, "VmHWM") - before;
     assert!(growth_kib < 32 << 10, "{growth_kib} KiB");
     assert_still_serving(&node, &daemon, "after");
     daemon.stop();

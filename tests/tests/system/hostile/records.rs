@@ -49,7 +49,7 @@ fn rejected_and_undecodable_calls_are_audited() {
         ("/coffer.v1.Swarm/Init", vec![], Code::FailedPrecondition),
     ];
     for (count, (path, message, code)) in calls.into_iter().enumerate() {
-        assert_eq!(wire.code(path, message), code, "{path}");
+        assert_eq!(wire.call_for_code(path, message), code, "{path}");
         let mut recorded = Vec::new();
         wait_until("the call is recorded", || {
             recorded = records(&node);
@@ -71,10 +71,10 @@ fn user_without_socket_access_leaves_no_audit_record() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
     let before = initial_records(&node);
-    let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
+    let (coffer, _) = coffer_tests::binaries::install_binaries(node.scratch());
     let mut command: Command = node.coffer_at(&coffer, &["secret", "ls"]);
     std::os::unix::process::CommandExt::uid(&mut command, 61_239);
-    assert_eq!(coffer_tests::Run::of(&mut command, b"").code, Some(1));
+    assert_eq!(coffer_tests::Run::execute(&mut command, b"").code, Some(1));
     assert_eq!(records(&node), before);
     daemon.stop();
 }

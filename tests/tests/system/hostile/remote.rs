@@ -25,7 +25,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 const LIFETIME: Duration = Duration::from_hours(1);
 
 /// A certificate and its key.
-struct Pair {
+struct CertAndKey {
     certificate: rcgen::Certificate,
     key: KeyPair,
 }
@@ -54,15 +54,15 @@ impl Ca {
         Self { issuer: Issuer::new(params, key), root }
     }
 
-    fn issue(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> Pair {
+    fn issue(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertAndKey {
         let mut params = params(name, LIFETIME);
         params.serial_number = Some(SerialNumber::from_slice(&[0x4a, 0x3f]));
         change(&mut params);
         let key = KeyPair::generate().unwrap();
-        Pair { certificate: params.signed_by(&key, &self.issuer).unwrap(), key }
+        CertAndKey { certificate: params.signed_by(&key, &self.issuer).unwrap(), key }
     }
 
-    fn for_use(&self, name: &str, purpose: ExtendedKeyUsagePurpose) -> Pair {
+    fn issue_for_purpose(&self, name: &str, purpose: ExtendedKeyUsagePurpose) -> CertAndKey {
         self.issue(name, |params| params.extended_key_usages = vec![purpose])
     }
 }
@@ -78,7 +78,7 @@ impl Api<'_> {
     /// Connects and sends a request, such as `GET /events`.
     async fn send(
         &self,
-        client: &Pair,
+        client: &CertAndKey,
         request: &str,
         body: &str,
     ) -> io::Result<TlsStream<TcpStream>> {
@@ -106,7 +106,7 @@ impl Api<'_> {
 
     /// Returns everything received until the connection closes, or an empty string if the client is
     /// rejected.
-    fn request(&self, client: &Pair, request: &str, body: &str) -> String {
+    fn request(&self, client: &CertAndKey, request: &str, body: &str) -> String {
         let exchange = async {
             let mut response = Vec::new();
             self.send(client, request, body).await?.read_to_end(&mut response).await?;
@@ -115,13 +115,13 @@ impl Api<'_> {
         self.runtime.block_on(exchange).unwrap_or_default()
     }
 
-    fn accepts(&self, client: &Pair) -> bool {
+    fn accepts(&self, client: &CertAndKey) -> bool {
         self.request(client, "GET /_ping", "").contains("200 OK")
     }
 
     /// Opens an event stream and waits for its status line. Returns `None` if the client is
     /// rejected.
-    fn follow(&self, client: &Pair) -> Option<TlsStream<TcpStream>> {
+    fn follow(&self, client: &CertAndKey) -> Option<TlsStream<TcpStream>> {
         let subscribe = async {
             let mut stream = self.send(client, "GET /events", "").await?;
             let mut response = [0; 12];
@@ -148,7 +148,7 @@ fn with_tls_api(
     node: Node,
     ca: &Ca,
     customize: impl FnOnce(&mut CertificateParams, IpAddr),
-) -> (Node, Pair) {
+) -> (Node, CertAndKey) {
     let ip: IpAddr = node.address().unwrap().rsplit_once(':').unwrap().0.parse().unwrap();
     let pair = ca.issue("manager", |params| customize(params, ip));
     let file = |name: &str, text: String| {
@@ -190,8 +190,8 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let ip = follower.address().unwrap().rsplit_once(':').unwrap().0.parse().unwrap();
     let api = Api { ip, ca: &ca, runtime: &runtime };
 
-    let laptop = ca.for_use("lap\ntop", ExtendedKeyUsagePurpose::ClientAuth);
-    let web = ca.for_use("web", ExtendedKeyUsagePurpose::ServerAuth);
+    let laptop = ca.issue_for_purpose("lap\ntop", ExtendedKeyUsagePurpose::ClientAuth);
+    let web = ca.issue_for_purpose("web", ExtendedKeyUsagePurpose::ServerAuth);
     let silent = ca.issue("silent", |_| {});
     assert!(api.accepts(&laptop));
     assert!(!api.accepts(&web) && !api.accepts(&second_pair));
@@ -207,7 +207,7 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
         create().contains("403 Forbidden"),
         "a new cluster should grant the CA's clients no permissions"
     );
-    leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
+    leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).assert_ok_trimmed();
 
     // A change that is forwarded to the leader keeps its caller's name.
     let response = create();
@@ -225,7 +225,7 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &ca.issuer).unwrap();
-        api.follow(&Pair { certificate, key })
+        api.follow(&CertAndKey { certificate, key })
     });
     api.wait_for_close(short_lived.expect("the short-lived certificate is accepted"));
 

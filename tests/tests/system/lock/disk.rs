@@ -13,7 +13,10 @@ use coffer_storage::log::{LogKey, verify};
 use coffer_storage::node::Membership;
 use coffer_tests::{KeyFiles, Node, wait_until};
 
-use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
+use super::{
+    disk_key_file, enable_autolock, extract_unlock_key, is_locked, lock_version, parse_unlock_key,
+    unlock,
+};
 
 /// Reads all files under a directory.
 fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
@@ -41,7 +44,7 @@ fn assert_nowhere(node: &Node, description: &str, needle: &[u8]) {
 
 /// Builds a disk key from raw key bytes.
 fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
-    DiskKey::filled(|key| key.copy_from_slice(bytes)).unwrap()
+    DiskKey::generate(|key| key.copy_from_slice(bytes)).unwrap()
 }
 
 // Covers case 35 in docs/attacks.md.
@@ -50,19 +53,19 @@ fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
 fn locked_disk_holds_no_plaintext_key() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("s", b"value");
-    let before = KeyFiles::of(&node);
+    node.create_secret("s", b"value");
+    let before = KeyFiles::read(&node);
     let identity = fs::read(node.state_dir().join("cluster/identity")).unwrap();
-    let key = lock(&node);
+    let key = enable_autolock(&node);
     daemon.kill();
     let file = disk_key_file(&node);
-    let Ok(disk_key) = DiskKey::parse_locked(&file, &parsed(&key)) else {
+    let Ok(disk_key) = DiskKey::parse_locked(&file, &parse_unlock_key(&key)) else {
         panic!("the printed key does not unlock the disk");
     };
     assert_ne!(disk_key.expose(), before.disk_key.expose(), "the disk key is new");
     assert_nowhere(&node, "the old disk key", before.disk_key.expose());
     assert_nowhere(&node, "the new disk key", disk_key.expose());
-    assert_nowhere(&node, "the unlock key", parsed(&key).expose());
+    assert_nowhere(&node, "the unlock key", parse_unlock_key(&key).expose());
     assert_nowhere(&node, "the unlock key's text", key.as_bytes());
     assert_nowhere(&node, "a data key", before.keyring.newest().bytes);
     let cluster_dir = node.state_dir().join("cluster");
@@ -98,7 +101,7 @@ fn locked_disk_holds_no_plaintext_key() {
 fn crash_while_locking_the_disk_loses_nothing() {
     let node = Node::for_test();
     let mut daemon = node.start_cluster();
-    node.secret("s", b"value");
+    node.create_secret("s", b"value");
     let mut locked_count = 0;
     let mut key = None;
     let delays = [0, 5, 10, 15, 20, 25, 30, 40, 50, 60, 80, 100, 130, 160, 200];
@@ -110,14 +113,14 @@ fn crash_while_locking_the_disk_loses_nothing() {
         }
         let mut command = node.coffer_command(&["cluster", "update", "--autolock=true"]);
         let output = thread::scope(|scope| {
-            let run = scope.spawn(|| coffer_tests::Run::of(&mut command, b""));
+            let run = scope.spawn(|| coffer_tests::Run::execute(&mut command, b""));
             // This sleep chooses the time of the kill. It does not wait for a condition.
             thread::sleep(Duration::from_millis(delay));
             daemon.kill();
             run.join().unwrap().stdout
         });
         if output.contains("SWMKEY-1-") {
-            key = Some(key_in(&output));
+            key = Some(extract_unlock_key(&output));
         }
         daemon = node.start();
         if is_locked(&node) {
@@ -137,7 +140,7 @@ fn crash_while_locking_the_disk_loses_nothing() {
             // The key may be pending without having been printed.
             let run = node.coffer(&["cluster", "unlock-key", "-q"]);
             if run.code == Some(0) {
-                key = Some(key_in(&run.stdout));
+                key = Some(extract_unlock_key(&run.stdout));
             }
         }
     }

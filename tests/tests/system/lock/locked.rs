@@ -4,7 +4,10 @@ use std::thread;
 
 use coffer_tests::{Node, Operator, needs, wait_until};
 
-use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, unlock};
+use super::{
+    LOCKED, docker, docker_update, enable_autolock, extract_unlock_key, is_locked, try_unlock,
+    unlock,
+};
 
 /// A well-formed but wrong key.
 const OTHER: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
@@ -16,9 +19,9 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("kept-before", b"value");
-    let key = lock(&node);
-    node.secret("kept-after", b"value");
+    node.create_secret("kept-before", b"value");
+    let key = enable_autolock(&node);
+    node.create_secret("kept-after", b"value");
     daemon.stop();
     let daemon = node.start();
     for command in [
@@ -46,16 +49,17 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(status.code, Some(2));
     assert!(status.stdout.contains("this manager is locked"), "{}", status.stdout);
     assert!(!status.stdout.contains("kept"), "{}", status.stdout);
-    node.coffer(&["cluster", "leave"]).refused_by_daemon(
+    node.coffer(&["cluster", "leave"]).assert_refused_by_daemon(
         "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.",
     );
-    try_unlock(&node, "nonsense").refused_by_daemon("invalid key string");
-    try_unlock(&node, "").refused_by_daemon("invalid key string");
+    try_unlock(&node, "nonsense").assert_refused_by_daemon("invalid key string");
+    try_unlock(&node, "").assert_refused_by_daemon("invalid key string");
     let wrong_key_error = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, OTHER).refused_by_daemon(wrong_key_error);
+    try_unlock(&node, OTHER).assert_refused_by_daemon(wrong_key_error);
     assert!(is_locked(&node));
-    let operator = Operator::of(&node);
-    let try_wrong_key = || operator.coffer_reading(&["cluster", "unlock"], OTHER.as_bytes()).stderr;
+    let operator = Operator::new(&node);
+    let try_wrong_key =
+        || operator.coffer_with_input(&["cluster", "unlock"], OTHER.as_bytes()).stderr;
     wait_until("concurrent attempts by a non-root user are throttled", || {
         let errors = thread::scope(|scope| {
             let threads = [(); 3].map(|()| scope.spawn(try_wrong_key));
@@ -65,10 +69,10 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         errors.contains("was tried a moment ago")
     });
     // Root is never throttled.
-    assert_eq!(node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok(), "");
+    assert_eq!(node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok(), "");
     let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept-after\nkept-before\n");
-    try_unlock(&node, &key).refused("Error: swarm is not locked");
+    try_unlock(&node, &key).assert_refused("Error: swarm is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let attempts =
         audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
@@ -84,12 +88,12 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
     needs::root();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let key = lock(&node);
+    let key = enable_autolock(&node);
     daemon.stop();
     let daemon = node.start();
-    let operator = Operator::of(&node);
-    let submit_key = |key: &str| operator.coffer_reading(&["cluster", "unlock"], key.as_bytes());
-    submit_key(OTHER).refused_by_daemon("swarm could not be unlocked: invalid key provided");
+    let operator = Operator::new(&node);
+    let submit_key = |key: &str| operator.coffer_with_input(&["cluster", "unlock"], key.as_bytes());
+    submit_key(OTHER).assert_refused_by_daemon("swarm could not be unlocked: invalid key provided");
     assert_eq!(submit_key(&key).assert_ok(), "");
     assert!(!is_locked(&node));
     daemon.stop();
@@ -100,8 +104,8 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
 fn a_locked_manager_can_leave_by_force() {
     let node = Node::for_test();
     let daemon = node.start();
-    node.coffer(&["cluster", "unlock"]).refused("Error: This node is not part of a swarm");
-    key_in(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
+    node.coffer(&["cluster", "unlock"]).assert_refused("Error: This node is not part of a swarm");
+    extract_unlock_key(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
@@ -109,7 +113,7 @@ fn a_locked_manager_can_leave_by_force() {
     assert_eq!((leave.code, leave.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
     assert!(leave.stderr.starts_with("No other manager was notified."), "{leave:?}");
     assert!(!node.state_dir().join("cluster").exists());
-    node.coffer(&["cluster", "unlock"]).refused("Error: This node is not part of a swarm");
+    node.coffer(&["cluster", "unlock"]).assert_refused("Error: This node is not part of a swarm");
     node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
 }
@@ -118,9 +122,9 @@ fn a_locked_manager_can_leave_by_force() {
 fn cluster_created_with_autolock_unlocks_after_a_crash() {
     let node = Node::for_test();
     let daemon = node.start();
-    let key = key_in(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
-    node.secret("s", b"value");
-    assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).word(), key);
+    let key = extract_unlock_key(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
+    node.create_secret("s", b"value");
+    assert_eq!(node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed(), key);
     daemon.kill();
     let daemon = node.start();
     unlock(&node, &key);
@@ -133,18 +137,18 @@ fn cluster_created_with_autolock_unlocks_after_a_crash() {
 fn rotated_unlock_key_replaces_the_old_one() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.coffer(&["cluster", "unlock-key"]).refused("no unlock key is set");
+    node.coffer(&["cluster", "unlock-key"]).assert_refused("no unlock key is set");
     node.coffer(&["cluster", "unlock-key", "--rotate"])
-        .refused_by_daemon("cannot rotate because autolock is not turned on");
-    let old = lock(&node);
+        .assert_refused_by_daemon("cannot rotate because autolock is not turned on");
+    let old = enable_autolock(&node);
     let output = node.coffer(&["cluster", "unlock-key", "--rotate"]).assert_ok();
     assert!(output.starts_with("Successfully rotated manager unlock key.\n\n"), "{output}");
-    let new = key_in(&output);
+    let new = extract_unlock_key(&output);
     assert_ne!(old, new);
     daemon.kill();
     let daemon = node.start();
     let wrong_key_error = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, &old).refused_by_daemon(wrong_key_error);
+    try_unlock(&node, &old).assert_refused_by_daemon(wrong_key_error);
     unlock(&node, &new);
     assert_eq!(
         node.coffer(&["cluster", "update", "--autolock=false"]).assert_ok(),
@@ -153,7 +157,7 @@ fn rotated_unlock_key_replaces_the_old_one() {
     daemon.kill();
     let daemon = node.start();
     assert!(!is_locked(&node), "the node should not be locked with autolock off");
-    let newest = lock(&node);
+    let newest = enable_autolock(&node);
     assert!(newest != new && newest != old);
     daemon.stop();
 }
@@ -162,8 +166,8 @@ fn rotated_unlock_key_replaces_the_old_one() {
 fn rejected_swarm_update_changes_nothing() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let key = lock(&node);
-    let unlock_key = || node.coffer(&["cluster", "unlock-key", "-q"]).word();
+    let key = enable_autolock(&node);
+    let unlock_key = || node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed();
     // Regression: this rejected update used to turn autolock off.
     let update_request = docker_update(&node, "&rotateManagerUnlockKey=true");
     let disable_autolock = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;

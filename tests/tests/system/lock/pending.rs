@@ -9,8 +9,8 @@ use coffer_tests::{Node, cluster, wait_until};
 use rustix::process::Signal;
 
 use super::{
-    docker, docker_send, docker_update, is_locked, key_in, lock, lock_version,
-    run_with_closed_stdout, unlock,
+    docker, docker_send, docker_update, enable_autolock, extract_unlock_key, is_locked,
+    lock_version, run_with_closed_stdout, unlock,
 };
 
 const ON: &str = r#"{"EncryptionConfig":{"AutoLockManagers":true}}"#;
@@ -42,14 +42,17 @@ fn disks_stay_unlocked_until_the_key_is_printed() {
     assert!(run.code == Some(0) && run.stderr.contains("It is now active"), "{run:?}");
     assert_eq!([first, second].map(lock_version), [Some(1); 2]);
     assert!(!is_pending(first) && !is_pending(second));
-    assert_eq!(first.coffer(&["cluster", "unlock-key", "-q"]).word(), key_in(&run.stdout));
+    assert_eq!(
+        first.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed(),
+        extract_unlock_key(&run.stdout)
+    );
 }
 
 #[test]
 fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let key = lock(&node);
+    let key = enable_autolock(&node);
     let rotate_request = docker_update(&node, "&rotateManagerUnlockKey=true");
     let version = docker_update(&node, "");
     // The client gives up while the daemon is stalled.
@@ -67,10 +70,10 @@ fn abandoned_unlock_key_rotation_leaves_disks_unchanged() {
     assert_eq!(settled_version(&node), Some(1));
     let output = node.coffer(&["cluster", "unlock-key"]).stdout;
     assert!(output.contains(&format!("still need the previous key: {key}")), "{output}");
-    assert_ne!(key_in(&output), key);
+    assert_ne!(extract_unlock_key(&output), key);
     daemon.kill();
     let _daemon = node.start();
-    unlock(&node, &key_in(&output));
+    unlock(&node, &extract_unlock_key(&output));
 }
 
 #[test]
@@ -87,7 +90,7 @@ fn unlock_key_activates_once_a_docker_client_receives_it() {
     wait_until("the daemon closes the connection", || write_only.write(&[]).is_err());
     // Make a write. If the key had been activated, that would be committed before this write
     // returns.
-    node.secret("s", b"value");
+    node.create_secret("s", b"value");
     assert_eq!(settled_version(&node), None);
     let response = docker(&node, "GET /swarm/unlockkey", "");
     let key = response.split('"').find(|part| part.starts_with("SWMKEY-1-")).expect("a key");
@@ -104,7 +107,7 @@ fn status_warns_until_the_unlock_key_is_printed() {
     let daemon = node.start();
     run_with_closed_stdout(&node, &["swarm", "init", "--autolock"]);
     assert!(is_pending(&node));
-    let key = key_in(&node.coffer(&["cluster", "unlock-key"]).stdout);
+    let key = extract_unlock_key(&node.coffer(&["cluster", "unlock-key"]).stdout);
     assert!(!is_pending(&node));
     daemon.kill();
     let _daemon = node.start();

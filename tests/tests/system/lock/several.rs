@@ -10,7 +10,10 @@ use coffer_storage::rollovers;
 use coffer_tests::proxy::proxy;
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 
-use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
+use super::{
+    disk_key_file, enable_autolock, extract_unlock_key, is_locked, lock_version, parse_unlock_key,
+    unlock,
+};
 
 /// Builds a `cofferd` command with a fixed address, so that its peers can find it after a restart.
 fn cofferd_at(node: &Node, addr: &str) -> Command {
@@ -64,8 +67,8 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
     let daemon2 = join(node1, node2);
     let address = free_address();
     let daemon3 = join_at(node1, node3, &address);
-    node1.secret("s", b"value");
-    let key = lock(node2);
+    node1.create_secret("s", b"value");
+    let key = enable_autolock(node2);
     assert_eq!(
         [node1, node2, node3].map(lock_version),
         [Some(1); 3],
@@ -77,11 +80,13 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
         Some(1),
         "a new manager should never store its keys in plaintext"
     );
-    DiskKey::parse_locked(&disk_key_file(node4), &parsed(&key)).map(drop).expect("the same key");
+    DiskKey::parse_locked(&disk_key_file(node4), &parse_unlock_key(&key))
+        .map(drop)
+        .expect("the same key");
     // One manager is offline during the rotation.
     daemon3.kill();
     let rotation = node1.coffer(&["cluster", "unlock-key", "--rotate"]);
-    let new_key = key_in(&rotation.stdout);
+    let new_key = extract_unlock_key(&rotation.stdout);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
     let expected = format!("These managers have not confirmed the change: {}. ", host.trim());
     assert!(rotation.code == Some(0) && rotation.stderr.starts_with(&expected), "{rotation:?}");
@@ -96,7 +101,9 @@ fn autolock_and_key_rotation_apply_to_every_manager() {
     wait_until("the manager logs the rotation", || {
         daemon3.log().contains("the unlock key was rotated")
     });
-    DiskKey::parse_locked(&disk_key_file(node3), &parsed(&new_key)).map(drop).expect("the new key");
+    DiskKey::parse_locked(&disk_key_file(node3), &parse_unlock_key(&new_key))
+        .map(drop)
+        .expect("the new key");
     for daemon in [daemon4, daemon3, daemon2, daemon1] {
         daemon.kill();
     }
@@ -110,9 +117,9 @@ fn unlock_key_is_shown_without_quorum() {
     let address = free_address();
     let daemon2 = join_at(&node1, &node2, &address);
     wait_until("both managers are voters", || cluster::voters(&node1) == 2);
-    let key = lock(&node2);
+    let key = enable_autolock(&node2);
     let show_key = ["cluster", "unlock-key", "-q"];
-    assert_eq!(node1.coffer(&show_key).word(), key);
+    assert_eq!(node1.coffer(&show_key).assert_ok_trimmed(), key);
     daemon2.kill();
     let _daemon2 = Daemon::start(&node2, cofferd_at(&node2, &address));
     assert!(is_locked(&node2));
@@ -140,7 +147,7 @@ fn join_survives_the_managers_tls_key_rotation() {
         // The node uses its first connection to request a certificate, and its second to fetch the
         // manager's current key.
         if number == 2 {
-            assert!(Run::of(&mut update, b"").code == Some(0), "autolock is on");
+            assert!(Run::execute(&mut update, b"").code == Some(0), "autolock is on");
             wait_until("the manager has a new key", || rollovers_path.exists());
         }
         address.clone()
@@ -148,7 +155,7 @@ fn join_survives_the_managers_tls_key_rotation() {
     let token = cluster::token(&node1, "manager");
     let joined =
         node2.coffer(&["cluster", "join", "--token", &token, &proxy.expect("a port is free")]);
-    assert_eq!(joined.word(), "This node joined a cluster as a manager.");
+    assert_eq!(joined.assert_ok_trimmed(), "This node joined a cluster as a manager.");
     assert!(connections.load(Ordering::SeqCst) > 2, "the key was changed in between");
 }
 
@@ -158,8 +165,8 @@ fn a_manager_is_unlocked_without_waiting_for_the_others() {
     let nodes = nodes(3);
     let [node1, node2, node3] = nodes.as_slice() else { unreachable!("there are three nodes") };
     let daemons = [node1.start_cluster(), join(node1, node2), join(node1, node3)];
-    node1.secret("s", b"value");
-    let key = lock(node1);
+    node1.create_secret("s", b"value");
+    let key = enable_autolock(node1);
     wait_until("all managers have locked their disks", || {
         [node1, node2, node3].iter().all(|node| lock_version(node).is_some())
     });
@@ -183,8 +190,8 @@ fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     let nodes = nodes(2);
     let [node1, node2] = nodes.as_slice() else { unreachable!("there are two nodes") };
     let daemons = [node1.start_cluster(), join(node1, node2)];
-    node1.secret("s", b"value");
-    let key = lock(node1);
+    node1.create_secret("s", b"value");
+    let key = enable_autolock(node1);
     wait_until("both managers have locked their disks", || {
         [node1, node2].iter().all(|node| lock_version(node).is_some())
     });
@@ -194,14 +201,14 @@ fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     let survivor = node1.start();
     assert!(is_locked(node1));
     let force_args = ["cluster", "init", "--force-new-cluster", "--yes"];
-    let refused = node1.coffer_reading(&force_args, b"SWMKEY-1-nonsense\n");
+    let refused = node1.coffer_with_input(&force_args, b"SWMKEY-1-nonsense\n");
     assert!(refused.code == Some(1) && is_locked(node1), "{refused:?}");
     wait_until("another key may be tried", || {
-        let run = node1.coffer_reading(&force_args, format!("{key}\n").as_bytes());
+        let run = node1.coffer_with_input(&force_args, format!("{key}\n").as_bytes());
         run.code == Some(0) && run.stdout.contains("is now a manager")
     });
-    assert_eq!(node1.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "s");
-    node1.secret("new", b"value");
+    assert_eq!(node1.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok_trimmed(), "s");
+    node1.create_secret("new", b"value");
     survivor.kill();
     let restarted = node1.start();
     assert!(is_locked(node1), "the new cluster should be locked with the same key");

@@ -22,7 +22,7 @@ enum Value {
 
 /// One daemon's scrapes, oldest first, each with its time in seconds. A failed scrape is `None`.
 #[derive(Default)]
-pub(crate) struct Pages(Vec<(f64, Option<String>)>);
+pub(crate) struct ScrapeHistory(Vec<(f64, Option<String>)>);
 
 /// An alerting rule.
 pub(crate) struct Alert {
@@ -31,7 +31,7 @@ pub(crate) struct Alert {
 }
 
 /// Returns all alerts in `docs/alerts.yml`.
-pub(crate) fn all() -> Vec<Alert> {
+pub(crate) fn load_alerts() -> Vec<Alert> {
     let path = binaries::source_tree().join("docs/alerts.yml");
     let text = fs::read_to_string(path).expect("docs/alerts.yml exists");
     let blocks = text.split("- alert: ").skip(1).map(|block| {
@@ -42,7 +42,7 @@ pub(crate) fn all() -> Vec<Alert> {
     blocks.collect()
 }
 
-impl Pages {
+impl ScrapeHistory {
     /// Adds a scrape.
     pub(crate) fn add(&mut self, at_secs: f64, page: Option<String>) {
         self.0.push((at_secs, page));
@@ -55,7 +55,7 @@ impl Pages {
             Value::Samples(samples) => !samples.is_empty(),
             Value::Number(number) => panic!("{}: {number} is not a condition", alert.name),
         };
-        all().into_iter().filter(is_firing).map(|alert| alert.name).collect()
+        load_alerts().into_iter().filter(is_firing).map(|alert| alert.name).collect()
     }
 
     #[track_caller]
@@ -80,7 +80,7 @@ impl Pages {
                 "" => "",
                 labels => labels.strip_prefix('{')?.strip_suffix('}')?,
             };
-            let labels = labels(inner);
+            let labels = parse_labels(inner);
             let is_match = matchers.iter().all(|(key, value)| labels.get(key) == Some(value));
             is_match.then(|| (labels, value.parse().expect("a number")))
         });
@@ -93,7 +93,7 @@ impl Pages {
 }
 
 /// Parses labels of the form `a="b",c="d"`.
-fn labels(text: &str) -> Labels {
+fn parse_labels(text: &str) -> Labels {
     let pairs = text.split("\",").filter_map(|pair| pair.split_once("=\""));
     pairs.map(|(key, value)| (key.to_owned(), value.trim_end_matches('"').to_owned())).collect()
 }
@@ -122,7 +122,7 @@ fn tokenize(text: &str) -> Vec<String> {
 
 /// An expression evaluator. The tokens are reversed, so the next one is last.
 struct Evaluator<'a> {
-    pages: &'a Pages,
+    pages: &'a ScrapeHistory,
     words: Vec<String>,
 }
 
@@ -228,7 +228,7 @@ impl Evaluator<'_> {
         match self.words.last() {
             Some(word) if word.starts_with('{') => {
                 let word = self.words.pop().expect("the token was just peeked");
-                labels(word.trim_matches(['{', '}']))
+                parse_labels(word.trim_matches(['{', '}']))
             }
             _ => Labels::new(),
         }
@@ -298,8 +298,8 @@ fn quantile(fraction: f64, buckets: &BTreeMap<Labels, f64>) -> Value {
     Value::Samples(bucket.map(|(bound, _)| (Labels::new(), *bound)).into_iter().collect())
 }
 
-fn pages(bodies: &[&str]) -> Pages {
-    let mut pages = Pages::default();
+fn pages(bodies: &[&str]) -> ScrapeHistory {
+    let mut pages = ScrapeHistory::default();
     for (i, page) in (0_u8..).zip(bodies) {
         pages.add(f64::from(i) * 10.0, Some((*page).to_owned()));
     }

@@ -14,7 +14,7 @@ fn read(name: &str) -> String {
 }
 
 /// Returns the metric names in a text. A histogram's series are reduced to the family name.
-fn names_in(text: &str) -> BTreeSet<String> {
+fn extract_metric_names(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = words.filter(|word| word.starts_with("coffer_") || word.starts_with("process_"));
     let family = |word: &str| {
@@ -25,21 +25,23 @@ fn names_in(text: &str) -> BTreeSet<String> {
 }
 
 /// Returns the names of the metric families that a daemon serves.
-fn served(page: &str) -> BTreeSet<String> {
+fn served_metric_names(page: &str) -> BTreeSet<String> {
     let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     types.map(|line| line.split(' ').next().unwrap().to_owned()).collect()
 }
 
 /// Collects every Prometheus query in a JSON document.
-fn queries(value: &Value, collected: &mut Vec<String>) {
+fn collect_queries(value: &Value, collected: &mut Vec<String>) {
     match value {
-        Value::Array(children) => children.iter().for_each(|child| queries(child, collected)),
+        Value::Array(children) => {
+            children.iter().for_each(|child| collect_queries(child, collected))
+        }
         Value::Object(fields) => {
             let query = |key: &&str| fields.get(*key).and_then(Value::as_str);
             collected.extend(
                 ["expr", "query", "definition"].iter().filter_map(query).map(str::to_owned),
             );
-            fields.values().for_each(|child| queries(child, collected));
+            fields.values().for_each(|child| collect_queries(child, collected));
         }
         _ => {}
     }
@@ -51,21 +53,21 @@ fn documented_metrics_match_served_metrics() {
     let (daemon, addr) = start(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
     let page = http_get(&addr, "/metrics").body;
-    let served = served(&page);
+    let served = served_metric_names(&page);
     assert!(served.len() > 30, "{served:?}");
-    for name in names_in(&page) {
+    for name in extract_metric_names(&page) {
         assert!(served.contains(&name), "{name} has no family");
     }
     let dashboard: Value = serde_json::from_str(&read("grafana-dashboard.json")).unwrap();
     let mut panel_queries = Vec::new();
-    queries(&dashboard, &mut panel_queries);
+    collect_queries(&dashboard, &mut panel_queries);
     assert!(panel_queries.len() > 10, "{panel_queries:?}");
     for (document, text, must_list_all) in [
         ("monitoring.md", read("how-to/monitoring.md"), true),
         ("alerts.yml", read("alerts.yml"), false),
         ("grafana-dashboard.json", panel_queries.join("\n"), false),
     ] {
-        let mentioned = names_in(&text);
+        let mentioned = extract_metric_names(&text);
         let unknown: Vec<_> = mentioned.difference(&served).collect();
         assert!(unknown.is_empty(), "{document} names metrics that are not served: {unknown:?}");
         let missing: Vec<_> = served.difference(&mentioned).collect();

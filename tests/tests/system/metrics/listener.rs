@@ -15,7 +15,7 @@ fn non_loopback_metrics_address_is_rejected() {
     for addr in ["0.0.0.0:0", "[::]:0", "192.0.2.1:9238"] {
         let mut command = node.cofferd();
         command.args(["--metrics-addr", addr]);
-        let run = Run::of(&mut command, b"");
+        let run = Run::execute(&mut command, b"");
         assert_eq!(run.code, Some(125), "{run:?}");
         assert!(run.stderr.contains("not a loopback address"), "{run:?}");
     }

@@ -31,9 +31,9 @@ fn leader_reports_each_managers_progress() {
     let first_id = id(&first);
     let second_id = id(&second);
     for n in 0..3 {
-        first.secret(&format!("s{n}"), b"value");
+        first.create_secret(&format!("s{n}"), b"value");
     }
-    first.coffer_reading(&["secret", "create", "s1", "-"], b"value");
+    first.coffer_with_input(&["secret", "create", "s1", "-"], b"value");
     let series = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
     let clock_series = series("coffer_clock_difference_seconds", &second_id);
     wait_until("the other manager's clock offset is reported", || {
@@ -92,17 +92,17 @@ fn metrics_contain_no_object_names_or_values() {
     let canary = "zk8q7canary";
     let secret_args =
         ["secret", "create", "-l", "zk8q7canary-label=zk8q7canary", "zk8q7canary-secret", "-"];
-    node.coffer_reading(&secret_args, b"zk8q7canary-value").assert_ok();
-    node.coffer_reading(&["config", "create", "zk8q7canary-config", "-"], b"zk8q7canary")
+    node.coffer_with_input(&secret_args, b"zk8q7canary-value").assert_ok();
+    node.coffer_with_input(&["config", "create", "zk8q7canary-config", "-"], b"zk8q7canary")
         .assert_ok();
-    node.coffer_reading(&["secret", "create", "zk8q7canary-secret", "-"], b"zk8q7canary");
+    node.coffer_with_input(&["secret", "create", "zk8q7canary-secret", "-"], b"zk8q7canary");
     node.coffer(&["secret", "inspect", "zk8q7canary-missing"]);
     node.coffer(&["secret", "rm", "zk8q7canary-missing"]);
     let script = format!("exec sleep 1000; : {}", node.scratch().name());
     let service_args = ["service", "create", "-d", "--name", "zk8q7canary-service", "--secret"];
     let rest = ["zk8q7canary-secret", "--", "sh", "-c", &script];
     node.coffer(&[&service_args[..], &rest[..]].concat()).assert_ok();
-    let join_token = node.coffer(&["cluster", "join-token", "-q", "manager"]).word();
+    let join_token = node.coffer(&["cluster", "join-token", "-q", "manager"]).assert_ok_trimmed();
     for path in ["/metrics", "/readyz", "/healthz", "/zk8q7canary"] {
         let body = http_get(&addr, path).body;
         assert!(!body.contains(canary), "{path}: {body}");

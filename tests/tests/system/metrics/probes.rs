@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coffer_tests::cluster::{join, leader, nodes, status, token, voters};
 use coffer_tests::http::{HttpResponse, http_get};
-use coffer_tests::{Node, holds_for, wait_until};
+use coffer_tests::{Node, assert_holds_for, wait_until};
 use rustix::process::Signal;
 
 use crate::metrics::{start, start_at};
@@ -24,7 +24,7 @@ fn node_is_live_immediately_and_ready_once_serving() {
     node.coffer(&["cluster", "init", "--autolock"]).assert_ok();
     assert_eq!(http_get(&addr, "/readyz"), response(200, "ready\n"));
     assert_eq!(http_get(&addr, "/nothing").status, 404);
-    let key = node.coffer(&["cluster", "unlock-key", "-q"]).word();
+    let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed();
     daemon.stop();
 
     let daemon = start_at(&node, &addr);
@@ -33,7 +33,7 @@ fn node_is_live_immediately_and_ready_once_serving() {
     assert!(unready.status == 503 && unready.body.contains("locked"), "{unready:?}");
     let page = http_get(&addr, "/metrics").body;
     assert!(page.contains("\ncoffer_locked 1\n") && !page.contains("coffer_raft"), "{page}");
-    node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+    node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until("the node is ready", || http_get(&addr, "/readyz").status == 200);
     assert!(http_get(&addr, "/metrics").body.contains("\ncoffer_locked 0\n"));
     daemon.stop();
@@ -46,7 +46,7 @@ fn single_manager_stays_healthy_and_reports_a_leader() {
     let node = Node::for_test();
     let (daemon, addr) = start(&node);
     node.coffer(&["cluster", "init"]).assert_ok();
-    holds_for("the manager is healthy", Duration::from_secs(4), || {
+    assert_holds_for("the manager is healthy", Duration::from_secs(4), || {
         let status = node.coffer(&["status"]);
         let page = http_get(&addr, "/metrics").body;
         let has_leader = page.contains("\ncoffer_raft_leader_known 1\n");

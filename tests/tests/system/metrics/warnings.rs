@@ -27,11 +27,11 @@ use coffer_tests::cluster::{join, token};
 use coffer_tests::http::try_http_get;
 use coffer_tests::node::unique_address;
 use coffer_tests::warnings::{WARNINGS, Warning};
-use coffer_tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
+use coffer_tests::{Daemon, Node, faketime, wait_until, wait_until_stable};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::metrics::alerts::Pages;
+use crate::metrics::alerts::ScrapeHistory;
 
 /// How long a warning must persist.
 const MIN_DURATION: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ struct WatchedNode<'a> {
     node: &'a Node,
     metrics: String,
     daemon: RefCell<Option<Daemon<'a>>>,
-    pages: RefCell<Pages>,
+    pages: RefCell<ScrapeHistory>,
     since: Instant,
 }
 
@@ -137,7 +137,7 @@ impl<'a> WatchedNode<'a> {
 /// Waits until all `nodes` report the warning, its alerts fire, and it has persisted for a while.
 #[track_caller]
 fn wait_for_warning(text: &str, nodes: &[&WatchedNode<'_>]) {
-    let row = Warning::of(text);
+    let row = Warning::find(text);
     let is_reported = || nodes.iter().all(|node| node.reports(row));
     wait_until(row.text, is_reported);
     let unhealthy = row.is_urgent.then_some("CofferUnhealthy");
@@ -146,19 +146,19 @@ fn wait_for_warning(text: &str, nodes: &[&WatchedNode<'_>]) {
         let firing: BTreeSet<_> = nodes.iter().flat_map(|node| node.alerts()).collect();
         expected.iter().all(|alert| firing.contains(*alert))
     });
-    wait_until_lasting(row.text, MIN_DURATION, is_reported);
+    wait_until_stable(row.text, MIN_DURATION, is_reported);
     wait_until(&format!("the doctor: {}", row.text), || {
         nodes.iter().all(|node| node.doctor_reports(row))
     });
     wait_until("all nodes report the same warnings", || {
-        let kind_sets: BTreeSet<_> = nodes.iter().map(|node| kinds(node)).collect();
+        let kind_sets: BTreeSet<_> = nodes.iter().map(|node| matching_rows(node)).collect();
         kind_sets.len() == 1
     });
 }
 
 /// Returns the table rows that match a node's current warnings.
 #[track_caller]
-fn kinds(node: &WatchedNode<'_>) -> BTreeSet<&'static str> {
+fn matching_rows(node: &WatchedNode<'_>) -> BTreeSet<&'static str> {
     let row = |text: &str| {
         let row = WARNINGS.iter().find(|row| row.matches(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
@@ -171,7 +171,7 @@ fn kinds(node: &WatchedNode<'_>) -> BTreeSet<&'static str> {
 /// Waits until none of `nodes` reports the warning.
 #[track_caller]
 fn wait_until_cleared(text: &str, nodes: &[&WatchedNode<'_>]) {
-    let row = Warning::of(text);
+    let row = Warning::find(text);
     wait_until(&format!("the warning clears: {}", row.text), || {
         !nodes.iter().any(|node| node.reports(row))
     });
@@ -179,7 +179,7 @@ fn wait_until_cleared(text: &str, nodes: &[&WatchedNode<'_>]) {
 
 /// Starts the nodes and forms a cluster, initialized by the first.
 #[track_caller]
-fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<WatchedNode<'a>> {
+fn form_cluster<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<WatchedNode<'a>> {
     let watched: Vec<_> = nodes.iter().map(|node| WatchedNode::start(node, args)).collect();
     join_all(nodes);
     watched

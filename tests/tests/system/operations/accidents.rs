@@ -20,8 +20,8 @@ impl Cluster<'_> {
         let managers = self.shuffled(|machine| machine.vote == Vote::Yes);
         let node = self.machines[managers[0]].node;
         let removed = random_name();
-        node.secret(&removed, b"value");
-        node.coffer(&["secret", "rm", &removed]).succeeded();
+        node.create_secret(&removed, b"value");
+        node.coffer(&["secret", "rm", &removed]).assert_success();
 
         let skewed = match self.random.below(3) {
             0 => managers[..1].to_vec(),
@@ -31,7 +31,7 @@ impl Cluster<'_> {
         let offset_secs = if self.random.below(3) == 0 { -JUMP_SECS } else { JUMP_SECS };
         let is_at_boot = self.random.next_bool();
         self.record_fault("clock jump", skewed[0]);
-        self.journal.note(&format!("clocks {skewed:?}: {offset_secs:+} s, at boot: {is_at_boot}"));
+        self.journal.log(&format!("clocks {skewed:?}: {offset_secs:+} s, at boot: {is_at_boot}"));
         for index in &skewed {
             faketime::step(self.machines[*index].node, offset_secs);
             if is_at_boot {
@@ -69,7 +69,7 @@ impl Cluster<'_> {
         // Wait until all others have the writes that the restored manager is about to forget.
         let marker = random_name();
         wait_for_write(self.machines[witness].node);
-        self.machines[witness].node.secret(&marker, b"value");
+        self.machines[witness].node.create_secret(&marker, b"value");
         for index in &managers[1..] {
             let node = self.machines[*index].node;
             wait_until("a manager is current", || {

@@ -208,7 +208,7 @@ impl Cluster<'_> {
         }
         let vote = self.machines[target].vote;
         self.assume_any_outcome(plan);
-        self.journal.note(&format!("command on {runner}: {operation:?} ({target})"));
+        self.journal.log(&format!("command on {runner}: {operation:?} ({target})"));
         let stdout = if matches!(operation, Operation::LockOn | Operation::RotateUnlockKey) {
             File::options().append(true).open(&self.printed_keys).unwrap().into()
         } else {
@@ -225,7 +225,7 @@ impl Cluster<'_> {
         };
         self.journal.count("command", &format!("{operation:?} {outcome}"));
         let error = run.stderr.lines().last().unwrap_or_default();
-        self.journal.note(&format!("{operation:?} {outcome} {error}"));
+        self.journal.log(&format!("{operation:?} {outcome} {error}"));
         // Trust the result only if no earlier command could still take effect after this one.
         if run.code == Some(0) && vote != Vote::Unknown && !self.episode.has_compromised_root {
             self.learn_from_success(plan, &run);
@@ -268,7 +268,7 @@ impl Cluster<'_> {
             Operation::Retire => {
                 machine.vote = Vote::No;
                 machine.wipe();
-                self.journal.note(&format!("wipe {}", plan.target));
+                self.journal.log(&format!("wipe {}", plan.target));
                 self.start(plan.target);
             }
             _ => {}
@@ -280,7 +280,7 @@ impl Cluster<'_> {
         self.machines[index].terminate();
         self.machines[index].address = coffer_tests::node::unique_address();
         self.journal.count("command", "Move succeeded");
-        self.journal.note(&format!("command: move {index} to {}", self.machines[index].address));
+        self.journal.log(&format!("command: move {index} to {}", self.machines[index].address));
         self.start(index);
     }
 }

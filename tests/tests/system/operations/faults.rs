@@ -89,7 +89,7 @@ impl Cluster<'_> {
         let managers = self.shuffled(|machine| machine.is_running() && machine.vote != Vote::No);
         for index in managers.into_iter().filter(|index| *index != survivor) {
             if !self.lacks_majority() {
-                self.journal.note(&format!("kill {index}"));
+                self.journal.log(&format!("kill {index}"));
                 self.machines[index].kill();
             }
         }
@@ -99,6 +99,6 @@ impl Cluster<'_> {
 
     pub(super) fn record_fault(&mut self, name: &str, victim: usize) {
         self.journal.count("fault", name);
-        self.journal.note(&format!("fault: {name} ({victim})"));
+        self.journal.log(&format!("fault: {name} ({victim})"));
     }
 }

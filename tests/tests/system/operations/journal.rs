@@ -18,7 +18,7 @@ impl Journal {
 
     /// Prints a line prefixed with the UTC time of day, so that it can be matched against the
     /// daemons' logs.
-    pub fn note(&self, text: &str) {
+    pub fn log(&self, text: &str) {
         let millis = coffer_os::clock::now().nanos() / 1_000_000;
         let secs = millis / 1_000;
         let millis = millis % 1_000;
@@ -34,7 +34,7 @@ impl Journal {
     }
 
     pub fn measure(&mut self, label: &'static str, duration: Duration) {
-        self.note(&format!("{label} after {duration:.1?}"));
+        self.log(&format!("{label} after {duration:.1?}"));
         self.durations.entry(label).or_default().push(duration);
     }
 

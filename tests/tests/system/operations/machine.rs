@@ -63,7 +63,9 @@ impl<'a> Machine<'a> {
             UnlockKey::parse(key).is_ok_and(|key| DiskKey::parse_locked(&file, &key).is_ok())
         });
         let key = key.expect("the disk is locked under a key that no command printed");
-        self.node.coffer_reading(&["cluster", "unlock"], format!("{key}\n").as_bytes()).succeeded();
+        self.node
+            .coffer_with_input(&["cluster", "unlock"], format!("{key}\n").as_bytes())
+            .assert_success();
     }
 
     /// Returns the contents of the disk key file if autolock protects it.

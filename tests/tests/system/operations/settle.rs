@@ -25,14 +25,14 @@ const LASTING_WARNINGS: [&str; 4] = [
 ];
 
 /// A snapshot of the cluster: the leader's node records, and each machine's status.
-struct Survey {
+struct ClusterSnapshot {
     leader: usize,
     /// The output of `coffer status` on each machine that is in a cluster.
     statuses: Vec<Option<Value>>,
     records: Vec<Value>,
 }
 
-impl Survey {
+impl ClusterSnapshot {
     fn record(&self, id: &str) -> Option<&Value> {
         self.records.iter().find(|record| record["ID"] == id)
     }
@@ -88,13 +88,13 @@ impl Cluster<'_> {
         }
         let roles: Vec<_> =
             self.machines.iter().map(|machine| (&machine.id, machine.vote)).collect();
-        self.journal.note(&format!("leader {}, nodes {roles:?}", survey.leader));
+        self.journal.log(&format!("leader {}, nodes {roles:?}", survey.leader));
         let managers = self.machines.iter().filter(|machine| machine.vote == Vote::Yes);
         self.writes.check(&managers.map(|machine| machine.node).collect::<Vec<_>>());
     }
 
-    fn try_settle(&mut self, healthy_at: &mut [Instant; NODES]) -> Result<Survey, String> {
-        let survey = self.survey().ok_or("no leader answers")?;
+    fn try_settle(&mut self, healthy_at: &mut [Instant; NODES]) -> Result<ClusterSnapshot, String> {
+        let survey = self.take_snapshot().ok_or("no leader answers")?;
         for (status, healthy_at) in survey.statuses.iter().zip(&mut *healthy_at) {
             if status.as_ref().is_some_and(|status| status["Healthy"] == true) {
                 *healthy_at = Instant::now();
@@ -122,7 +122,7 @@ impl Cluster<'_> {
         Ok(survey)
     }
 
-    fn survey(&self) -> Option<Survey> {
+    fn take_snapshot(&self) -> Option<ClusterSnapshot> {
         let statuses: Vec<_> = self.machines.iter().map(Machine::status).collect();
         let leader = statuses.iter().position(|status| {
             let is_leader =
@@ -136,11 +136,11 @@ impl Cluster<'_> {
         let ids = query(&["node", "ls", "-q"])?;
         let inspect_args: Vec<_> = ["node", "inspect"].into_iter().chain(ids.lines()).collect();
         let records = serde_json::from_str(&query(&inspect_args)?).ok()?;
-        Some(Survey { leader, statuses, records })
+        Some(ClusterSnapshot { leader, statuses, records })
     }
 
     /// Removes the records of nodes that left, were wiped, or never finished joining.
-    fn remove_orphaned_records(&mut self, survey: &Survey) -> bool {
+    fn remove_orphaned_records(&mut self, survey: &ClusterSnapshot) -> bool {
         let is_orphan = |id: &String| {
             let is_owner = |index: usize| {
                 survey.id_of(index).as_ref().or(self.machines[index].id.as_ref()) == Some(id)
@@ -150,7 +150,7 @@ impl Cluster<'_> {
         let ids = survey.records.iter().map(|record| text(record, "ID"));
         let orphans: Vec<_> = ids.filter(is_orphan).collect();
         for id in &orphans {
-            self.journal.note(&format!("remove the record of {id}"));
+            self.journal.log(&format!("remove the record of {id}"));
             let leader = self.machines[survey.leader].node;
             leader.coffer(&["node", "demote", id]);
             if leader.coffer(&["node", "rm", "--force", id]).code == Some(0) {
@@ -160,11 +160,15 @@ impl Cluster<'_> {
         !orphans.is_empty()
     }
 
-    fn reset_stranded_nodes(&mut self, survey: &Survey, healthy_at: &[Instant; NODES]) -> bool {
+    fn reset_stranded_nodes(
+        &mut self,
+        survey: &ClusterSnapshot,
+        healthy_at: &[Instant; NODES],
+    ) -> bool {
         let mut has_reset = false;
         for (index, since) in healthy_at.iter().enumerate() {
             let Some(reason) = self.reason_to_reset(survey, index, *since) else { continue };
-            self.journal.note(&format!("reset {index}: {reason}"));
+            self.journal.log(&format!("reset {index}: {reason}"));
             self.machines[index].id = None;
             if self.machines[index].node.coffer(&["cluster", "leave", "--force"]).code == Some(0) {
                 self.journal.count("cleanup", reason);
@@ -178,7 +182,7 @@ impl Cluster<'_> {
     /// documented reasons applies.
     fn reason_to_reset(
         &self,
-        survey: &Survey,
+        survey: &ClusterSnapshot,
         index: usize,
         since: Instant,
     ) -> Option<&'static str> {
@@ -216,7 +220,7 @@ impl Cluster<'_> {
         }
     }
 
-    fn check_node(&self, survey: &Survey, index: usize) -> Result<(), String> {
+    fn check_node(&self, survey: &ClusterSnapshot, index: usize) -> Result<(), String> {
         let machine = &self.machines[index];
         let Some(status) = &survey.statuses[index] else {
             return require(machine.id.is_none(), "not in a cluster, but never left");

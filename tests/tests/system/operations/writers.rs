@@ -22,7 +22,7 @@ const KEPT: usize = 60;
 
 /// A record of the acknowledged writes. Each write creates a config whose value equals its name.
 #[derive(Default)]
-pub struct Writes {
+pub struct WriteTracker {
     /// The config name and send time of each acknowledged write, excluding deleted configs.
     acknowledged: Mutex<Vec<(String, Instant)>>,
     /// The names of configs that have been verified and are no longer needed. A client deletes one
@@ -31,7 +31,7 @@ pub struct Writes {
     total: AtomicUsize,
 }
 
-impl Writes {
+impl WriteTracker {
     pub fn keep_writing(&self, node: &Node, is_over: &AtomicBool) {
         let wire = Wire::lazy(node);
         while !is_over.load(Ordering::Relaxed) {

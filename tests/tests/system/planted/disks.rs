@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coffer_tests::cluster::{form, leader, leader_of, voters};
+use coffer_tests::cluster::{find_leader, form, leader, voters};
 use coffer_tests::disk::random::SeededRng;
 use coffer_tests::{Daemon, Node, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,7 +15,7 @@ const FLUSH_MS: u64 = 300;
 const ELECTIONS: Duration = Duration::from_secs(4);
 
 fn create(node: &Node, name: &str) -> bool {
-    node.coffer_reading(&["config", "create", name, "-"], b"value").code == Some(0)
+    node.coffer_with_input(&["config", "create", name, "-"], b"value").code == Some(0)
 }
 
 fn names(node: &Node) -> Vec<String> {
@@ -107,11 +107,11 @@ fn unpersisted_vote_cannot_elect_a_leader() {
         let start = Instant::now();
         let mut elected = None;
         while start.elapsed() < planted.watch_duration(ELECTIONS) && elected.is_none() {
-            elected = leader_of(&survivors);
+            elected = find_leader(&survivors);
         }
         disks[faulty].set(|faults| faults.hangs = false);
         wait_until("a leader is elected once the disk recovers", || {
-            leader_of(&survivors).is_some()
+            find_leader(&survivors).is_some()
         });
         match elected {
             None => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use coffer_tests::cluster::{form, id, leader, listed, voters, wait_listed};
+use coffer_tests::cluster::{form, id, leader, listed_status, voters, wait_for_listed_status};
 use coffer_tests::peers::{
     Actor, LogId, ProposeRequest, RemoveCommand, SecretId, Vote, VoteRequest, VoteResponse,
 };
@@ -32,7 +32,7 @@ fn audit_names_the_manager_that_forwarded_a_call() {
         let leader_index = leader(&nodes.each_ref());
         let liar = (leader_index + 1) % 3;
         let blamed = (leader_index + 2) % 3;
-        let impostor = Impostor::of(&nodes[liar]);
+        let impostor = Impostor::from_node(&nodes[liar]);
         // The config does not exist, but the rejected call is still audited.
         let remove = Some(SecretId { class: 1, id: "a".repeat(25) });
         let actor = Actor { uid: 4_321, pid: 1, call: 33, node: id(&nodes[blamed]) };
@@ -54,7 +54,9 @@ fn wait_until_ready(nodes: &[Node; 3]) {
     for node in nodes {
         let node_id = id(node);
         wait_until("all managers are voters", || voters(node) == 3);
-        wait_until("all nodes are ready", || listed(&nodes[0], &node_id).starts_with("Ready"));
+        wait_until("all nodes are ready", || {
+            listed_status(&nodes[0], &node_id).starts_with("Ready")
+        });
     }
 }
 
@@ -83,15 +85,18 @@ fn check_rejected(impostor: &Impostor, target: &Node) -> Verdict {
     }
 }
 
-fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec<Daemon<'a>>) {
+fn demote_and_impersonate<'a>(
+    nodes: &'a [Node; 3],
+    daemons: Vec<Daemon<'a>>,
+) -> (Impostor, Vec<Daemon<'a>>) {
     wait_until_ready(nodes);
-    let impostor = Impostor::of(&nodes[2]);
+    let impostor = Impostor::from_node(&nodes[2]);
     assert!(is_accepted(&impostor, &nodes[0]), "a manager's call should be accepted");
     nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
     for node in &nodes[..2] {
         wait_until("two voters remain", || voters(node) == 2);
         // A read brings this manager up to date. The record changed before the voter set did.
-        listed(node, &impostor.id());
+        listed_status(node, &impostor.id());
     }
     (impostor, daemons)
 }
@@ -106,7 +111,7 @@ fn raft_calls_from_a_demoted_manager_are_rejected() {
         |planted| {
             let nodes = planted.nodes::<3>();
             let daemons = form(&nodes);
-            let (impostor, _daemons) = demoted(&nodes, daemons);
+            let (impostor, _daemons) = demote_and_impersonate(&nodes, daemons);
             check_rejected(&impostor, &nodes[0])?;
             check_rejected(&impostor, &nodes[1])
         },
@@ -123,14 +128,14 @@ fn raft_calls_from_a_removed_manager_are_rejected() {
         |planted| {
             let nodes = planted.nodes::<3>();
             let daemons = form(&nodes);
-            let (impostor, mut daemons) = demoted(&nodes, daemons);
+            let (impostor, mut daemons) = demote_and_impersonate(&nodes, daemons);
             daemons.pop().expect("three daemons were started").kill();
-            wait_listed(&nodes[0], &impostor.id(), "Down");
+            wait_for_listed_status(&nodes[0], &impostor.id(), "Down");
             nodes[0].coffer(&["node", "rm", &impostor.id()]).assert_ok();
             for node in &nodes[..2] {
                 // A linearizable read ensures that this manager has applied the removal.
                 wait_until("the node is no longer listed", || {
-                    listed(node, &impostor.id()).is_empty()
+                    listed_status(node, &impostor.id()).is_empty()
                 });
                 check_rejected(&impostor, node)?;
             }
@@ -148,7 +153,7 @@ fn raft_vote_survives_a_restart() {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
         wait_until_ready(&nodes);
-        let mut candidates = [1, 2].map(|i| Impostor::of(&nodes[i]));
+        let mut candidates = [1, 2].map(|i| Impostor::from_node(&nodes[i]));
         // Within a term, a vote for a higher Raft ID can replace one for a lower ID, but not the
         // reverse.
         candidates.sort_by_key(|candidate| std::cmp::Reverse(candidate.raft_id()));

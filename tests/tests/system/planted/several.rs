@@ -10,7 +10,7 @@ use coffer_tests::proxy::Proxies;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
 
-use super::{Planted, Verdict, assert_check_finds};
+use super::{NodeFactory, Verdict, assert_check_finds};
 
 /// How long a partitioned manager may take to reject a read.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -27,7 +27,7 @@ fn version(node: &Node, timeout: Duration) -> Option<u32> {
 }
 
 /// Returns three managers, each behind its own proxy.
-fn proxied_nodes(planted: &Planted) -> [Node; 3] {
+fn proxied_nodes(planted: &NodeFactory) -> [Node; 3] {
     planted.nodes::<3>().map(|node| node.behind_proxy(&coffer_tests::node::unique_address()))
 }
 
@@ -54,13 +54,13 @@ fn partitioned_manager_serves_no_stale_reads() {
     let bugs = ["stale-read-by-old-leader", "stale-read-by-follower"];
     assert_check_finds(check, &bugs, |planted| {
         for is_leader in [true, false] {
-            cut_off(planted, is_leader)?;
+            check_partitioned_manager(planted, is_leader)?;
         }
         Ok(())
     });
 }
 
-fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
+fn check_partitioned_manager(planted: &NodeFactory, is_leader: bool) -> Verdict {
     let nodes = proxied_nodes(planted);
     let routes = nodes.each_ref().map(|node| {
         let unwrap_address =
@@ -72,7 +72,7 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     for (index, node) in nodes.iter().enumerate() {
         let spawned = Daemon::spawn(node, node.cofferd());
         proxies.set_pid(index, Some(spawned.pid()));
-        daemons.push(spawned.ready());
+        daemons.push(spawned.wait_until_ready());
         if index == 0 {
             node.coffer(&["cluster", "init"]).assert_ok();
             continue;
@@ -81,7 +81,7 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
         let proxy_addr = nodes[0].advertised().expect("the node has an address");
         node.coffer(&["cluster", "join", "--token", &token, proxy_addr]).assert_ok();
     }
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
+    nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"one").assert_ok();
     for node in &nodes {
         wait_until("every manager has the config", || version(node, CALL_TIMEOUT) == Some(1));
         wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
@@ -119,7 +119,7 @@ fn all_managers_have_identical_state() {
         |planted| {
             let nodes = planted.nodes::<3>();
             let _daemons = form(&nodes);
-            nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
+            nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"one").assert_ok();
             let outputs = nodes.each_ref().map(|node| {
                 let mut output = String::new();
                 wait_until("the manager serves the config", || {

@@ -17,7 +17,7 @@ fn lines(node: &Node, args: &[&str]) -> Result<String, String> {
 }
 
 fn create(node: &Node, name: &str, value: &[u8]) -> bool {
-    node.coffer_reading(&["config", "create", name, "-"], value).code == Some(0)
+    node.coffer_with_input(&["config", "create", name, "-"], value).code == Some(0)
 }
 
 fn inspect(node: &Node, name: &str) -> Result<Value, String> {
@@ -29,7 +29,7 @@ fn inspect(node: &Node, name: &str) -> Result<Value, String> {
     response.value.ok_or_else(|| "no config".to_owned())
 }
 
-fn current(node: &Node, name: &str) -> Result<u32, String> {
+fn current_version(node: &Node, name: &str) -> Result<u32, String> {
     inspect(node, name).map(|config| config.current)
 }
 
@@ -61,10 +61,10 @@ fn no_version_number_is_used_twice() {
         let node = planted.node();
         let _daemon = node.start_cluster();
         create(&node, "c", b"one");
-        node.coffer_reading(&["config", "rotate", "c", "-"], b"two").assert_ok();
+        node.coffer_with_input(&["config", "rotate", "c", "-"], b"two").assert_ok();
         node.coffer(&["config", "rollback", "c"]).assert_ok();
-        node.coffer_reading(&["config", "rotate", "c", "-"], b"three").assert_ok();
-        match current(&node, "c")? {
+        node.coffer_with_input(&["config", "rotate", "c", "-"], b"three").assert_ok();
+        match current_version(&node, "c")? {
             3 => Ok(()),
             other => Err(format!("the third version has the number {other}")),
         }
@@ -93,14 +93,14 @@ fn duplicate_config_name_is_rejected() {
 #[ignore = "needs root: run .ci/run"]
 fn snapshot_preserves_all_objects() {
     assert_check_finds("snapshot_preserves_all_objects", &["snapshot-omits-newest"], |planted| {
-        let node = planted.node().with_log_segments_of(64 << 10);
+        let node = planted.node().with_log_segment_size(64 << 10);
         let daemon = node.start_cluster();
         create(&node, "before", b"one");
         create(&node, "newest", b"two");
         // This writes a full snapshot and purges all older log entries.
         node.coffer(&["cluster", "rotate-keys"]).assert_ok();
         daemon.kill();
-        let _daemon = restarted(&node)?;
+        let _daemon = restart_daemon(&node)?;
         let names = lines(&node, &["config", "ls", "--format", "{{.Name}}"])?;
         if names == "before\nnewest\n" { Ok(()) } else { Err(format!("left: {names:?}")) }
     });
@@ -116,7 +116,7 @@ fn values_decrypt_after_key_rotation_and_restart() {
         create(&node, "c", b"one");
         node.coffer(&["cluster", "rotate-keys"]).assert_ok();
         daemon.kill();
-        let _daemon = restarted(&node)?;
+        let _daemon = restart_daemon(&node)?;
         inspect(&node, "c").map(|_| ())
     });
 }
@@ -167,9 +167,9 @@ fn values_encrypted_by_an_older_version_still_decrypt() {
         "values_encrypted_by_an_older_version_still_decrypt",
         &["sealed-without-associated-data"],
         |planted| {
-            let node = planted.node().with_log_segments_of(64 << 10);
+            let node = planted.node().with_log_segment_size(64 << 10);
             coffer_tests::golden::copy("format-1", &node.state_dir());
-            let _daemon = restarted(&node)?;
+            let _daemon = restart_daemon(&node)?;
             match inspect(&node, "motd")?.data.as_slice() {
                 b"hello" => Ok(()),
                 other => Err(format!("the value decrypts to {other:?}")),
@@ -178,6 +178,6 @@ fn values_encrypted_by_an_older_version_still_decrypt() {
     );
 }
 
-fn restarted(node: &Node) -> Result<Daemon<'_>, String> {
+fn restart_daemon(node: &Node) -> Result<Daemon<'_>, String> {
     Daemon::try_start(node, node.cofferd()).map_err(|exit| exit.log)
 }

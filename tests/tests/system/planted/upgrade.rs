@@ -24,7 +24,7 @@ struct ManagerSlot<'a> {
     restart_lock: RwLock<()>,
 }
 
-fn older(node: &Node) -> Command {
+fn older_daemon_command(node: &Node) -> Command {
     node.cofferd()
 }
 
@@ -33,7 +33,7 @@ fn next_level() -> u32 {
     Level::max_supported().0 + 1
 }
 
-fn newer(node: &Node) -> Command {
+fn newer_daemon_command(node: &Node) -> Command {
     let mut command = node.cofferd();
     command.env("COFFER_PLANTED_LEVEL", next_level().to_string());
     command
@@ -121,7 +121,7 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
         restart_lock: RwLock::default(),
     });
     for name in ["w0", "w1", "quiet"] {
-        nodes[0].coffer_reading(&["config", "create", name, "-"], b"first").assert_ok();
+        nodes[0].coffer_with_input(&["config", "create", name, "-"], b"first").assert_ok();
     }
     let is_over = AtomicBool::new(false);
     let stats = thread::scope(|scope| {
@@ -147,7 +147,7 @@ fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
     // The leader is first an older manager, and then the newer one. In both cases the new feature
     // is rejected, while everything else works.
     let first = (leader(&nodes) + 1) % 3;
-    slots[first].restart_as(newer);
+    slots[first].restart_as(newer_daemon_command);
     let current = Level::max_supported().0;
     let next = next_level();
     let expected = format!(
@@ -155,16 +155,16 @@ fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
     );
     let is_refused = |node: &Node| change_label(node).stderr.contains(&expected);
     assert!(is_refused(nodes[first]));
-    let mut programs: [fn(&Node) -> Command; 3] = [older; 3];
-    programs[first] = newer;
+    let mut programs: [fn(&Node) -> Command; 3] = [older_daemon_command; 3];
+    programs[first] = newer_daemon_command;
     make_leader(slots, first, programs);
     assert!(is_refused(nodes[first]));
 
     // Downgrade, and then upgrade all managers.
-    slots[first].restart_as(older);
+    slots[first].restart_as(older_daemon_command);
     for slot in slots {
         assert_eq!(level(slot.node), Some(current.into()));
-        slot.restart_as(newer);
+        slot.restart_as(newer_daemon_command);
     }
     for node in nodes {
         wait_until("the feature level is raised", || level(node) == Some(next.into()));
@@ -175,14 +175,14 @@ fn upgrade(slots: &[ManagerSlot<'_>; 3]) {
     let slot = &slots[first];
     let _guard = slot.restart_lock.write().unwrap();
     slot.daemon.lock().unwrap().take().expect("the daemon is running").stop();
-    let Err(exit) = Daemon::try_start(slot.node, older(slot.node)) else {
+    let Err(exit) = Daemon::try_start(slot.node, older_daemon_command(slot.node)) else {
         panic!("an older version started on a state that it does not support")
     };
     assert_eq!(exit.status.code(), Some(1), "{}", exit.log);
     let last_line = exit.log.lines().last().unwrap_or_default();
     let version = format!("feature level {next} of cofferd {}", env!("CARGO_PKG_VERSION"));
     assert!(last_line.contains(&version), "{last_line}");
-    let daemon = Daemon::start(slot.node, newer(slot.node));
+    let daemon = Daemon::start(slot.node, newer_daemon_command(slot.node));
     change_label(slot.node).assert_ok();
     daemon.stop();
 }

@@ -15,7 +15,7 @@ use coffer_tests::{Node, Run, Wire, wait_for};
 use data_encoding::BASE64;
 use serde_json::json;
 
-use crate::operations::writers::Writes;
+use crate::operations::writers::WriteTracker;
 
 const PAUSE: Duration = Duration::from_secs(4);
 const VAULT_COUNTER: &str = "secret/data/app/counter";
@@ -31,7 +31,7 @@ consul catalog services | grep -x external"#;
 
 #[derive(Default)]
 pub struct Clients {
-    pub writes: Writes,
+    pub writes: WriteTracker,
     /// The last acknowledged values of the counters.
     pub vault: AtomicU64,
     pub consul: AtomicU64,
@@ -57,9 +57,11 @@ impl Clients {
 
     /// Sends all further requests to these managers. The token stays the same for the whole run.
     pub fn connect(&self, managers: &[&Node]) {
-        let token = self.token.get_or_init(|| vault_api::token(managers[0], "app", "admin", "*"));
+        let token = self
+            .token
+            .get_or_init(|| vault_api::create_token_with_role(managers[0], "app", "admin", "*"));
         let endpoints = managers.iter().map(|node| Endpoint {
-            vault: Client::of(node).with_token(token),
+            vault: Client::for_node(node).with_token(token),
             consul: Client::consul_tls(node).with_token(token),
         });
         *self.endpoints.lock().unwrap() = endpoints.collect();
@@ -97,13 +99,14 @@ impl Clients {
 
     pub fn increment_vault(&self) -> Option<()> {
         let floor = self.vault.load(SeqCst);
-        let current = served(self.endpoint().vault.try_send("GET", VAULT_COUNTER, b""))?.data();
+        let current =
+            successful_reply(self.endpoint().vault.try_send("GET", VAULT_COUNTER, b""))?.data();
         let value = current["data"]["n"].as_u64().unwrap();
         assert!(value >= floor, "Vault's API acknowledged {floor}, and then returned {value}");
         let options = json!({"cas": current["metadata"]["version"]});
         let body = json!({"data": {"n": value + 1}, "options": options}).to_string();
         let reply = self.endpoint().vault.try_send("POST", VAULT_COUNTER, body.as_bytes());
-        served(reply.filter(|reply| !reply.text().contains("check-and-set")))?;
+        successful_reply(reply.filter(|reply| !reply.text().contains("check-and-set")))?;
         self.vault.fetch_max(value + 1, SeqCst);
         Some(())
     }
@@ -113,7 +116,7 @@ impl Clients {
         let path = format!("{CONSUL_COUNTER}?cas={}", current.json[0]["ModifyIndex"]);
         let body = (value + 1).to_string();
         let reply = self.endpoint().consul.try_send("PUT", &path, body.as_bytes());
-        served(reply).filter(|reply| reply.json == true)?;
+        successful_reply(reply).filter(|reply| reply.json == true)?;
         self.consul.fetch_max(value + 1, SeqCst);
         Some(())
     }
@@ -121,7 +124,7 @@ impl Clients {
     fn read_consul(&self, query: &str) -> Option<(u64, Reply)> {
         let floor = self.consul.load(SeqCst);
         let path = format!("{CONSUL_COUNTER}{query}");
-        let reply = served(self.endpoint().consul.try_send("GET", &path, b""))?;
+        let reply = successful_reply(self.endpoint().consul.try_send("GET", &path, b""))?;
         let bytes = BASE64.decode(reply.json[0]["Value"].as_str().unwrap().as_bytes()).unwrap();
         let value: u64 = String::from_utf8(bytes).unwrap().parse().unwrap();
         assert!(value >= floor, "Consul's API acknowledged {floor}, and then returned {value}");
@@ -144,7 +147,7 @@ impl Clients {
         let mut shell = vault.command("sh");
         shell.args(["-ec", PROGRAMS, &random_name()]).env("PATH", &self.path);
         shell.env("CONSUL_HTTP_ADDR", consul.url());
-        Run::of(shell.env("CONSUL_HTTP_TOKEN", consul.token().unwrap()), b"").succeeded();
+        Run::execute(shell.env("CONSUL_HTTP_TOKEN", consul.token().unwrap()), b"").assert_success();
     }
 
     pub fn summary(&self) -> String {
@@ -163,7 +166,7 @@ fn repeat<T>(is_over: &AtomicBool, pause: Duration, mut request: impl FnMut() ->
 /// Returns a successful response, or `None` if the manager is unavailable. Panics on a client
 /// error, which a real client would not retry.
 #[track_caller]
-fn served(reply: Option<Reply>) -> Option<Reply> {
+fn successful_reply(reply: Option<Reply>) -> Option<Reply> {
     let reply = reply.filter(|reply| reply.status < 500)?;
     reply.expect(200);
     Some(reply)

@@ -74,7 +74,7 @@ impl<'a> Cluster<'a> {
         }
         cluster.check_nodes();
         cluster.ids = nodes.iter().map(id).collect();
-        cluster.journal.note(&format!("nodes {:?}", cluster.ids));
+        cluster.journal.log(&format!("nodes {:?}", cluster.ids));
         cluster
     }
 
@@ -100,7 +100,7 @@ impl<'a> Cluster<'a> {
     /// Kills the supervisor, the daemon and the tasks of each of these nodes.
     pub fn power_off(&mut self, victims: &[usize]) {
         let running = victims.iter().filter_map(|index| self.supervisors[*index].as_ref());
-        for process in running.flat_map(Daemon::family).collect::<Vec<_>>() {
+        for process in running.flat_map(Daemon::process_tree).collect::<Vec<_>>() {
             process.signal(Signal::KILL).ok();
         }
         for index in victims {

@@ -53,13 +53,13 @@ impl Cluster<'_> {
             self.remove_container(target);
         }
         self.journal.count("command", &format!("{operation:?}"));
-        self.journal.note(&format!("command on {runner}: {line}"));
+        self.journal.log(&format!("command on {runner}: {line}"));
         let call = self.spawn(runner, &line);
         self.pause(600);
         self.inject(fault, &victims);
         if let Err(error) = finish(call) {
             self.journal.count("repeated", &format!("{operation:?}"));
-            self.journal.note(&format!("repeating the command after: {error}"));
+            self.journal.log(&format!("repeating the command after: {error}"));
             self.wait(&line, || finish(self.spawn(super::MANAGER, &line)));
         }
         if operation == Operation::Drain {

@@ -51,7 +51,7 @@ impl Cluster<'_> {
             let random_victim = self.pick(victims.clone());
             let hits_leader = self.random.next_bool() && victims.contains(&leader);
             victims = vec![if hits_leader { leader } else { random_victim }];
-            self.journal.note(&format!("the leader is {leader}"));
+            self.journal.log(&format!("the leader is {leader}"));
         }
         if matches!(fault, Fault::Reboot | Fault::RebootMajority | Fault::RebootAll) {
             victims.iter().for_each(|index| self.remove_container(*index));
@@ -61,9 +61,9 @@ impl Cluster<'_> {
 
     pub fn inject(&mut self, fault: Fault, victims: &[usize]) {
         self.journal.count("fault", &format!("{fault:?}"));
-        self.journal.note(&format!("fault: {fault:?} {victims:?}"));
+        self.journal.log(&format!("fault: {fault:?} {victims:?}"));
         let victim = victims[0];
-        let daemon = supervisor::daemon(&self.nodes[victim]);
+        let daemon = supervisor::wait_for_daemon(&self.nodes[victim]);
         match fault {
             Fault::KillDaemon => daemon.signal(Signal::KILL).unwrap(),
             Fault::Reload => {
@@ -76,14 +76,14 @@ impl Cluster<'_> {
                 daemon.signal(Signal::CONT).unwrap();
             }
             Fault::Partition => {
-                self.hosts.cut(victim, true);
+                self.hosts.set_disconnected(victim, true);
                 self.check_majority_serves();
                 self.pause(20_000);
-                self.hosts.cut(victim, false);
+                self.hosts.set_disconnected(victim, false);
             }
             Fault::Reboot | Fault::RebootMajority | Fault::RebootAll => self.reboot(victims),
         }
-        self.journal.note("the fault is over");
+        self.journal.log("the fault is over");
     }
 
     /// Sleeps for a random time of less than `millis_max` milliseconds.

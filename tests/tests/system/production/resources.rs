@@ -26,9 +26,9 @@ pub struct Samples(BTreeMap<String, (u32, Vec<[usize; 3]>)>);
 
 impl Samples {
     /// Samples each process, and returns a line for the journal.
-    pub fn take(&mut self, cluster: &Cluster) -> String {
+    pub fn sample_processes(&mut self, cluster: &Cluster) -> String {
         let processes = STEADY.into_iter().zip(["worker", "manager"]).flat_map(|(index, role)| {
-            let daemon = supervisor::daemon(&cluster.nodes[index]).pid;
+            let daemon = supervisor::wait_for_daemon(&cluster.nodes[index]).pid;
             let supervisor = cluster.supervisors[index].as_ref().unwrap().pid();
             [(role.to_owned(), daemon), (format!("{role}'s supervisor"), supervisor)]
         });
@@ -78,7 +78,7 @@ fn event_history_kib(manager: &Node) -> usize {
 
 /// Fills the managers' cache of responses, whose slow growth would otherwise look like a leak.
 pub fn fill_response_cache(manager: &Node) {
-    manager.coffer_reading(&["config", "create", "filler", "-"], b"0").succeeded();
+    manager.coffer_with_input(&["config", "create", "filler", "-"], b"0").assert_success();
     let wire = Wire::of(manager);
     for _ in 0..REQUESTS_KEPT {
         let request_id = random_name().into_bytes();
@@ -89,7 +89,7 @@ pub fn fill_response_cache(manager: &Node) {
         let send = || wire.call("/coffer.v1.Configs/Rotate", request.encode_to_vec()).ok();
         wait_for("a rotation", send);
     }
-    manager.coffer(&["config", "rm", "filler"]).succeeded();
+    manager.coffer(&["config", "rm", "filler"]).assert_success();
 }
 
 fn median(samples: &[[usize; 3]], quarter: usize, column: usize) -> usize {

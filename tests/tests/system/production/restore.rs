@@ -36,8 +36,8 @@ impl Cluster<'_> {
         let run = |node: &Node, line: &str| query(node, line).unwrap();
         self.wait("a longer interval", || query(old, "secret update db --rotate-every 30d"));
         self.wait("the last rotation", || require(self.rotation("Step")? == "idle", "not idle"));
-        self.journal.note(&format!("{} scheduled rotations", self.rotation("Rounds").unwrap()));
-        old.coffer(&["audit", "verify"]).succeeded();
+        self.journal.log(&format!("{} scheduled rotations", self.rotation("Rounds").unwrap()));
+        old.coffer(&["audit", "verify"]).assert_success();
         let expected = INVENTORY.map(|line| run(old, line));
         let serials = run(old, CERTIFICATES);
         self.wait_for_backup(self.applied_index());
@@ -63,7 +63,7 @@ impl Cluster<'_> {
         self.wait("the restored tasks", || self.check_tasks(new, 1, clients.vault.load(SeqCst)));
         self.wait("the restored catalog", || self.check_catalog("external", 1));
         let count = serials.lines().count();
-        self.journal.note(&format!("everything was restored, including {count} certificates"));
+        self.journal.log(&format!("everything was restored, including {count} certificates"));
         daemon.stop();
     }
 }

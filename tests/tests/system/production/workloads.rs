@@ -68,7 +68,7 @@ impl Cluster<'_> {
              --label consul.port=80 --label consul.drain=1s \
              --cert web,per=task,ttl=1h,exec=true -- sh -c"
         );
-        manager.coffer(&[words(&create_web), vec![READER]].concat()).succeeded();
+        manager.coffer(&[words(&create_web), vec![READER]].concat()).assert_success();
         run(&format!("volume create shop {GRANTS} --cert web,ttl=1h"));
     }
 
@@ -183,7 +183,7 @@ impl Cluster<'_> {
         let before = std::mem::replace(&mut self.certificate_expiry_secs, expiry_secs);
         if self.is_steady && before != expiry_secs {
             self.journal.count("check", "the volume's certificate renewed itself");
-            self.journal.note("the volume's certificate renewed itself");
+            self.journal.log("the volume's certificate renewed itself");
         }
         for engine in self.engines {
             start_container(engine);
@@ -202,7 +202,7 @@ fn start_container(engine: &Engine) {
     if engine.call("GET", "/containers/shop/json", "").unwrap().status == 404 {
         let command = "run -d --name shop --network none --label coffer.on-rotation=HUP \
             --volume-driver coffer -v shop:/run/secrets box:1 sh -c";
-        docker(engine, &[words(command), vec![READER]].concat()).succeeded();
+        docker(engine, &[words(command), vec![READER]].concat()).assert_success();
     }
 }
 
@@ -216,7 +216,7 @@ fn start_unit(node: &Node, counter: u64) -> Result<u64, String> {
     let chain = load("web.cert.pem")?;
     let key = load("web.key.pem")?;
     assert!(key_matches(&key, &chain, &coffer_os::entropy::source()), "wrong key for {chain}");
-    let expiry_secs = Summary::of_pem(&chain).unwrap().not_after_secs;
+    let expiry_secs = Summary::from_pem(&chain).unwrap().not_after_secs;
     let remaining_secs = expiry_secs.saturating_sub(coffer_os::clock::now().secs());
     require(remaining_secs > LIFETIME_SECS_MIN, "the certificate was not renewed")?;
     require(value["n"].as_u64() >= Some(counter), "stale counter").map(|()| expiry_secs)

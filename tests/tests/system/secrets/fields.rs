@@ -13,7 +13,7 @@ const DB: &str = r#"{"user": "shop", "password": "one", "port": 5432.0, "empty":
 const PRINT: &str = "while :; do echo \"<$(cat /run/secrets/password)>\"; sleep 0.2; done";
 
 fn coffer(node: &Node, line: &str, input: &str) -> Run {
-    node.coffer_reading(&line.split(' ').collect::<Vec<_>>(), input.as_bytes())
+    node.coffer_with_input(&line.split(' ').collect::<Vec<_>>(), input.as_bytes())
 }
 
 #[track_caller]
@@ -26,7 +26,7 @@ fn assert_fails(run: Run, text: &str) {
 fn fields_are_changed_and_read_separately() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let run_ok = |line: &str, input: &str| coffer(&node, line, input).word();
+    let run_ok = |line: &str, input: &str| coffer(&node, line, input).assert_ok_trimmed();
     run_ok("secret create --json db -", &format!("{DB}\n"));
     assert_eq!(run_ok("secret rotate --field password db -", "t\"wo"), "db version 2");
     assert!(run_ok("secret rotate --field password db -", "t\"wo").contains("nothing was changed"));
@@ -55,7 +55,7 @@ fn fields_are_changed_and_read_separately() {
     run_ok("config create --json db -", DB);
     for class in ["secret", "config"] {
         let mut edit = node.coffer_command(&[class, "edit", "db"]);
-        Run::of(edit.env("EDITOR", "sed -i /port/d"), b"").assert_ok();
+        Run::execute(edit.env("EDITOR", "sed -i /port/d"), b"").assert_ok();
         let output = node.coffer(&[class, "inspect", "--pretty", "db"]).assert_ok();
         assert!(
             output.contains("(current), JSON object") && !output.contains("5432.0"),
@@ -77,7 +77,7 @@ fn concurrent_field_changes_are_all_kept() {
             scope.spawn(move || coffer(node, &line, "x").assert_ok());
         }
     });
-    assert_eq!(coffer(&nodes[1], "secret read db", "").word().matches('x').count(), 6);
+    assert_eq!(coffer(&nodes[1], "secret read db", "").assert_ok_trimmed().matches('x').count(), 6);
 }
 
 #[test]
@@ -85,22 +85,22 @@ fn concurrent_field_changes_are_all_kept() {
 fn granted_field_follows_changes_and_cannot_be_removed() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let run_ok = |line: &str, input| coffer(&node, line, input).word();
+    let run_ok = |line: &str, input| coffer(&node, line, input).assert_ok_trimmed();
     run_ok("secret create --json db -", DB);
     run_ok("config create --template-driver golang url -", r#"{{ secret "user" }}@db:"#);
     let grants = "--secret source=db,field=user --secret source=db,field=empty --config url";
     let files = "/run/configs/url /run/secrets/empty";
     assert_eq!(run_ok(&format!("run {grants} -- cat {files}"), ""), "shop@db:");
     assert_eq!(run_ok("run --secret source=db,field=port,env=P -- printenv P", ""), "5432.0");
-    node.service("web", &["source=db,field=password"], PRINT);
+    node.create_service("web", &["source=db,field=password"], PRINT);
     run_ok("service update -d --update-monitor 100ms web", "");
-    node.logs_with("web", "<one>");
+    node.wait_for_logs("web", "<one>");
     daemon.stop();
     let daemon = node.start();
     cluster::wait_for_write(&node);
-    coffer(&node, "secret rotate --canary 1 --field password db -", "two").succeeded();
-    node.logs_with("web", "<two>");
-    coffer(&node, "secret rotate --field-rm password db", "").refused_by_daemon(
+    coffer(&node, "secret rotate --canary 1 --field password db -", "two").assert_success();
+    node.wait_for_logs("web", "<two>");
+    coffer(&node, "secret rotate --field-rm password db", "").assert_refused_by_daemon(
         "cannot change secret 'db': version 3 has no field \"password\", which would break the following service: web. Change or remove the grants first",
     );
     daemon.stop();
@@ -118,16 +118,16 @@ fn worker_receives_only_the_granted_field() {
     let json = serde_json::json!({ "a": granted, "b": other, "c": "" }).to_string();
     coffer(&manager, "secret create --json db -", &json).assert_ok();
     let create_command = "volume create shop --secret source=db,field=a --secret source=db,field=c";
-    coffer(&manager, create_command, "").succeeded();
+    coffer(&manager, create_command, "").assert_success();
     let read_field = |id| read_credential(request_credential(&worker, "shop.service", id));
     wait_until("the unit reads its field", || read_field("a").as_deref() == Some(&granted));
     let is_held = |value: &String| {
-        !Trace::of(value.as_bytes()).matches_in(daemons[1].pid()).unwrap().is_empty()
+        !Trace::from_bytes(value.as_bytes()).matches_in(daemons[1].pid()).unwrap().is_empty()
     };
     assert_eq!([&granted, &other].map(is_held), [true, false]);
     let update_command =
         "volume update shop --secret-rm db,field=a --secret-add source=db,field=b,target=a";
-    coffer(&manager, update_command, "").succeeded();
+    coffer(&manager, update_command, "").assert_success();
     wait_until("the file has the other field", || read_field("a").as_deref() == Some(&other));
     assert_eq!(read_field("c").as_deref(), Some(""));
 }
@@ -152,12 +152,12 @@ fn stock_engine_keeps_stack_fields_across_docker_updates() {
         node.scratch().file(field, text.as_bytes()).display().to_string()
     };
     let deploy = format!("stack deploy -d -c {} -c {} shop", file("user"), file("password"));
-    coffer(&node, &deploy, "").succeeded();
-    node.logs_with("shop_web", ": oneshop.");
+    coffer(&node, &deploy, "").assert_success();
+    node.wait_for_logs("shop_web", ": oneshop.");
     let mut docker = engine.client();
     docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
-    Run::of(docker.args("service update -d --env-add ROUND=2 shop_web".split(' ')), b"")
-        .succeeded();
-    node.logs_with("shop_web", "2: oneshop.");
+    Run::execute(docker.args("service update -d --env-add ROUND=2 shop_web".split(' ')), b"")
+        .assert_success();
+    node.wait_for_logs("shop_web", "2: oneshop.");
     daemon.stop();
 }

@@ -10,7 +10,7 @@ const METADATA: &str = "secret/metadata/App/a%20b";
 fn import(node: &Node, source: &Client, flags: &[&str]) -> String {
     let mut command = node.coffer_command(&["import", "vault", "--format", "{{.Result}}", "/"]);
     command.args(flags).env("VAULT_ADDR", source.url()).env("VAULT_TOKEN", "root");
-    Run::of(&mut command, b"").word()
+    Run::execute(&mut command, b"").assert_ok_trimmed()
 }
 
 fn write(client: &Client, number: u32) {
@@ -71,7 +71,7 @@ fn repeated_import_follows_the_source_only_with_rotate() {
     write(source, 1);
     assert_eq!(import(&node, source, &[]), "created");
     assert_eq!(copy.get(METADATA).data()["max_versions"], 20);
-    node.coffer(&["volume", "create", "shop", "--secret", "secret/App/a b"]).succeeded();
+    node.coffer(&["volume", "create", "shop", "--secret", "secret/App/a b"]).assert_success();
     (2..=3).for_each(|number| write(source, number));
     mark(source, "delete", 1);
     mark(source, "destroy", 2);
@@ -99,8 +99,8 @@ fn import_spares_running_programs_and_unrelated_history() {
     source.post("secret/config", &json!({"cas_required": true})).expect(204);
     write(source, 1);
     assert_eq!(import(&node, source, &[]), "created");
-    node.service("web", &["secret/App/a b"], "echo started; sleep 1000");
-    node.logs_with("web", "started");
+    node.create_service("web", &["secret/App/a b"], "echo started; sleep 1000");
+    node.wait_for_logs("web", "started");
     (2..=3).for_each(|number| write(source, number));
     assert_eq!(import(&node, source, &["--rotate"]), "rotated");
     copy.get(&format!("{DATA}?version=2")).expect(404);

@@ -15,13 +15,13 @@ const ODD: &str = "Prod/a@b/\u{e4} cn=x,dc:y+~@example.com";
 /// Runs a command line in which `ODD` stands for that path.
 fn coffer(node: &Node, line: &str, input: &str) -> Run {
     let words = Vec::from_iter(line.split(' ').map(|word| word.replace("ODD", ODD)));
-    node.coffer_reading(&Vec::from_iter(words.iter().map(String::as_str)), input.as_bytes())
+    node.coffer_with_input(&Vec::from_iter(words.iter().map(String::as_str)), input.as_bytes())
 }
 
 /// Creates secrets whose values are their names.
 fn create(node: &Node, names: &[&str]) {
     for name in names {
-        node.coffer_reading(&["secret", "create", name, "-"], name.as_bytes()).assert_ok();
+        node.coffer_with_input(&["secret", "create", name, "-"], name.as_bytes()).assert_ok();
     }
 }
 
@@ -35,7 +35,7 @@ fn prefixes_and_rights_select_subtrees() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
     create(&node, &["a-1", "a-2/x", "a-3", "p/s", "p/s/db", "p/s/x/y", "p/st/db", "P/s/db"]);
-    let run_ok = |line: &str| coffer(&node, line, "x").word();
+    let run_ok = |line: &str| coffer(&node, line, "x").assert_ok_trimmed();
     for (prefix, names) in [("p/s/", "p/s/db\np/s/x/y"), ("a-", "a-1\na-2/x\na-3"), ("P", "P/s/db")]
     {
         assert_eq!(run_ok(&format!("secret ls --format {{{{.Name}}}} {prefix}")), names);
@@ -45,18 +45,21 @@ fn prefixes_and_rights_select_subtrees() {
     assert_eq!(run_ok("config ls --format {{.Name}} q/"), "q/c");
     assert_fails(&coffer(&node, "secret create p/../x -", "x"), "invalid name");
     assert_fails(&coffer(&node, "secret create coffer/x -", "x"), "reserved");
-    let token = vault_api::token(&node, "app", "reader", "p/s/*");
+    let token = vault_api::create_token_with_role(&node, "app", "reader", "p/s/*");
     run_ok("access grant app reader a-*");
     let login = format!("login {} --token-file -", run_ok("access login-line"));
     let as_app = |line: &str| {
         let mut command = Command::new(coffer_tests::binaries::coffer());
         command.env_clear().env("HOME", node.scratch().dir()).args(line.split(' '));
-        Run::of(&mut command, token.as_bytes())
+        Run::execute(&mut command, token.as_bytes())
     };
-    as_app(&login).succeeded();
-    assert_eq!(as_app("secret ls --format {{.Name}}").word(), "a-1\na-3\np/s/db\np/s/x/y");
-    assert_eq!(as_app("secret ls --format {{.Name}} p/s/x").word(), "p/s/x/y");
-    as_app("can-i read secret/p/s/db").succeeded();
+    as_app(&login).assert_success();
+    assert_eq!(
+        as_app("secret ls --format {{.Name}}").assert_ok_trimmed(),
+        "a-1\na-3\np/s/db\np/s/x/y"
+    );
+    assert_eq!(as_app("secret ls --format {{.Name}} p/s/x").assert_ok_trimmed(), "p/s/x/y");
+    as_app("can-i read secret/p/s/db").assert_success();
     assert_fails(&as_app("secret read P/s/db"), "not visible");
     daemon.stop();
 }
@@ -89,15 +92,15 @@ fn docker_api_creates_and_lists_plain_names_only() {
 fn special_characters_work_in_commands_and_policies() {
     let [node] = vault_api::nodes();
     let daemon = node.start_cluster();
-    let run_ok = |line: &str, input: &str| coffer(&node, line, input).word();
+    let run_ok = |line: &str, input: &str| coffer(&node, line, input).assert_ok_trimmed();
     for class in ["secret", "config"] {
         let id = run_ok(&format!("{class} create ODD -"), "one");
         run_ok(&format!("{class} rotate ODD -"), "two");
         let mut edit = node.coffer_command(&[class, "edit", &id]);
-        Run::of(edit.env("EDITOR", "sed -i s/two/three/"), b"").assert_ok();
+        Run::execute(edit.env("EDITOR", "sed -i s/two/three/"), b"").assert_ok();
     }
     run_ok("secret activate ODD@1", "");
-    vault_api::token(&node, "app", "reader", ODD);
+    vault_api::create_token_with_role(&node, "app", "reader", ODD);
     daemon.stop();
     let daemon = node.start();
     cluster::wait_for_write(&node);
@@ -111,7 +114,7 @@ fn special_characters_work_in_commands_and_policies() {
     let policy = run_ok("access export", "");
     assert!(policy.contains(&format!("grant app reader '{ODD}'")), "{policy}");
     run_ok("access revoke app reader ODD", "");
-    coffer(&node, "access apply --yes -", &policy).succeeded();
+    coffer(&node, "access apply --yes -", &policy).assert_success();
     assert_eq!(run_ok("access export", ""), policy);
     run_ok("config rm ODD", "");
     assert!(run_ok("audit --object ODD --call Configs/Remove", "").contains("Prod/a@b/"));
@@ -132,7 +135,7 @@ fn exec_prefix_sets_only_safe_and_distinct_variables() {
     coffer(&node, "secret create --json e/ld -", r#"{"preload":"x"}"#).assert_ok();
     let exec = |prefix| {
         let mut command = node.coffer_command(&["exec", "--prefix", prefix, "--", "/usr/bin/env"]);
-        Run::of(
+        Run::execute(
             command.env_clear().env("COFFER_HOST", format!("unix://{}", node.socket().display())),
             b"",
         )
@@ -168,7 +171,7 @@ fn longest_path_reaches_a_unit_on_a_worker() {
     cluster::add_worker(&worker, &manager);
     let path = "A/".repeat(511) + "db";
     create(&manager, &[&path]);
-    manager.coffer(&["volume", "create", "shop", "--secret", &path]).succeeded();
+    manager.coffer(&["volume", "create", "shop", "--secret", &path]).assert_success();
     let read = || read_credential(request_credential(&worker, "shop.service", "db"));
     wait_until("the unit reads the secret", || read().as_deref() == Some(&path));
 }
@@ -188,8 +191,8 @@ fn stack_delivers_paths_to_a_stock_engine() {
          command: [sh, -c, 'grep . /run/secrets/db; exec sleep 1000']\n\
          secrets: {{db: {{external: true, name: '{ODD}'}}}}\n"
     );
-    coffer(&node, "stack deploy -d -c - shop", &stack).succeeded();
-    node.logs_with("shop_web", ODD);
+    coffer(&node, "stack deploy -d -c - shop", &stack).assert_success();
+    node.wait_for_logs("shop_web", ODD);
     daemon.stop();
 }
 
@@ -201,12 +204,12 @@ fn worker_receives_a_task_with_many_long_paths() {
     cluster::add_worker(&worker, &manager);
     let long_path = vec!["a".repeat(255); 4].join("/");
     let file = manager.scratch().path("env");
-    manager.secret(&long_path, b"x");
-    manager.coffer(&["audit", "--object", &long_path, "--log", "changes"]).succeeded();
+    manager.create_secret(&long_path, b"x");
+    manager.coffer(&["audit", "--object", &long_path, "--log", "changes"]).assert_success();
     let variables = (0..20).map(|i| format!("V{i}={}", "v".repeat(50_000)));
     std::fs::write(&file, Vec::from_iter(variables).join("\n")).unwrap();
     let large_grants = ["b", "c", "d", "e"].map(|name| {
-        manager.secret(name, &vec![1; 510_000]);
+        manager.create_secret(name, &vec![1; 510_000]);
         format!("--secret={name}")
     });
     let grants = (0..990)
@@ -218,5 +221,5 @@ fn worker_receives_a_task_with_many_long_paths() {
         Vec::from_iter(grants).join(" ")
     );
     manager.coffer(&Vec::from_iter(line.split(' '))).assert_ok();
-    manager.logs_with("web", "started");
+    manager.wait_for_logs("web", "started");
 }

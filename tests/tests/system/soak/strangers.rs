@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use coffer_tests::cluster::{form, leader, nodes, status, text};
-use coffer_tests::stranger::{attack, port, raise_descriptor_limit};
+use coffer_tests::stranger::{attack, node_port_addr, raise_descriptor_limit};
 use coffer_tests::{Daemon, Node, wait_for};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
@@ -89,7 +89,7 @@ fn memory_kib(daemon: &Daemon) -> u64 {
 }
 
 /// Freezes the leader, and returns how long it takes to elect another.
-fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
+fn time_election(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     let old_leader = leader(&nodes.each_ref());
     let others = [(old_leader + 1) % 3, (old_leader + 2) % 3];
     let old_leader_id = coffer_tests::cluster::id(&nodes[old_leader]);
@@ -107,7 +107,7 @@ fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
 
 impl RoundStats {
     /// Returns the median election time.
-    fn election(&self) -> Duration {
+    fn median_election_time(&self) -> Duration {
         let mut sorted = self.elections.clone();
         sorted.sort_unstable();
         sorted.get(sorted.len() / 2).copied().unwrap_or_default()
@@ -117,10 +117,10 @@ impl RoundStats {
 /// Returns which measurement the attack degraded too much, if any.
 fn regression([baseline, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     // On a busy machine, elections are slow even without an attack.
-    let election = ELECTION.max(baseline.election() * 2);
+    let election = ELECTION.max(baseline.median_election_time() * 2);
     let checks = [
         ("rotation throughput", attacked.rotations * 2 < baseline.rotations),
-        ("election time", attacked.election() > election),
+        ("election time", attacked.median_election_time() > election),
         ("memory", attacked.memory_kib > baseline.memory_kib + EXTRA_KIB_MAX),
     ];
     checks.into_iter().find_map(|(metric, is_degraded)| is_degraded.then_some(metric))
@@ -141,7 +141,7 @@ fn run_round(
         stats.memory_kib = stats.memory_kib.max(peak_kib);
     }
     stats.rotations += write_count.load(Ordering::Relaxed) - before;
-    stats.elections.push(elect(nodes, daemons));
+    stats.elections.push(time_election(nodes, daemons));
     // Wait for the old leader to rejoin, or its recovery would skew the next round.
     leader(&nodes.each_ref());
 }
@@ -152,16 +152,16 @@ fn run_round(
 fn rotations_and_elections_continue_under_attack() {
     let nodes = nodes::<3>();
     raise_descriptor_limit(8_000);
-    let nodes = nodes.map(|node| node.with_log_segments_of(super::SEGMENT_BYTES));
+    let nodes = nodes.map(|node| node.with_log_segment_size(super::SEGMENT_BYTES));
     let daemons = form(&nodes);
     (0..WRITERS).for_each(|writer| super::create(&nodes[0], "Secrets", writer));
     let is_over = AtomicBool::new(false);
     let should_attack = AtomicBool::new(false);
     let write_count = AtomicU64::new(0);
     let start = Instant::now();
-    let length = super::length();
+    let length = super::soak_duration();
     let mut stats = [RoundStats::default(), RoundStats::default()];
-    let ports = nodes.each_ref().map(port);
+    let ports = nodes.each_ref().map(node_port_addr);
     thread::scope(|scope| {
         let _stop_guard = StopThreads([&should_attack, &is_over]);
         scope.spawn(|| attack_all(ports, &should_attack, &is_over));

@@ -22,7 +22,7 @@ struct ResourceUsage {
 }
 
 impl ResourceUsage {
-    fn of(daemon: &Daemon<'_>) -> Self {
+    fn measure(daemon: &Daemon<'_>) -> Self {
         let proc_dir = format!("/proc/{}", daemon.pid());
         let status = fs::read_to_string(format!("{proc_dir}/status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
@@ -42,7 +42,7 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     let count =
         count.map_or(SHORT_COUNT, |text| text.parse().expect("COFFER_SOAK_TASKS is a number"));
     let daemon = node.start_cluster();
-    node.secret("pw", b"value-0");
+    node.create_secret("pw", b"value-0");
     let script = "while :; do read now < /run/secrets/pw; sleep 10; done";
     let replicas = count.to_string();
     let create_args = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--replicas"];
@@ -56,15 +56,15 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     };
     scale(&replicas);
     let start = Instant::now();
-    let length = super::length();
+    let length = super::soak_duration();
     let mut samples = Vec::new();
     // The comparison needs at least three rounds.
     while start.elapsed() < length || samples.len() < 3 {
         let value = format!("value-{}", samples.len() + 1);
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
+        node.coffer_with_input(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         scale(&fewer);
         scale(&replicas);
-        samples.push(ResourceUsage::of(&daemon));
+        samples.push(ResourceUsage::measure(&daemon));
     }
     // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
     // middle third.

@@ -16,8 +16,8 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     command.args(["--memory-budget", "100000"]);
     let daemon = Daemon::start(&node, command);
     node.coffer(&["cluster", "init"]).assert_ok();
-    node.secret("a", &[b'v'; 60_000]);
-    let refused = node.coffer_reading(&["secret", "create", "b", "-"], &[b'v'; 60_000]);
+    node.create_secret("a", &[b'v'; 60_000]);
+    let refused = node.coffer_with_input(&["secret", "create", "b", "-"], &[b'v'; 60_000]);
     assert_eq!(refused.code, Some(1));
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
     // Services also count toward the budget.
@@ -26,7 +26,7 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
     // Labels on any kind of object also count toward the budget.
     let label = format!("a={}", "v".repeat(60_000));
-    let id = node.coffer(&["node", "ls", "-q"]).word();
+    let id = node.coffer(&["node", "ls", "-q"]).assert_ok_trimmed();
     for command in [
         ["secret", "update", "--label-add", &label, "a"],
         ["node", "update", "--label-add", &label, &id],
@@ -36,7 +36,7 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     }
     assert_eq!(lines(&node, &["secret", "ls", "-q"]).len(), 1);
     node.coffer(&["secret", "rm", "a"]).assert_ok();
-    node.secret("b", &[b'v'; 60_000]);
+    node.create_secret("b", &[b'v'; 60_000]);
     daemon.stop();
 }
 
@@ -52,20 +52,20 @@ fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     let path = state_dir.to_str().unwrap();
     assert!(mount(&["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", path]));
     let daemon = node.start_cluster();
-    node.secret("before", b"v");
+    node.create_secret("before", b"v");
     let ballast = state_dir.join("ballast");
     fs::write(&ballast, vec![1_u8; 180 << 20]).unwrap();
     let mut count = 0;
     wait_until("writes are refused", || {
         count += 1;
         let name = format!("during-{count}");
-        let run = node.coffer_reading(&["secret", "create", &name, "-"], b"v");
+        let run = node.coffer_with_input(&["secret", "create", &name, "-"], b"v");
         run.code == Some(1) && run.stderr.contains("the disk is nearly full")
     });
     assert!(lines(&node, &["secret", "ls"]).iter().any(|line| line.contains("before")));
     fs::remove_file(&ballast).unwrap();
     wait_until("writes succeed again", || {
-        node.coffer_reading(&["secret", "create", "after", "-"], b"v").code == Some(0)
+        node.coffer_with_input(&["secret", "create", "after", "-"], b"v").code == Some(0)
     });
     let exit = daemon.stop_with(Signal::TERM);
     assert!(exit.status.success(), "{}", exit.log);

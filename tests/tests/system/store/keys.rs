@@ -18,7 +18,7 @@ fn data_key_rotation_survives_a_kill() {
         fs::write(dir.join(format!("s{count}")), vec![b'v'; 1_000]).unwrap();
     }
     node.coffer(&["secret", "create", "--from-dir", dir.to_str().unwrap()]).assert_ok();
-    node.secret("db", b"kept");
+    node.create_secret("db", b"kept");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
@@ -30,8 +30,8 @@ fn data_key_rotation_survives_a_kill() {
         current != before && current.len() == before.len()
     });
     assert_eq!(versions_of(&node, "db").len(), 1);
-    node.service("web", &["db"], "cat /run/secrets/db; echo; sleep 100");
-    node.logs_with("web", "kept");
+    node.create_service("web", &["db"], "cat /run/secrets/db; echo; sleep 100");
+    node.wait_for_logs("web", "kept");
     daemon.stop();
 }
 
@@ -40,9 +40,9 @@ fn data_key_rotation_survives_a_kill() {
 fn creates_and_lists_are_audited_once_without_values() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    let id = node.secret("canary-name", b"canary-value");
-    node.coffer_reading(&["secret", "create", "canary-name", "-"], b"x")
-        .refused_by_daemon("secret canary-name already exists");
+    let id = node.create_secret("canary-name", b"canary-value");
+    node.coffer_with_input(&["secret", "create", "canary-name", "-"], b"x")
+        .assert_refused_by_daemon("secret canary-name already exists");
     node.coffer(&["secret", "ls"]).assert_ok();
     let calls: Vec<_> = audit(&node).iter().map(|record| record.to_string()).collect();
     let creates: Vec<_> = calls.iter().filter(|call| call.contains("Secrets/Create")).collect();

@@ -30,7 +30,7 @@ fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
 fn retried_rotation_returns_its_original_version() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     let wire = Wire::of(&node);
     assert_eq!(rotate(&wire, 1, b"two"), [2]);
     assert_eq!(rotate(&wire, 2, b"three"), [3]);
@@ -50,7 +50,7 @@ fn retried_rotation_returns_its_original_version() {
 fn concurrent_rotations_all_succeed() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     for round in 0..4 {
         let mut numbers: Vec<u32> = std::thread::scope(|scope| {
             let handles = (0..CONCURRENCY).map(|i| {

@@ -2,15 +2,15 @@
 
 use coffer_tests::{Node, needs, wait_until};
 
-use super::{holders_of, lines, pair, versions_of};
+use super::{lines, pair, version_holders, versions_of};
 
 #[test]
 fn version_lifecycle_survives_a_kill() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     let rotate = |args: &[&str], value: &[u8]| {
-        node.coffer_reading(&[&["secret", "rotate"], args].concat(), value).word()
+        node.coffer_with_input(&[&["secret", "rotate"], args].concat(), value).assert_ok_trimmed()
     };
     assert_eq!(rotate(&["db", "-"], b"two"), "db version 2");
     assert_eq!(
@@ -29,7 +29,7 @@ fn version_lifecycle_survives_a_kill() {
     node.coffer(&["secret", "rollback", "db"]).assert_ok();
     let rolled_back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), rolled_back);
-    node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).refused_by_daemon(
+    node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).assert_refused_by_daemon(
         "version 2 of secret 'db' is the current version: activate another version first",
     );
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
@@ -41,10 +41,10 @@ fn version_lifecycle_survives_a_kill() {
 fn unchanged_value_creates_no_version_unless_forced() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("a", b"one");
-    node.secret("b", b"one");
+    node.create_secret("a", b"one");
+    node.create_secret("b", b"one");
     let rotate = |args: &[&str], value: &[u8]| {
-        node.coffer_reading(&[&["secret", "rotate"], args].concat(), value).word()
+        node.coffer_with_input(&[&["secret", "rotate"], args].concat(), value).assert_ok_trimmed()
     };
     let unchanged = "a already has this value: nothing was changed";
     assert_eq!(rotate(&["a", "-"], b"one"), unchanged);
@@ -62,14 +62,14 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
     needs::fuse();
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("user", b"u1");
-    node.secret("pass", b"p1");
+    node.create_secret("user", b"u1");
+    node.create_secret("pass", b"p1");
     // The script repeatedly reads both secrets from one revision, and prints each new pair.
     let script = "old=; while :; do cd /run/secrets/..data/ 2>/dev/null || continue; \
                   new=$(cat user)/$(cat pass); cd /; \
                   [ \"$new\" = \"$old\" ] || { echo \"$new\"; old=$new; }; done";
-    node.service("web", &["user", "pass"], script);
-    node.logs_with("web", "u1/p1");
+    node.create_service("web", &["user", "pass"], script);
+    node.wait_for_logs("web", "u1/p1");
     let user = node.scratch().path("u");
     let pass = node.scratch().path("p");
     for round in 2..6 {
@@ -77,20 +77,20 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
         std::fs::write(&pass, format!("p{round}")).unwrap();
         let assignments = [format!("user={}", user.display()), format!("pass={}", pass.display())];
         node.coffer(&["secret", "rotate", &assignments[0], &assignments[1]]).assert_ok();
-        node.logs_with("web", &format!("u{round}/p{round}"));
+        node.wait_for_logs("web", &format!("u{round}/p{round}"));
         // The task has switched, and holds only the new versions.
         let newest = format!("{round} web 1");
         for secret in ["user", "pass"] {
             wait_until("the task reports the new version", || {
-                holders_of(&node, secret)[0] == newest
+                version_holders(&node, secret)[0] == newest
             });
-            let older = &holders_of(&node, secret)[1..];
+            let older = &version_holders(&node, secret)[1..];
             assert!(older.iter().all(|line| line.ends_with("  0")), "{older:?}");
         }
     }
     // No task holds the older versions, so they can be destroyed.
     node.coffer(&["secret", "destroy", "-y", "--version", "4", "user"]).assert_ok();
-    let (logs, _) = node.logs_with("web", "u5/p5");
+    let (logs, _) = node.wait_for_logs("web", "u5/p5");
     for line in logs.lines() {
         let (user, pass) = line.rsplit_once('u').unwrap().1.split_once("/p").unwrap();
         assert_eq!(user, pass, "one new and one old in {line}");
@@ -104,34 +104,35 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
 fn held_version_can_only_be_destroyed_by_force() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     for value in [&b"two"[..], b"three"] {
-        node.coffer_reading(&["secret", "rotate", "db", "-"], value).assert_ok();
+        node.coffer_with_input(&["secret", "rotate", "db", "-"], value).assert_ok();
     }
     let script = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
     let mut ids = vec![];
     for (name, grant) in [("one", "db@1"), ("two", "db@2")] {
-        ids.push(node.service(name, &[grant], script));
-        node.logs_with(name, "ready");
+        ids.push(node.create_service(name, &[grant], script));
+        node.wait_for_logs(name, "ready");
     }
-    assert_eq!(holders_of(&node, "db"), ["3  0", "2 two 1", "1 one 1"]);
+    assert_eq!(version_holders(&node, "db"), ["3  0", "2 two 1", "1 one 1"]);
     let listing = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).assert_ok();
     assert_eq!(listing, "2: two (1); 1: one (1)\n");
-    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"])
-        .refused_by_daemon("version 1 of secret 'db' is granted to a service by number or label");
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_refused_by_daemon(
+        "version 1 of secret 'db' is granted to a service by number or label",
+    );
     // Stopping tasks outlive their service, and keep holding their versions.
     node.coffer(&["service", "rm", "one", "two"]).assert_ok();
     let destroy = |confirm_flag: &str, version: &str| {
         node.coffer(&["secret", "destroy", confirm_flag, "--version", version, "db"])
     };
-    destroy("-y", "1").refused_by_daemon(&format!(
+    destroy("-y", "1").assert_refused_by_daemon(&format!(
         "version 1 of secret 'db' is held by 1 task: {} (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ids[0]
     ));
     destroy("-f", "1").assert_ok();
-    wait_until("the tasks have exited", || holders_of(&node, "db") == ["3  0", "2  0"]);
+    wait_until("the tasks have exited", || version_holders(&node, "db") == ["3  0", "2  0"]);
     destroy("-y", "2").assert_ok();
-    assert_eq!(holders_of(&node, "db"), ["3  0"]);
+    assert_eq!(version_holders(&node, "db"), ["3  0"]);
     daemon.stop();
 }
 
@@ -141,12 +142,12 @@ fn held_version_can_only_be_destroyed_by_force() {
 fn superseded_version_is_destroyable_once_reported_unused() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
+    node.create_secret("db", b"one");
     let script = "echo ready; while :; do sleep 0.05; done";
-    node.service("web", &["db"], script);
-    node.logs_with("web", "ready");
+    node.create_service("web", &["db"], script);
+    node.wait_for_logs("web", "ready");
     let rotate =
-        |value| drop(node.coffer_reading(&["secret", "rotate", "db", "-"], value).assert_ok());
+        |value| drop(node.coffer_with_input(&["secret", "rotate", "db", "-"], value).assert_ok());
     let destroy = |version| {
         wait_until("no task holds the version", || {
             node.coffer(&["secret", "destroy", "-y", "--version", version, "db"]).code == Some(0)
@@ -188,8 +189,8 @@ fn batch_create_is_atomic() {
 fn inspect_shows_config_values_but_not_secret_values() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("s", b"hidden");
-    node.coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    node.create_secret("s", b"hidden");
+    node.coffer_with_input(&["config", "create", "c", "-"], b"shown").assert_ok();
     let config = node.coffer(&["config", "inspect", "c"]).assert_ok();
     assert!(config.contains("\"Data\": \"c2hvd24=\""), "{config}");
     let secret = node.coffer(&["secret", "inspect", "s"]).assert_ok();
@@ -201,8 +202,8 @@ fn inspect_shows_config_values_but_not_secret_values() {
 fn events_are_replayed_from_an_index() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"one");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
+    node.create_secret("db", b"one");
+    node.coffer_with_input(&["secret", "rotate", "db", "-"], b"two").assert_ok();
     node.coffer(&["secret", "rm", "db"]).assert_ok();
     let mut actions = vec![];
     wait_until("all three events are listed", || {
@@ -221,7 +222,7 @@ fn events_are_replayed_from_an_index() {
 fn events_command_warns_when_requested_history_was_discarded() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("db", b"value");
+    node.create_secret("db", b"value");
     let args = ["events", "--since", "1h", "--no-follow", "--filter", "type=secret"];
     wait_until("the event is listed", || node.coffer(&args).assert_ok().contains("secret create"));
     // A key rotation purges the log up to the newest snapshot, which is where a restart begins.

@@ -10,7 +10,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use coffer_tests::databases::{ADMIN_PASSWORD, Database, PORT, is_refusal, with_clients};
+use coffer_tests::databases::{ADMIN_PASSWORD, Database, PORT, command_with_clients, is_refusal};
 use coffer_tests::packages::MOUNT_POINT;
 use coffer_tests::{Daemon, Node, Scratch, cluster, wait_until};
 
@@ -62,7 +62,7 @@ struct Site<'a> {
 impl Site<'_> {
     #[track_caller]
     fn coffer(&self, line: &str) {
-        self.managers[0].coffer(&line.split_whitespace().collect::<Vec<_>>()).succeeded();
+        self.managers[0].coffer(&line.split_whitespace().collect::<Vec<_>>()).assert_success();
     }
 
     /// Runs a command for each database, whose name replaces `KIND`.
@@ -80,14 +80,14 @@ impl Site<'_> {
         );
         let words =
             create_command.split_whitespace().chain([script]).chain(args.split_whitespace());
-        self.managers[0].coffer(&words.collect::<Vec<_>>()).succeeded();
+        self.managers[0].coffer(&words.collect::<Vec<_>>()).assert_success();
     }
 
     fn set_up(&self, database: &Database) {
         let kind = database.kind;
         let users = database.users();
         let users_flag = if users.len() == 2 { "--rotate-users app_a,app_b" } else { "" };
-        self.managers[0].secret(&format!("{kind}-admin"), ADMIN_PASSWORD.as_bytes());
+        self.managers[0].create_secret(&format!("{kind}-admin"), ADMIN_PASSWORD.as_bytes());
         self.coffer(&format!(
             "secret create {kind} --generate --rotate-every 1h --rotate-job {kind}-job {users_flag}"
         ));
@@ -288,7 +288,7 @@ fn no_login_fails_during_twenty_rotations_with_crashes() {
     let shared = Scratch::new();
     fs::set_permissions(shared.dir(), PermissionsExt::from_mode(0o777)).unwrap();
     let cofferd = worker.cofferd();
-    let mut command = with_clients(&databases, &shared);
+    let mut command = command_with_clients(&databases, &shared);
     command.arg(cofferd.get_program()).args(cofferd.get_args());
     let mut daemons = cluster::form(&managers);
     daemons.push(Daemon::start(&worker, command));

@@ -4,7 +4,7 @@ use coffer_tests::vault_api::{self, Client};
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 use serde_json::{Value, json};
 
-use crate::access::people::{Person, as_root, refused, serving_nodes, words};
+use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::canary::search::{Marker, files_with};
 
@@ -31,16 +31,16 @@ fn wait_for_audit(node: &Node, text: &str) {
 
 /// Creates the scheduled secret `db`, and a job that runs the script from `set_script`.
 fn schedule_with_job(node: &Node, flags: &str) {
-    node.secret("script", b"true");
+    node.create_secret("script", b"true");
     let create_command = "secret create db --generate --rotate-every 30d --rotate-job db-job";
     as_root(node, &format!("{create_command} {flags}"));
     let job = "service create --name db-job --mode replicated-job --restart-condition none \
         --secret script --secret source=db@standby,target=standby -- sh /run/secrets/script";
-    run(node, job).succeeded();
+    run(node, job).assert_success();
 }
 
 fn set_script(node: &Node, script: &str) {
-    node.coffer_reading(&words("secret rotate script -"), script.as_bytes()).assert_ok();
+    node.coffer_with_input(&words("secret rotate script -"), script.as_bytes()).assert_ok();
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
     assert!(["NEXT ROTATION", "never", "in 4 weeks"].iter().all(|text| listing.contains(text)));
     assert!(!as_root(node, "secret ls script").contains("ROTATION"));
     let manual_rotation =
-        node.coffer_reading(&words("secret rotate db --field host -"), b"db.internal");
+        node.coffer_with_input(&words("secret rotate db --field host -"), b"db.internal");
     assert!(
         manual_rotation.code == Some(0) && manual_rotation.stderr.contains("has not set or tested"),
         "{manual_rotation:?}"
@@ -68,12 +68,12 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
             format!("db version {version}\ndb: every holder has v{version}\n"),
             "{round:?}"
         );
-        round.succeeded();
+        round.assert_success();
         let value: Value = serde_json::from_str(&as_root(node, "secret read db")).unwrap();
         let password = value["password"].as_str().unwrap();
         assert_eq!(value, json!({"username": user, "password": password, "host": "db.internal"}));
         assert_eq!(password.len(), 40);
-        passwords.push(Marker::of(password.as_bytes()));
+        passwords.push(Marker::from_bytes(password.as_bytes()));
     }
     assert_ne!(passwords[0].text(), passwords[1].text());
     assert_eq!(as_root(node, "secret versions -q db"), "4\n3");
@@ -106,13 +106,16 @@ fn invalid_schedules_and_bypasses_change_nothing() {
         ("--rotate-every 1d --rotate-length 7", "between 8 and 1024"),
         ("--rotate-every 1d --field key", "--field password"),
     ] {
-        refused(run(&node, &format!("secret create db --generate {flags}")), error);
+        assert_refused(run(&node, &format!("secret create db --generate {flags}")), error);
     }
     as_root(&node, "secret create db --generate 40 --field password --rotate-every 1d");
-    node.secret("other", b"value");
+    node.create_secret("other", b"value");
     for flags in ["50", "other", "--field password", "--activate=false", "--canary 1", "--label a"]
     {
-        refused(run(&node, &format!("secret rotate --generate {flags} db")), "starts a round");
+        assert_refused(
+            run(&node, &format!("secret rotate --generate {flags} db")),
+            "starts a round",
+        );
     }
     for (line, error) in [
         ("secret update other --rotate-canary 1", "pass --rotate-every"),
@@ -121,7 +124,7 @@ fn invalid_schedules_and_bypasses_change_nothing() {
         ("config update db --rotate-off", "only secrets"),
         ("config rotate db --cancel", "only secrets"),
     ] {
-        refused(run(&node, line), error);
+        assert_refused(run(&node, line), error);
     }
     as_root(&node, "secret update db --rotate-canary 2 --label-add a=b");
     assert_eq!(
@@ -153,7 +156,7 @@ fn failing_hanging_and_flooding_jobs_only_cause_warnings() {
         }
         set_script(&node, script);
         as_root(&node, &format!("secret update db --rotate-timeout {timeout}"));
-        refused(run(&node, ROUND), reason);
+        assert_refused(run(&node, ROUND), reason);
         assert!(as_root(&node, "status").contains(reason));
         wait_for_audit(&node, reason);
         assert_eq!(as_root(&node, "secret read db"), current);
@@ -181,14 +184,17 @@ fn round_refuses_writes_until_it_is_canceled() {
     set_script(&node, HANG);
     std::thread::scope(|scope| {
         let waiter = scope.spawn(|| run(&node, ROUND));
-        node.logs_with("db-job", "hanging");
-        refused(run(&node, "secret rotate db --generate --wait --timeout 0"), "round continues");
-        write().refused(400, "rotation in progress");
+        node.wait_for_logs("db-job", "hanging");
+        assert_refused(
+            run(&node, "secret rotate db --generate --wait --timeout 0"),
+            "round continues",
+        );
+        write().assert_refused(400, "rotation in progress");
         for line in ["secret rotate db -", "secret activate db"] {
-            refused(node.coffer_reading(&words(line), b"typed"), "rotation in progress");
+            assert_refused(node.coffer_with_input(&words(line), b"typed"), "rotation in progress");
         }
         as_root(&node, "secret rotate db --cancel");
-        refused(waiter.join().unwrap(), "the round was canceled");
+        assert_refused(waiter.join().unwrap(), "the round was canceled");
     });
     assert_eq!(as_root(&node, "secret versions -q db"), "1");
     write().expect(200);
@@ -201,14 +207,14 @@ fn failed_canary_halts_the_schedule_for_an_operator() {
     needs::fuse();
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.secret("db", b"first");
+    node.create_secret("db", b"first");
     let create_args =
         words("service create -d --name web --update-monitor 5m --secret db -- sh -c");
     let script = "echo up; while grep -qx first /run/secrets/db; do sleep 0.1; done; exit 3";
     node.coffer(&[&create_args[..], &[script]].concat()).assert_ok();
-    node.logs_with("web", "up");
+    node.wait_for_logs("web", "up");
     as_root(&node, "secret update db --rotate-every 1d --rotate-canary 1");
-    refused(run(&node, ROUND), "the canary of version 2 failed");
+    assert_refused(run(&node, ROUND), "the canary of version 2 failed");
     assert_eq!(rotation(&node, "Step"), "halted");
     assert_eq!(as_root(&node, "secret read db"), "first");
     as_root(&node, "secret activate db@pending");
@@ -223,19 +229,19 @@ fn schedule_needs_its_authors_rights_and_hides_names() {
     schedule_with_job(&node, "");
     let pat = Person::new("pat").invited(&node, "--role admin --names db");
     set_script(&node, "exit 3");
-    refused(run(&node, ROUND), "db-job");
+    assert_refused(run(&node, ROUND), "db-job");
     for line in ["status", "secret inspect db"] {
         let output = pat.coffer(line).stdout;
         assert!(output.contains("may not read") && !output.contains("db-job"), "{output}");
     }
     for line in ["secret update db --rotate-every 1d", "secret rotate db --generate"] {
-        refused(pat.coffer(line), "may not");
+        assert_refused(pat.coffer(line), "may not");
     }
     as_root(&node, "secret rotate db --cancel");
     set_script(&node, "true");
 
     as_root(&node, "access grant pat admin db-job");
-    refused(pat.coffer("secret update db --rotate-every 59m"), "once an hour");
+    assert_refused(pat.coffer("secret update db --rotate-every 59m"), "once an hour");
     pat.coffer("secret update db --rotate-every 1d").assert_ok();
     assert_eq!(rotation(&node, "Author"), "pat");
     as_root(&node, "access revoke pat admin db");

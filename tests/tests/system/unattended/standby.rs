@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::wait::holds_for;
+use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Run, cluster, wait_until};
 
 use crate::end_to_end::clean_root::Machine;
 use crate::engine::consumers::{docker, remove, wait_for_consumers};
-use crate::engine::volumes::node_beside;
+use crate::engine::volumes::node_for_engine;
 
 const BOTH: &str = "--secret source=key,target=current --secret source=key@standby,target=standby";
 const SCHEDULED: &str = "secret create key --generate --rotate-every 30d";
@@ -59,11 +59,11 @@ impl Host for Machine {
 }
 
 /// Creates a service that has both labels, and waits until it has printed them.
-fn verifier(node: &Node, name: &str, flags: &str) {
+fn create_verifier_service(node: &Node, name: &str, flags: &str) {
     let command = format!("service create -d --name {name} --update-monitor 100ms {BOTH} {flags}");
     let args: Vec<_> = command.split(' ').chain(["--", "sh", "-c", SHOW]).collect();
     node.coffer(&args).assert_ok();
-    node.logs_with(name, "has ");
+    node.wait_for_logs(name, "has ");
 }
 
 #[test]
@@ -71,13 +71,14 @@ fn verifier(node: &Node, name: &str, flags: &str) {
 fn tasks_notice_when_current_and_standby_swap() {
     let node = Node::for_test();
     let daemon = node.start_cluster();
-    node.secret("key", b"one");
-    verifier(&node, "live", "--secret-signal SIGHUP");
-    verifier(&node, "restarted", "--secret-update restart");
-    let wait_for_pair = |pair| ["live", "restarted"].map(|name| node.logs_with(name, pair));
+    node.create_secret("key", b"one");
+    create_verifier_service(&node, "live", "--secret-signal SIGHUP");
+    create_verifier_service(&node, "restarted", "--secret-update restart");
+    let wait_for_pair = |pair| ["live", "restarted"].map(|name| node.wait_for_logs(name, pair));
     wait_for_pair("has one one");
     assert_eq!(node.ok("secret versions --format {{.Holders}} key"), "2\n");
-    node.coffer_reading(&["secret", "rotate", "--activate=false", "key", "-"], b"two").assert_ok();
+    node.coffer_with_input(&["secret", "rotate", "--activate=false", "key", "-"], b"two")
+        .assert_ok();
     wait_for_pair("has one two");
     assert_eq!(node.labels(), "2:pending,standby\n1:current\n");
     assert!(node.attempt("secret activate --canary 1 key@1").stderr.contains("not pending"));
@@ -119,11 +120,15 @@ fn round_waits_for_a_node_that_is_down() {
     let worker_daemon = worker.start();
     let id = cluster::add_worker(&worker, &manager);
     manager.ok(SCHEDULED);
-    verifier(&manager, "web", &format!("--secret-signal SIGHUP --constraint node.id=={id}"));
+    create_verifier_service(
+        &manager,
+        "web",
+        &format!("--secret-signal SIGHUP --constraint node.id=={id}"),
+    );
     manager.ok(START);
     manager.reaches("1/idle");
     let read = |name| manager.ok(&format!("secret read {name}"));
-    manager.logs_with("web", &format!("has {} {}", read("key@2"), read("key@1")));
+    manager.wait_for_logs("web", &format!("has {} {}", read("key@2"), read("key@1")));
 
     // The task keeps both versions, but misses that they are swapped again.
     worker_daemon.kill();
@@ -141,7 +146,7 @@ fn round_waits_for_a_node_that_is_down() {
 #[ignore = "needs Docker: run .ci/run"]
 fn round_waits_for_a_container_to_be_signaled() {
     let engine = Engine::for_test();
-    let node = node_beside(&engine);
+    let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
     node.ok(SCHEDULED);
     node.ok(&format!("volume create shop {BOTH}"));
@@ -162,7 +167,9 @@ fn round_waits_for_a_container_to_be_signaled() {
     node.ok(START);
     node.reaches("1/waiting");
     wait_until("the container lags", || node.ok("secret inspect key").contains("container web on"));
-    holds_for("the round waits", Duration::from_secs(2), || node.progress().starts_with("1/wait"));
+    assert_holds_for("the round waits", Duration::from_secs(2), || {
+        node.progress().starts_with("1/wait")
+    });
     docker(&engine, &["unpause", "web"]).assert_ok();
     node.reaches("2/idle");
     remove(&engine, &["web"]);

@@ -15,8 +15,8 @@ use crate::end_to_end::clean_root::Machine;
 use devices::{Device, SWTPM};
 
 fn create_locked_cluster(node: &Node) {
-    node.coffer(&["cluster", "init", "--autolock"]).succeeded();
-    node.secret("password", b"value");
+    node.coffer(&["cluster", "init", "--autolock"]).assert_success();
+    node.create_secret("password", b"value");
     wait_for_copy(node, 1);
 }
 
@@ -66,7 +66,7 @@ fn state_copied_to_another_tpm_stays_locked() {
     let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
     daemon.kill();
     let mut cp = Command::new("cp");
-    Run::of(cp.arg("-a").arg(node.state_dir()).arg(copy.state_dir()), b"").assert_ok();
+    Run::execute(cp.arg("-a").arg(node.state_dir()).arg(copy.state_dir()), b"").assert_ok();
 
     let daemon = other.start_daemon(&copy);
     wait_for_status(&copy, "key in TPM");
@@ -75,7 +75,7 @@ fn state_copied_to_another_tpm_stays_locked() {
     // After a motherboard replacement, the operator enters the key once.
     let read_copy = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();
     let before = read_copy();
-    copy.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+    copy.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until("the manager enrolls with the new TPM", || read_copy() != before);
     daemon.kill();
     let _daemon = other.start_daemon(&copy);
@@ -87,17 +87,17 @@ fn state_copied_to_another_tpm_stays_locked() {
 fn tpm_refuses_after_boot_changes_or_during_lockout() {
     let tools = UnlockTools::for_test();
     let mut tpm = Device::tpm(&tools);
-    tpm.run("printf key | ./recipe encrypt >bound").succeeded();
-    tpm.run("printf key | COFFER_TPM_PCRS=14 ./recipe encrypt >other").succeeded();
-    tpm.run("echo other firmware | tpm2_pcrevent 7").succeeded();
+    tpm.run("printf key | ./recipe encrypt >bound").assert_success();
+    tpm.run("printf key | COFFER_TPM_PCRS=14 ./recipe encrypt >other").assert_success();
+    tpm.run("echo other firmware | tpm2_pcrevent 7").assert_success();
     assert_fails(&tpm.run("./recipe decrypt <bound"), "policy");
     assert_eq!(tpm.run("./recipe decrypt <other").stdout, "key");
 
-    tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=1").succeeded();
+    tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=1").assert_success();
     tpm.power_off();
     tpm.power_on();
     assert_fails(&tpm.run("./recipe decrypt <bound"), "dictionary attack lockout");
-    tpm.run("tpm2_dictionarylockout --clear-lockout").succeeded();
+    tpm.run("tpm2_dictionarylockout --clear-lockout").assert_success();
     assert_eq!(tpm.run("./recipe decrypt <bound").stdout, "key");
 }
 
@@ -155,7 +155,7 @@ fn unlock_recipes_keep_keys_out_of_arguments_and_files() {
         let errors: Vec<_> = run.stderr.lines().filter(|line| !is_traced(line)).collect();
         assert_eq!(run.stdout, key, "{errors:#?}");
         assert!(run.stderr.contains(r#"["./recipe", "decrypt"]"#), "nothing was traced");
-        assert_eq!(Trace::of(key.as_bytes()).first_in(run.stderr.as_bytes()), None);
+        assert_eq!(Trace::from_bytes(key.as_bytes()).find_in(run.stderr.as_bytes()), None);
         for call in run.stderr.lines() {
             let has_private_jwk = call.contains(r#"\"d\":"#) || call.contains(r#"\"k\":"#);
             let creates_file = call.contains("O_CREAT") || call.contains("O_TMPFILE");

@@ -30,7 +30,7 @@ pub(crate) fn set_command(node: &Node, script: &str) -> PathBuf {
     let mut install = Command::new("sh");
     install.args(["-c", "cat >draft && chmod 755 draft && mv draft unlock"]);
     let script = format!("#!/bin/sh\n{script}\n");
-    Run::of(install.current_dir(node.scratch().dir()), script.as_bytes()).assert_ok();
+    Run::execute(install.current_dir(node.scratch().dir()), script.as_bytes()).assert_ok();
     node.scratch().path("unlock")
 }
 
@@ -47,9 +47,9 @@ fn nodes<const COUNT: usize>(test_interval: &str) -> [Node; COUNT] {
 /// Starts a cluster with autolock, and returns its daemon and its unlock key.
 fn start_autolocked(node: &Node) -> (Daemon<'_>, String) {
     let daemon = node.start();
-    node.coffer(&["cluster", "init", "--autolock"]).succeeded();
+    node.coffer(&["cluster", "init", "--autolock"]).assert_success();
     assert_eq!(copies(node), ["1"]);
-    (daemon, node.coffer(&["cluster", "unlock-key", "-q"]).word())
+    (daemon, node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed())
 }
 
 /// Returns the versions of which a node has a copy.
@@ -85,15 +85,18 @@ fn wait_until_ready(node: &Node) {
 }
 
 fn type_key(node: &Node, key: &str) {
-    node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+    node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
 }
 
 fn is_hanging(node: &Node) -> bool {
-    !processes::with_argument(&format!("{}/unlock.hangs", node.scratch().name())).is_empty()
+    !processes::find_by_argument(&format!("{}/unlock.hangs", node.scratch().name())).is_empty()
 }
 
 fn markers(key: &str) -> [Marker; 2] {
-    [Marker::of(key.as_bytes()), Marker::of(UnlockKey::parse(key).ok().unwrap().expose())]
+    [
+        Marker::from_bytes(key.as_bytes()),
+        Marker::from_bytes(UnlockKey::parse(key).ok().unwrap().expose()),
+    ]
 }
 
 #[test]
@@ -102,21 +105,21 @@ fn unlock_key_copies_follow_roles_and_rotations() {
     let [first, joined, promoted] = &nodes("24h");
     let _daemons = (first.start_cluster(), promoted.start());
     let id = cluster::add_worker(promoted, first);
-    first.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+    first.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
     assert_eq!(copies(first), ["1"]);
     assert!(copies(promoted).is_empty());
     let daemon = joined.start();
     cluster::join(joined, first, &cluster::token(first, "manager"));
     wait_for_copies(joined, &["1"]);
     wait_until("two managers vote", || cluster::voters(first) == 2);
-    first.coffer(&["node", "promote", &id]).succeeded();
+    first.coffer(&["node", "promote", &id]).assert_success();
     wait_for_copies(promoted, &["1"]);
     wait_until("three managers vote", || cluster::voters(first) == 3);
 
     // One manager misses a rotation.
     daemon.kill();
     cluster::wait_for_write(promoted);
-    promoted.coffer(&ROTATE).succeeded();
+    promoted.coffer(&ROTATE).assert_success();
     let _daemon = joined.start();
     for node in [first, joined, promoted] {
         wait_for_copies(node, &["2"]);
@@ -127,7 +130,7 @@ fn unlock_key_copies_follow_roles_and_rotations() {
 
     cluster::demote(first, &id);
     wait_for_copies(promoted, &[]);
-    first.coffer(&["cluster", "update", "--autolock=false"]).succeeded();
+    first.coffer(&["cluster", "update", "--autolock=false"]).assert_success();
     wait_for_copies(first, &[]);
     wait_for_copies(joined, &[]);
 }
@@ -161,7 +164,7 @@ fn disk_keeps_its_copy_until_a_rotation_finishes() {
 
     // A forced cluster keeps the copy, even if it cannot be created again.
     set_command(node, FAILS);
-    node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).succeeded();
+    node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_success();
     assert_eq!(copies(node), ["2"]);
 }
 
@@ -235,7 +238,7 @@ fn slow_unlock_command_keeps_running_while_the_disk_locks() {
     let _daemon = node.start_cluster();
     let wait = "until grep -q 'disk is locked' \"${0%/*}/cofferd.err\"; do sleep 0.1; done";
     set_command(node, &format!("echo $1 >>\"$0.calls\"; {wait}; {WORKS}"));
-    node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
+    node.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
     assert_eq!(copies(node), ["1"]);
     let calls = fs::read_to_string(node.scratch().path("unlock.calls")).unwrap();
     assert_eq!(calls, "encrypt\ndecrypt\n");
@@ -252,7 +255,7 @@ fn promotion_waits_for_a_slow_unlock_command() {
     let id = cluster::add_worker(promoted, first);
     first.coffer(&["node", "promote", &id]);
     wait_until("the node is a manager", || {
-        assert!(!cluster::listed(first, &id).starts_with("Down"));
+        assert!(!cluster::listed_status(first, &id).starts_with("Down"));
         promoted.state_dir().join("cluster/keyring").exists()
     });
     daemon.kill();
@@ -280,7 +283,7 @@ fn new_manager_unlocks_itself_after_an_immediate_crash() {
     set_command(promoted, &slow_tpm);
     let daemon = promoted.start();
     let id = cluster::add_worker(promoted, first);
-    first.coffer(&["node", "promote", &id]).succeeded();
+    first.coffer(&["node", "promote", &id]).assert_success();
     daemon.kill();
     assert_eq!(copies(promoted), ["1"]);
     let _promoted = promoted.start();
@@ -346,7 +349,7 @@ fn unlock_command_that_others_can_modify_is_not_run() {
     needs::root();
     let [node] = &nodes("1s");
     for args in [["--unlock-command", "unlock"], ["--unlock-test-interval", "0s"]] {
-        assert_eq!(Run::of(node.cofferd().args(args), b"").code, Some(125), "{args:?}");
+        assert_eq!(Run::execute(node.cofferd().args(args), b"").code, Some(125), "{args:?}");
     }
     let _daemon = start_autolocked(node);
     let [link, dir, program] = ["unlock", "bin", "bin/real"].map(|name| node.scratch().path(name));

@@ -33,8 +33,8 @@ impl Build {
     pub fn copy(name: &'static str, programs: &Path) -> Self {
         let scratch = Scratch::new();
         let daemon = programs.join("cofferd");
-        Run::of(Command::new("install").arg(&daemon).arg(scratch.dir()), b"").assert_ok();
-        let version = Run::of(Command::new(daemon).arg("--version"), b"").word();
+        Run::execute(Command::new("install").arg(&daemon).arg(scratch.dir()), b"").assert_ok();
+        let version = Run::execute(Command::new(daemon).arg("--version"), b"").assert_ok_trimmed();
         let version = words(&version)[1].to_owned();
         Self { name, version, client: programs.join("coffer"), scratch }
     }
@@ -45,13 +45,13 @@ impl Build {
 
     /// Runs this build's client on a node.
     pub fn coffer(&self, node: &Node, line: &str, input: &str) -> Run {
-        Run::of(&mut node.coffer_at(&self.client, &words(line)), input.as_bytes())
+        Run::execute(&mut node.coffer_at(&self.client, &words(line)), input.as_bytes())
     }
 
     /// Gives a new node its own installation of this build.
     pub fn provision(&self, node: Node) -> Node {
         let program = self.install(&node);
-        node.running(program, &[])
+        node.with_program(program, &[])
     }
 
     /// Replaces a node's `cofferd` as `install` does, but uses a hard link to avoid copying.
@@ -99,7 +99,7 @@ impl<'a> Fleet<'a> {
             let joined = build.coffer(node, &format!("cluster join --token {token} {address}"), "");
             // On a busy machine, the join may time out and finish in the background.
             if !joined.stderr.contains("Timeout was reached before node joined.") {
-                joined.succeeded();
+                joined.assert_success();
             }
         }
         wait_until("all managers are voters", || cluster::voters(first) == MANAGERS);
@@ -115,7 +115,7 @@ impl<'a> Fleet<'a> {
 
     /// Returns whether the kernel reports `build` as the executable of a node's daemon.
     pub fn runs(&self, index: usize, build: &Build) -> bool {
-        let pid = supervisor::daemon(self.members[index].node).pid;
+        let pid = supervisor::wait_for_daemon(self.members[index].node).pid;
         let running = fs::metadata(format!("/proc/{pid}/exe")).unwrap();
         running.ino() == fs::metadata(build.cofferd()).unwrap().ino()
     }
@@ -125,7 +125,7 @@ impl<'a> Fleet<'a> {
     pub fn reload(&mut self, index: usize, build: &'a Build) {
         let member = &mut self.members[index];
         let start = Instant::now();
-        let before = supervisor::daemon(member.node);
+        let before = supervisor::wait_for_daemon(member.node);
         build.install(member.node);
         member.supervisor.signal(Signal::HUP);
         member.build = build;
@@ -163,7 +163,7 @@ impl<'a> Fleet<'a> {
             if self.runs(leader, build) {
                 return Some(leader);
             }
-            let daemon = supervisor::daemon(managers[leader]);
+            let daemon = supervisor::wait_for_daemon(managers[leader]);
             daemon.suspend();
             thread::sleep(SUSPENSION);
             daemon.signal(Signal::CONT).unwrap();
@@ -177,7 +177,7 @@ impl<'a> Fleet<'a> {
         let leader = cluster::leader(&managers);
         let index = (leader + 1) % MANAGERS;
         let down_line = format!("{}:Down", cluster::id(managers[index]));
-        let daemon = supervisor::daemon(managers[index]);
+        let daemon = supervisor::wait_for_daemon(managers[index]);
         daemon.suspend();
         wait_until("the follower is down", || {
             let args = words("node ls --format {{.ID}}:{{.Status}}");
@@ -192,7 +192,7 @@ impl<'a> Fleet<'a> {
     pub fn rotate_data_key(&self) {
         let Member { node, build, .. } = self.members[0];
         let before = wait_for("the data key's status", || cluster::keys(node)).epoch;
-        build.coffer(node, "cluster rotate-keys", "").succeeded();
+        build.coffer(node, "cluster rotate-keys", "").assert_success();
         cluster::wait_for_newer_key(&self.managers(), before);
     }
 
@@ -206,9 +206,9 @@ impl<'a> Fleet<'a> {
 }
 
 /// A guard that kills the daemons of a failed test, which would outlive their supervisors.
-pub struct Orphans<'a>(pub &'a [Node]);
+pub struct KillDaemonsOnDrop<'a>(pub &'a [Node]);
 
-impl Drop for Orphans<'_> {
+impl Drop for KillDaemonsOnDrop<'_> {
     fn drop(&mut self) {
         self.0.iter().for_each(supervisor::kill_orphan);
     }

@@ -12,7 +12,7 @@ use coffer_tests::{Daemon, Node, wait_for, wait_until};
 
 use super::fleet::{Build, Fleet, MANAGERS, Member};
 use crate::access::people::words;
-use crate::operations::writers::Writes;
+use crate::operations::writers::WriteTracker;
 
 /// The reader's output, in its task's private `/tmp`. A reload would clear `service logs`.
 const READER_LOG: &str = "/tmp/reads-during-upgrade";
@@ -28,7 +28,7 @@ pub struct Load<'a> {
     managers: Vec<&'a Node>,
     tasks: [Task; 4],
     writers_per_manager: usize,
-    writes: [Writes; MANAGERS],
+    writes: [WriteTracker; MANAGERS],
     /// The number of the latest rotation that was sent, which is also its value.
     round: AtomicUsize,
 }
@@ -48,7 +48,7 @@ impl<'a> Load<'a> {
         node.coffer(&[words(&command), reader].concat()).assert_ok();
         Self {
             managers: fleet.managers(),
-            tasks: fleet.members.each_ref().map(|member| Task::under(&member.supervisor)),
+            tasks: fleet.members.each_ref().map(|member| Task::wait_for_reader(&member.supervisor)),
             writers_per_manager,
             writes: Default::default(),
             round: AtomicUsize::new(0),
@@ -125,7 +125,7 @@ impl<'a> Load<'a> {
             let only_aborts = faults.iter().all(|line| line.contains("connection abort"));
             assert!(faults.len() <= allowed && only_aborts, "node {index}: {faults:?}");
         }
-        let writes = self.writes.each_ref().map(Writes::total);
+        let writes = self.writes.each_ref().map(WriteTracker::total);
         println!("writes by manager: {writes:?}; rotations: {:?}", self.round);
     }
 }
@@ -135,10 +135,10 @@ pub struct Task(Process);
 
 impl Task {
     /// Waits for the reader on a supervisor's node.
-    pub fn under(supervisor: &Daemon<'_>) -> Self {
+    pub fn wait_for_reader(supervisor: &Daemon<'_>) -> Self {
         Self(wait_for("the reader starts", || {
-            let readers = processes::with_argument(READER_LOG);
-            let family = supervisor.family().into_iter().map(|process| process.pid);
+            let readers = processes::find_by_argument(READER_LOG);
+            let family = supervisor.process_tree().into_iter().map(|process| process.pid);
             processes::oldest(family.filter(|pid| readers.contains(pid)).collect())
         }))
     }

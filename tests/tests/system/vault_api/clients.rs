@@ -30,7 +30,7 @@ impl Shell<'_> {
 
     #[track_caller]
     fn run(&self, script: &str) -> String {
-        let Run { code, stdout, stderr } = Run::of(&mut self.command(script), b"");
+        let Run { code, stdout, stderr } = Run::execute(&mut self.command(script), b"");
         assert_eq!(code, Some(0), "{stdout}{stderr}");
         stdout
     }
@@ -44,9 +44,9 @@ impl Shell<'_> {
 /// Creates the identity `app`, which may use `secret/app/*` and the certificate profile `web`.
 /// Returns its AppRole secret ID.
 pub(super) fn create_app(node: &Node) -> String {
-    let secret_id = vault_api::token(node, "app", "developer", "secret/app/*");
+    let secret_id = vault_api::create_token_with_role(node, "app", "developer", "secret/app/*");
     as_root(node, "cert profile create web --dns .example");
-    node.coffer(&["access", "grant", "app", "developer", "web"]).succeeded();
+    node.coffer(&["access", "grant", "app", "developer", "web"]).assert_success();
     secret_id
 }
 
@@ -110,7 +110,7 @@ fn bao_agent_renders_templates_and_follows_changes() {
         wait_for_text("password", "one");
         write("two");
         wait_for_text("password", "two");
-        shell.node.coffer(&["secret", "rollback", "secret/app/db"]).succeeded();
+        shell.node.coffer(&["secret", "rollback", "secret/app/db"]).assert_success();
         wait_for_text("password", "one");
     });
 }

@@ -20,7 +20,8 @@ fn subkeys_patches_and_numbers_follow_vault() {
     assert_eq!(subkeys(""), json!({"a": {"b": {"c": null}, "e": null}, "n": null}));
     assert_eq!(subkeys("?depth=1"), json!({"a": null, "n": null}));
 
-    root.post("secret/destroy/a", &json!({"versions": []})).refused(400, "No version number");
+    root.post("secret/destroy/a", &json!({"versions": []}))
+        .assert_refused(400, "No version number");
     root.post("secret/destroy/a", &json!({"versions": [0, -1, 4_294_967_297_u64]})).expect(204);
     root.get("secret/data/a").expect(200);
 
@@ -46,7 +47,7 @@ fn tuning_a_mount_sets_the_polling_interval() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
-    root.get("sys/mounts/team").refused(400, "No secret engine mount at team/");
+    root.get("sys/mounts/team").assert_refused(400, "No secret engine mount at team/");
     let mount = json!({"type": "kv-v2", "config": {"default_lease_ttl": "5s"}});
     root.post("sys/mounts/team", &mount).expect(204);
     root.post("team/data/a", &json!({"data": {}})).expect(200);

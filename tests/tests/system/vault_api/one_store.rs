@@ -19,15 +19,15 @@ fn write_reaches_tasks_and_rollback_reaches_clients() {
     let vault = Client::admin(&node);
     vault.post(DB, &password("one")).expect(200);
     let script = "while sleep 0.05; do echo \"reads $(cat /run/secrets/password)\"; done";
-    node.service("web", &["source=secret/shop/db,field=password"], script);
-    node.logs_with("web", "reads one");
+    node.create_service("web", &["source=secret/shop/db,field=password"], script);
+    node.wait_for_logs("web", "reads one");
     vault.patch(DB, &json!({"data": {"password": "two"}})).expect(200);
-    node.logs_with("web", "reads two");
+    node.wait_for_logs("web", "reads two");
 
-    vault.post(DB, &json!({"data": {"user": "shop"}})).refused(400, "web");
-    vault.patch(DB, &json!({"data": {"password": null}})).refused(400, "web");
+    vault.post(DB, &json!({"data": {"user": "shop"}})).assert_refused(400, "web");
+    vault.patch(DB, &json!({"data": {"password": null}})).assert_refused(400, "web");
     for path in [DB, "secret/metadata/shop/db", "sys/mounts/secret"] {
-        vault.delete(path).refused(400, "web");
+        vault.delete(path).assert_refused(400, "web");
     }
 
     node.coffer(&["secret", "rollback", "secret/shop/db"]).assert_ok();
@@ -35,17 +35,21 @@ fn write_reaches_tasks_and_rollback_reaches_clients() {
     assert_eq!(vault.get("secret/metadata/shop/db").data()["current_version"], 1);
     let next = json!({"data": {"password": "three"}, "options": {"cas": 1}});
     assert_eq!(vault.post(DB, &next).data()["version"], 3);
-    node.logs_with("web", "reads three");
+    node.wait_for_logs("web", "reads three");
 }
 
 #[test]
 fn plain_names_are_raw_values_under_their_own_mount() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let id = node.secret("shop-key", b"\xff\x00");
-    node.secret("bank-key", b"other");
-    let vault =
-        Client::of(&node).with_token(&vault_api::token(&node, "dev", "developer", "shop-*"));
+    let id = node.create_secret("shop-key", b"\xff\x00");
+    node.create_secret("bank-key", b"other");
+    let vault = Client::for_node(&node).with_token(&vault_api::create_token_with_role(
+        &node,
+        "dev",
+        "developer",
+        "shop-*",
+    ));
     assert_eq!(vault.get("coffer/data/SHOP-key").data()["data"], json!({"value_base64": "/wA="}));
     for name in ["shop-key", "shop-new"] {
         vault.post(&format!("coffer/data/{name}"), &json!({"data": {"value": "text"}})).expect(200);
@@ -56,7 +60,7 @@ fn plain_names_are_raw_values_under_their_own_mount() {
         vault.get(&format!("coffer/data/{name}")).expect(403);
     }
     vault.get("shop-a/data/key").expect(403);
-    Client::admin(&node).delete("sys/mounts/coffer").refused(400, "cannot unmount");
+    Client::admin(&node).delete("sys/mounts/coffer").assert_refused(400, "cannot unmount");
 }
 
 #[test]
@@ -75,29 +79,31 @@ fn deletion_and_settings_apply_to_both_apis() {
     let deleted_error = format!(
         "version 2 of secret '{name}' is deleted. To restore it: coffer secret undelete --version 2 '{name}'"
     );
-    read().refused_by_daemon(&deleted_error);
+    read().assert_refused_by_daemon(&deleted_error);
     node.coffer(&["secret", "rotate", "--field-rm", "user", name])
-        .refused_by_daemon(&deleted_error);
-    node.coffer(&["secret", "cp", "-y", name, "copy"]).refused_by_daemon(&deleted_error);
+        .assert_refused_by_daemon(&deleted_error);
+    node.coffer(&["secret", "cp", "-y", name, "copy"]).assert_refused_by_daemon(&deleted_error);
     assert!(node.coffer(&["secret", "versions", name]).assert_ok().contains("current,(deleted)"));
     vault.post("secret/config", &json!({"cas_required": true})).expect(204);
 
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
-    read().refused_by_daemon(&deleted_error);
+    read().assert_refused_by_daemon(&deleted_error);
     node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
     let cas_error = format!(
         "secret '{name}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'"
     );
-    node.coffer_reading(&["secret", "rotate", name, "-"], b"{}").refused_by_daemon(&cas_error);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).refused_by_daemon(&cas_error);
-    node.coffer(&["secret", "undelete", "--version", "9", name]).refused(&format!(
+    node.coffer_with_input(&["secret", "rotate", name, "-"], b"{}")
+        .assert_refused_by_daemon(&cas_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name])
+        .assert_refused_by_daemon(&cas_error);
+    node.coffer(&["secret", "undelete", "--version", "9", name]).assert_refused(&format!(
         "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
     ));
     for path in ["secret/metadata/shop/db", "sys/mounts/secret"] {
         vault.delete(path).expect(204);
-        read().refused_by_daemon("secret secret/shop/db not found");
+        read().assert_refused_by_daemon("secret secret/shop/db not found");
         node.coffer(&["secret", "undelete", name]).assert_ok();
         assert_eq!(vault.get(DB).data()["data"]["password"], "two");
     }

@@ -33,9 +33,10 @@ fn every_endpoint_of_a_secret_checks_the_same_rights() {
     for key in ["shop/db", "shop/db/x", "Shop/db", "shopping/db", "shop"] {
         root.post(&format!("secret/data/{key}"), &json!({"data": {"a": "b"}})).expect(200);
     }
-    let client = Client::of(&node).with_header("Content-Type", "application/merge-patch+json");
+    let client =
+        Client::for_node(&node).with_header("Content-Type", "application/merge-patch+json");
     let [developer, reader] = [("dev", "developer"), ("app", "reader")].map(|(name, role)| {
-        client.with_token(&vault_api::token(&node, name, role, "secret/shop/*"))
+        client.with_token(&vault_api::create_token_with_role(&node, name, role, "secret/shop/*"))
     });
     let body = br#"{"data":{},"versions":[1],"max_versions":1}"#;
     for (method, endpoint, is_read) in ENDPOINTS {
@@ -51,7 +52,9 @@ fn every_endpoint_of_a_secret_checks_the_same_rights() {
     }
     developer.delete("sys/mounts/secret").expect(403);
     developer.post("secret/config", &json!({"max_versions": 1})).expect(403);
-    developer.get("sys/internal/ui/mounts/other/a").refused(403, "preflight capability check");
+    developer
+        .get("sys/internal/ui/mounts/other/a")
+        .assert_refused(403, "preflight capability check");
     for query in ["", "?limit=0", "?limit=-1", "?limit=1", "?after=../"] {
         assert_eq!(
             reader.list(&format!("secret/metadata{query}")).data()["keys"],
@@ -86,7 +89,7 @@ fn paths_are_decoded_once_and_never_normalized() {
     {
         assert_eq!(root.post(&format!("secret/data/{key}"), &value).status, 400, "{key}");
     }
-    Client::of(&node).get("sys/health/../../secret/data/a").expect(403);
+    Client::for_node(&node).get("sys/health/../../secret/data/a").expect(403);
 }
 
 #[test]
@@ -99,12 +102,14 @@ fn bodies_are_bounded_and_never_quoted() {
     };
     let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
     put(&nested(31)).expect(200);
-    put(&nested(32)).refused(400, "levels of nesting");
-    put(&json!(vec![""; 10_100]).to_string()).refused(400, "more than 10100 strings");
+    put(&nested(32)).assert_refused(400, "levels of nesting");
+    put(&json!(vec![""; 10_100]).to_string()).assert_refused(400, "more than 10100 strings");
     put(&json!("\"[".repeat(11_000)).to_string()).expect(200);
-    put(&json!("x".repeat(512_000)).to_string()).refused(413, "512008");
-    put(&json!("x".repeat(1 << 20)).to_string()).refused(413, "request body too large");
-    admin.send("POST", "auth/jwt/login", nested(99).as_bytes()).refused(400, "levels of nesting");
+    put(&json!("x".repeat(512_000)).to_string()).assert_refused(413, "512008");
+    put(&json!("x".repeat(1 << 20)).to_string()).assert_refused(413, "request body too large");
+    admin
+        .send("POST", "auth/jwt/login", nested(99).as_bytes())
+        .assert_refused(400, "levels of nesting");
     admin.post("auth/jwt/login", &json!({"jwt": "x".repeat(64 << 10)})).expect(413);
 
     let mut output = String::new();
@@ -136,10 +141,10 @@ fn missing_vault_features_are_refused_by_name() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
     let root = Client::socket(&node);
-    let anonymous = Client::of(&node);
+    let anonymous = Client::for_node(&node);
     let value = json!({"data": {}});
     for (header, name) in [("X-Vault-Wrap-TTL", "wrapping"), ("X-Vault-Namespace", "namespaces")] {
-        root.with_header(header, "60").post("secret/data/a", &value).refused(400, name);
+        root.with_header(header, "60").post("secret/data/a", &value).assert_refused(400, name);
     }
     root.with_header("X-Vault-Namespace", "root").get("secret/data/a").expect(404);
     for (path, body, name) in [
@@ -161,15 +166,15 @@ fn missing_vault_features_are_refused_by_name() {
         ("ldap/config", r#"{"url":"a"}"#, "these settings"),
         ("secret/metadata/a", r#"{"metadata_cas":0}"#, "metadata_cas"),
     ] {
-        root.send("POST", path, body.as_bytes()).refused(400, name);
+        root.send("POST", path, body.as_bytes()).assert_refused(400, name);
         anonymous.send("POST", path, body.as_bytes()).expect(403);
     }
     // These two paths need no token.
-    anonymous.post("auth/cert/login", &json!({})).refused(400, "logins other than");
-    anonymous.post("sys/init", &value).refused(400, "coffer cluster init");
-    root.get("nope/a").refused(404, "no handler for route");
+    anonymous.post("auth/cert/login", &json!({})).assert_refused(400, "logins other than");
+    anonymous.post("sys/init", &value).assert_refused(400, "coffer cluster init");
+    root.get("nope/a").assert_refused(404, "no handler for route");
     assert!(root.get("secret/a").expect(404)["warnings"].to_string().contains("kv get"));
-    root.get("secret/destroy/a").refused(405, "unsupported operation");
+    root.get("secret/destroy/a").assert_refused(405, "unsupported operation");
     root.send("PATCH", "secret/data/a", b"{}").expect(415);
 }
 
@@ -182,14 +187,14 @@ fn health_reports_a_new_or_locked_node() {
     client.get("sys/health?uninitcode=299&other=1").expect(299);
     client.get("secret/data/a").expect(503);
     as_root(&node, "cluster init --autolock");
-    Client::of(&node).send("HEAD", "sys/health", b"").expect(200);
+    Client::for_node(&node).send("HEAD", "sys/health", b"").expect(200);
     client.get("sys/health?activecode=101").expect(400);
     assert!(!as_root(&node, "audit tail").contains("Health"));
     daemon.stop();
     let _daemon = node.start();
     assert_eq!(client.get("sys/health").expect(503)["initialized"], true);
     assert_eq!(client.get("sys/seal-status").expect(200)["sealed"], true);
-    client.get("secret/data/a").refused(503, "Vault is sealed");
+    client.get("secret/data/a").assert_refused(503, "Vault is sealed");
 }
 
 #[test]

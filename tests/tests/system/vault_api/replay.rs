@@ -43,9 +43,9 @@ impl Server {
             format!("access issuer add k8s --kind kubernetes {source} --audience vault"),
             format!("access trust app k8s sub={SUBJECT} /kubernetes.io/serviceaccount/uid={UID}"),
         ] {
-            node.coffer(&words(&line)).succeeded();
+            node.coffer(&words(&line)).assert_success();
         }
-        Self { client: Client::of(node), secret_id }
+        Self { client: Client::for_node(node), secret_id }
     }
 
     fn openbao(root: &Client, issuer: &Issuer) -> Self {
@@ -160,13 +160,13 @@ fn replayed_clients_get_the_same_responses_as_from_openbao() {
     let [node] = vault_api::nodes();
     let openbao = OpenBao::for_test();
     let _daemon = node.start_cluster();
-    let issuer = Issuer::at("127.0.0.1");
+    let issuer = Issuer::start_at("127.0.0.1");
     let mut servers = [Server::coffer(&node, &issuer), Server::openbao(&openbao.client, &issuer)];
     let claims = json!({"sub": SUBJECT, "kubernetes.io": {"serviceaccount": {"uid": UID}}});
     let jwt = issuer.state().sign("vault", &claims);
     let command = "openssl req -new -newkey rsa:2048 -nodes -keyout key.pem -subj /CN=a.example \
                    -addext subjectAltName=DNS:a.example,DNS:b.example";
-    let csr = Shell(&node).ok(command).replace('\n', "\\n");
+    let csr = Shell(&node).run_ok(command).replace('\n', "\\n");
     let known_lines = lines("differences.txt");
     let mut differences: Vec<_> =
         known_lines.iter().flat_map(|line| Difference::parse(line)).collect();

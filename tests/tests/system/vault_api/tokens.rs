@@ -19,11 +19,11 @@ fn client_from(client: &Client, reply: &Reply) -> Client {
 }
 
 #[track_caller]
-fn child(parent: &Client, body: Value) -> Client {
+fn create_child_token(parent: &Client, body: Value) -> Client {
     client_from(parent, &parent.post(CREATE, &body))
 }
 
-fn approle(client: &Client, role: &str, secret: &str) -> Reply {
+fn approle_login(client: &Client, role: &str, secret: &str) -> Reply {
     client.post("auth/approle/login", &json!({"role_id": role, "secret_id": secret}))
 }
 
@@ -38,15 +38,15 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
     let _daemons = cluster::form(&nodes);
     let leader_index = cluster::leader(&[&nodes[0], &nodes[1]]);
     let node = &nodes[leader_index];
-    let secret = vault_api::token(&nodes[leader_index], "app", "reader", "shop-*");
-    let leader = Client::of(node);
-    let follower = Client::of(&nodes[1 - leader_index]);
-    let login = client_from(&leader, &approle(&follower.with_token("stale"), "app", &secret));
+    let secret = vault_api::create_token_with_role(&nodes[leader_index], "app", "reader", "shop-*");
+    let leader = Client::for_node(node);
+    let follower = Client::for_node(&nodes[1 - leader_index]);
+    let login = client_from(&leader, &approle_login(&follower.with_token("stale"), "app", &secret));
     let first = client_from(&follower, &login.post(CREATE, &json!({"display_name": "terraform"})));
-    let second = child(&first, json!({}));
-    node.secret("shop-db", b"value");
+    let second = create_child_token(&first, json!({}));
+    node.create_secret("shop-db", b"value");
     assert_eq!(second.get("coffer/data/shop-db").data()["data"]["value"], "value");
-    second.get("coffer/data/bank-db").refused(403, "permission denied");
+    second.get("coffer/data/bank-db").assert_refused(403, "permission denied");
 
     let renewed = client_from(&follower, &login.post(RENEW, &json!({"increment": "5h"})));
     assert!(renewed.token() == login.token() && ttl(&renewed) > 4 * 3_600);
@@ -78,9 +78,9 @@ fn sessions_work_on_every_manager_until_an_ancestor_is_revoked() {
 fn child_token_restrictions_are_enforced_or_refused() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let secret = vault_api::token(&node, "app", "reader", "*");
-    let parent = Client::of(&node).with_token(&secret);
-    let short_lived = child(&parent, json!({"ttl": "1ns"}));
+    let secret = vault_api::create_token_with_role(&node, "app", "reader", "*");
+    let parent = Client::for_node(&node).with_token(&secret);
+    let short_lived = create_child_token(&parent, json!({"ttl": "1ns"}));
     for (body, text) in [
         (json!({"policies": ["default"]}), "'policies'"),
         (json!({"policies": "app,root"}), "'policies'"),
@@ -91,25 +91,27 @@ fn child_token_restrictions_are_enforced_or_refused() {
         (json!({"ttl": -1}), "ttl"),
         (json!({"ttl": u64::MAX}), "ttl"),
     ] {
-        parent.post(CREATE, &body).refused(400, text);
+        parent.post(CREATE, &body).assert_refused(400, text);
     }
     let parent_info = parent.get(LOOKUP).data();
     assert_eq!(parent_info["id"], secret);
-    let non_renewable =
-        child(&parent, json!({"policies": parent_info["policies"], "ttl": 0, "renewable": false}));
+    let non_renewable = create_child_token(
+        &parent,
+        json!({"policies": parent_info["policies"], "ttl": 0, "renewable": false}),
+    );
     assert_eq!(non_renewable.get(LOOKUP).data()["creation_ttl"], 3_600);
-    non_renewable.post(RENEW, &json!({})).refused(400, "lease is not renewable");
-    let capped = child(&parent, json!({"ttl": "10m", "explicit_max_ttl": "20m"}));
+    non_renewable.post(RENEW, &json!({})).assert_refused(400, "lease is not renewable");
+    let capped = create_child_token(&parent, json!({"ttl": "10m", "explicit_max_ttl": "20m"}));
     assert!(capped.post(RENEW, &json!({"increment": "1h"})).text().contains("capped"));
     assert!((601..=1_200).contains(&ttl(&capped)));
     let accessor = json!({"accessor": parent_info["accessor"]});
-    capped.post("auth/token/revoke-accessor", &accessor).refused(400, "accessors");
-    parent.post("auth/token/revoke", &json!({})).refused(400, "whole token");
+    capped.post("auth/token/revoke-accessor", &accessor).assert_refused(400, "accessors");
+    parent.post("auth/token/revoke", &json!({})).assert_refused(400, "whole token");
     for _ in 0..2 {
         assert_eq!(parent.post("auth/token/revoke", &json!({"token": capped.token()})).status, 204);
     }
     assert_eq!([&parent, &capped].map(|client| client.get(LOOKUP).status), [200, 403]);
-    let leaked = vault_api::token(&node, "other", "reader", "*");
+    let leaked = vault_api::create_token_with_role(&node, "other", "reader", "*");
     as_root(&node, "access suspend other");
     assert_eq!(parent.post("auth/token/revoke", &json!({"token": leaked})).status, 204);
     as_root(&node, "access resume other");
@@ -118,9 +120,9 @@ fn child_token_restrictions_are_enforced_or_refused() {
 
     let socket = Client::socket(&node);
     assert_eq!(socket.get(LOOKUP).data()["expire_time"], Value::Null);
-    socket.post(CREATE, &json!({})).refused(400, "needs a token");
+    socket.post(CREATE, &json!({})).assert_refused(400, "needs a token");
     wait_until("the token expires", || short_lived.get(LOOKUP).status == 403);
-    short_lived.post(RENEW, &json!({})).refused(403, "permission denied");
+    short_lived.post(RENEW, &json!({})).assert_refused(403, "permission denied");
 }
 
 #[test]
@@ -129,8 +131,8 @@ fn approle_failures_are_indistinguishable() {
     let _daemon = node.start_cluster();
     let [app_token, other_token, far_token] = ["app", "other", "far --from 192.0.2.1"]
         .map(|rest| as_root(&node, &format!("access token create -q {rest}")));
-    let client = Client::of(&node);
-    let session = client_from(&client, &approle(&Client::socket(&node), "app", &app_token));
+    let client = Client::for_node(&node);
+    let session = client_from(&client, &approle_login(&Client::socket(&node), "app", &app_token));
     for (role, secret) in [
         ("app", other_token.as_str()),
         ("app", session.token().unwrap()),
@@ -140,12 +142,12 @@ fn approle_failures_are_indistinguishable() {
         ("far", &far_token),
     ] {
         let errors = json!({"errors": ["invalid role or secret ID"]});
-        assert_eq!(approle(&client, role, secret).expect(400), errors, "{role}");
+        assert_eq!(approle_login(&client, role, secret).expect(400), errors, "{role}");
     }
-    client.with_token(&far_token).get(LOOKUP).refused(403, "permission denied");
+    client.with_token(&far_token).get(LOOKUP).assert_refused(403, "permission denied");
     client
         .post("auth/userpass/login/app", &json!({"password": app_token}))
-        .refused(400, "password");
+        .assert_refused(400, "password");
 }
 
 #[test]
@@ -153,18 +155,18 @@ fn approle_failures_are_indistinguishable() {
 fn other_jwt_audiences_need_an_opt_in_per_issuer() {
     let [node] = vault_api::nodes();
     let _daemon = node.start_cluster();
-    let [k8s, ci] = [(); 2].map(|()| Issuer::at("127.0.0.1"));
+    let [k8s, ci] = [(); 2].map(|()| Issuer::start_at("127.0.0.1"));
     for (issuer, flags) in
         [(&k8s, "k8s --kind kubernetes --audience vault --audience b"), (&ci, "ci --kind jwt")]
     {
         let command = format!("access issuer add {flags} --url {} --keys -", issuer.url());
-        node.coffer_reading(&words(&command), issuer.state().keys().as_bytes()).assert_ok();
+        node.coffer_with_input(&words(&command), issuer.state().keys().as_bytes()).assert_ok();
     }
     let sub = "system:serviceaccount:shop:web";
     as_root(&node, &format!("access trust pod k8s sub={sub} /kubernetes.io/serviceaccount/uid=u"));
     as_root(&node, &format!("access trust job ci sub={sub}"));
     let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
-    let client = Client::of(&node);
+    let client = Client::for_node(&node);
     let login = |issuer: &Issuer, role: &str, aud: Value| {
         let pod = json!({"serviceaccount": {"uid": "u"}});
         let jwt = issuer.state().sign("", &json!({"sub": sub, "aud": aud, "kubernetes.io": pod}));
@@ -177,7 +179,7 @@ fn other_jwt_audiences_need_an_opt_in_per_issuer() {
         (login(&k8s, "job", json!("vault")), "matches no login of job"),
         (login(&k8s, "nobody", json!("vault")), "matches no login of nobody"),
     ] {
-        client.post("auth/jwt/login", &body).refused(400, text);
+        client.post("auth/jwt/login", &body).assert_refused(400, text);
     }
     let job =
         client_from(&client, &client.post("auth/eu/ci/login", &login(&ci, "", json!(audience))));
@@ -206,7 +208,7 @@ fn context_env_token_survives_a_restart_but_not_logout() {
     let [addr, ca, token] = ["ADDR", "CACERT", "TOKEN"].map(|name| {
         env.split_once(&format!("export VAULT_{name}='")).unwrap().1.split('\'').next().unwrap()
     });
-    let client = Client::of(&node).with_token(token);
+    let client = Client::for_node(&node).with_token(token);
     assert_eq!(addr, client.url());
     assert!(std::fs::read_to_string(ca).unwrap().contains("CERTIFICATE"));
     drop(daemon);
@@ -216,5 +218,5 @@ fn context_env_token_survives_a_restart_but_not_logout() {
     });
     assert!(ttl(&client) > 11 * 3_600);
     alice.coffer("logout").assert_ok();
-    client.get(LOOKUP).refused(403, "permission denied");
+    client.get(LOOKUP).assert_refused(403, "permission denied");
 }

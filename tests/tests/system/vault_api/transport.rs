@@ -6,19 +6,19 @@ use std::os::unix::net::UnixStream;
 use std::thread;
 
 use coffer_tests::http::http_get;
-use coffer_tests::vault_api::{Client, api_addr, nodes, token};
+use coffer_tests::vault_api::{Client, api_addr, create_token_with_role, nodes};
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::access::people::{Person, as_root, refused};
+use crate::access::people::{Person, as_root, assert_refused};
 
 const PATH: &str = "coffer/data/shop-db";
 
 /// Creates the secret at `PATH`, and returns a client that may only read it.
 fn reader(node: &Node) -> Client {
-    node.secret("shop-db", b"value");
-    Client::of(node).with_token(&token(node, "app", "reader", "shop-*"))
+    node.create_secret("shop-db", b"value");
+    Client::for_node(node).with_token(&create_token_with_role(node, "app", "reader", "shop-*"))
 }
 
 /// Returns the count in each of a caller's records in the log of reads.
@@ -37,7 +37,7 @@ fn token_replaces_the_rights_of_the_connection() {
     let _daemon = node.start_cluster();
     let app = reader(&node);
     let root = Client::socket(&node);
-    node.secret("bank-db", b"other");
+    node.create_secret("bank-db", b"other");
     let command = "access token create -qy far --role reader --names shop-* --from 192.0.2.0/24";
     let far = as_root(&node, command);
     for (client, default_status) in [(root, 200), (app.without_token(), 403)] {
@@ -74,7 +74,7 @@ fn go_client_with_an_unrelated_certificate_uses_its_token() {
         command.env(format!("VAULT_CLIENT_{name}"), node.scratch().file(name, pem.as_bytes()));
     }
     command.args(["kv", "get", "-field=value", "coffer/shop-db"]);
-    assert_eq!(Run::of(&mut command, b"").assert_ok(), "value");
+    assert_eq!(Run::execute(&mut command, b"").assert_ok(), "value");
 }
 
 // Covers case 53 in docs/attacks.md.
@@ -87,7 +87,7 @@ fn only_a_valid_token_allows_a_large_body() {
     admin.post("secret/data/large", &body).expect(200);
     assert_eq!(admin.get("secret/data/large").data()["data"], body["data"]);
     admin.with_token("wrong").post("secret/data/large", &body).expect(403);
-    admin.post("auth/approle/login", &body).refused(413, "request body too large");
+    admin.post("auth/approle/login", &body).assert_refused(413, "request body too large");
 }
 
 // Covers case 53 in docs/attacks.md.
@@ -156,7 +156,8 @@ fn follower_never_checks_tokens_against_stale_state() {
     connection.send("GET", PATH, b"").unwrap().expect(200);
 
     daemon.signal(Signal::STOP);
-    connection.client = app.with_token(&token(&nodes[leader], "late", "reader", "shop-*"));
+    connection.client =
+        app.with_token(&create_token_with_role(&nodes[leader], "late", "reader", "shop-*"));
     daemon.signal(Signal::CONT);
     connection.send("GET", PATH, b"").unwrap().expect(200);
     daemon.signal(Signal::STOP);
@@ -178,7 +179,7 @@ fn follower_never_checks_tokens_against_stale_state() {
 fn repeats_are_free_but_need_the_right_to_read() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
-    node.secret("shop-db", b"value");
+    node.create_secret("shop-db", b"value");
     // These bindings pass the gate and show the secret, so only the check on the read can refuse.
     let dana = Person::new("dana").invited(&node, "--role auditor --names *");
     as_root(&node, "access grant dana reader other-*");
@@ -188,7 +189,7 @@ fn repeats_are_free_but_need_the_right_to_read() {
     let reads = &serde_json::from_str::<Value>(&whoami).unwrap()["Limits"][0];
     assert!(reads["Remaining"].as_u64() >= Some(9_999), "{reads}");
     as_root(&node, "access revoke dana reader shop-*");
-    refused(dana.coffer("secret read shop-db"), "may not read secret/shop-db");
+    assert_refused(dana.coffer("secret read shop-db"), "may not read secret/shop-db");
 }
 
 #[test]
@@ -197,7 +198,7 @@ fn unread_responses_count_against_their_identity() {
     let [node] = nodes();
     let _daemon = node.start_cluster();
     // JSON escapes each of these bytes as six, so 23 responses exceed the quota.
-    node.secret("shop-db", &vec![1; 500_000]);
+    node.create_secret("shop-db", &vec![1; 500_000]);
     let request = |token: &str| {
         let mut stream = UnixStream::connect(node.socket()).unwrap();
         let mut status = [0; 12];
@@ -205,7 +206,8 @@ fn unread_responses_count_against_their_identity() {
         stream.read_exact(&mut status).unwrap();
         (stream, String::from_utf8_lossy(&status[9..]).into_owned())
     };
-    let [slow, other] = ["slow", "other"].map(|name| token(&node, name, "reader", "shop-*"));
+    let [slow, other] =
+        ["slow", "other"].map(|name| create_token_with_role(&node, name, "reader", "shop-*"));
     let unread: Vec<_> = (0..22).map(|_| request(&slow)).collect();
     assert_eq!([request(&slow).1, request(&other).1], ["429", "200"]);
     drop(unread);

@@ -46,7 +46,7 @@ pub(crate) struct CertificateClient {
 }
 
 /// A verified response.
-pub(super) struct Fetched {
+pub(super) struct FetchedCertificate {
     /// The new set, or the task's current set if no file changes.
     pub set: Arc<CertificateSet>,
     pub revision: u64,
@@ -83,15 +83,17 @@ impl CertificateClient {
         (task, position): (TaskId, u8),
         grant: &CertificateGrant,
         current: Option<&Arc<CertificateSet>>,
-    ) -> Result<Fetched, Status> {
-        let team = self.team_requests.of(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
+    ) -> Result<FetchedCertificate, Status> {
+        let team =
+            self.team_requests.get_or_create(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
         let _permits = (team.acquire().await, self.requests.acquire().await);
         let (local_key, csr) = match grant.per {
             Per::Service => (None, Vec::new()),
             Per::Task => {
                 let new_key =
-                    NewKey::generate(grant.key_type, &entropy::source()).map_err(fault)?;
-                let key = super::guarded(new_key.key.expose_pem().as_bytes(), "").map_err(fault)?;
+                    NewKey::generate(grant.key_type, &entropy::source()).map_err(internal_error)?;
+                let key = super::concat_guarded(new_key.key.expose_pem().as_bytes(), "")
+                    .map_err(internal_error)?;
                 (Some(key), new_key.csr.into_bytes())
             }
         };
@@ -106,8 +108,9 @@ impl CertificateClient {
         let _connection =
             if is_direct { Some(self.direct_connections.acquire().await) } else { None };
         let response = self.call(|role| wire::send_request(role, request, is_direct)).await?;
-        Ok(Fetched {
-            set: set_of(&response, local_key.as_deref(), current).map_err(fault)?,
+        Ok(FetchedCertificate {
+            set: build_certificate_set(&response, local_key.as_deref(), current)
+                .map_err(internal_error)?,
             revision: response.revision,
             renew_in: Duration::from_secs(response.renew_in_secs),
             error: response.error,
@@ -164,12 +167,12 @@ impl CertificateClient {
     }
 }
 
-fn fault(error: impl std::error::Error + 'static) -> Status {
+fn internal_error(error: impl std::error::Error + 'static) -> Status {
     Status::internal(chain(&error))
 }
 
 /// Combines a response with the key that this node generated, or with the set that the task holds.
-fn set_of(
+fn build_certificate_set(
     response: &TaskCertificate,
     local_key: Option<&Guarded>,
     current: Option<&Arc<CertificateSet>>,

@@ -34,7 +34,7 @@ pub(super) struct Program {
 }
 
 /// The reason that a certificate has not been loaded.
-pub(super) enum NotLoaded {
+pub(super) enum ReloadError {
     /// The program has no signal handler yet, or a volume's consumers hold an older certificate.
     Waiting,
     Failed(String),
@@ -55,7 +55,7 @@ impl Notifier {
     }
 
     /// Waits until the program has had time to read the current files.
-    pub(super) async fn settle(&self) {
+    pub(super) async fn wait_for_load(&self) {
         if let Self::Program(program) = self
             && program.reading_since.elapsed() < READ_PERIOD
         {
@@ -68,11 +68,11 @@ impl Notifier {
         &mut self,
         grant: &CertificateGrant,
         sent_signals: &mut Vec<Signal>,
-    ) -> Result<(), NotLoaded> {
+    ) -> Result<(), ReloadError> {
         let program = match self {
             Self::Program(program) => program,
             Self::Volume(Some(volumes), name) if !volumes.are_certificates_loaded(name) => {
-                return Err(NotLoaded::Waiting);
+                return Err(ReloadError::Waiting);
             }
             Self::Volume(..) => return Ok(()),
         };
@@ -83,7 +83,7 @@ impl Notifier {
         let Some(command) = grant.exec.clone() else { return Ok(()) };
         match program.send(Notification::Command(command)).await? {
             ProbeOutcome::Exited(0) => Ok(()),
-            failure => Err(NotLoaded::Failed(format!(
+            failure => Err(ReloadError::Failed(format!(
                 "the reload command {}",
                 health::describe_outcome(failure)
             ))),
@@ -92,23 +92,23 @@ impl Notifier {
 }
 
 impl Program {
-    async fn signal(&mut self, signal: Signal) -> Result<(), NotLoaded> {
+    async fn signal(&mut self, signal: Signal) -> Result<(), ReloadError> {
         let is_starting = self.started_at.elapsed() < STARTUP_PERIOD;
         let kind = if is_starting { Notification::HandledSignal } else { Notification::Signal };
         match self.send(kind(signal.number().into())).await? {
             ProbeOutcome::Exited(0) => Ok(()),
-            ProbeOutcome::Exited(Notification::NO_HANDLER) => Err(NotLoaded::Waiting),
+            ProbeOutcome::Exited(Notification::NO_HANDLER) => Err(ReloadError::Waiting),
             ProbeOutcome::Exited(_) | ProbeOutcome::Signalled(_) | ProbeOutcome::Late => {
-                Err(NotLoaded::Failed(format!("cannot send {signal} to the task")))
+                Err(ReloadError::Failed(format!("cannot send {signal} to the task")))
             }
         }
     }
 
-    async fn send(&mut self, notification: Notification) -> Result<ProbeOutcome, NotLoaded> {
+    async fn send(&mut self, notification: Notification) -> Result<ProbeOutcome, ReloadError> {
         let outcome = self.prober.notify(notification, COMMAND_TIMEOUT).await;
         if outcome == Ok(ProbeOutcome::Exited(0)) {
             self.reading_since = Instant::now();
         }
-        outcome.map_err(|error| NotLoaded::Failed(error.to_string()))
+        outcome.map_err(|error| ReloadError::Failed(error.to_string()))
     }
 }

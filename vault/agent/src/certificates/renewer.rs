@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use super::client::Fetched;
-use super::notifier::{NotLoaded, Notifier};
+use super::client::FetchedCertificate;
+use super::notifier::{Notifier, ReloadError};
 use super::schedule::{RETRY_FIRST, Schedule};
 use super::{CertificateClient, HeldCertificate};
 use crate::run::Job;
@@ -60,12 +60,12 @@ pub(crate) struct Update {
 }
 
 /// A handle to a running renewer. Dropping it stops the renewer.
-pub(crate) struct Renewals {
+pub(crate) struct RenewerHandle {
     pub updates: mpsc::Receiver<Update>,
     running: JoinSet<()>,
 }
 
-impl Renewals {
+impl RenewerHandle {
     pub(crate) fn stop(&mut self) {
         self.running.abort_all();
     }
@@ -132,14 +132,14 @@ impl Renewer {
         job: &Job,
         certificates: &[HeldCertificate],
         prober: Prober,
-    ) -> Renewals {
+    ) -> RenewerHandle {
         let (sender, updates) = mpsc::channel(1);
         let mut running = JoinSet::new();
         if !certificates.is_empty() {
             self.held = certificates.to_vec();
             running.spawn(self.run(Notifier::new(job, prober), sender));
         }
-        Renewals { updates, running }
+        RenewerHandle { updates, running }
     }
 
     async fn run(mut self, mut notifier: Notifier, updates: mpsc::Sender<Update>) {
@@ -184,7 +184,7 @@ impl Renewer {
         }
     }
 
-    async fn fetch(&self, slot: &Slot) -> Result<Fetched, Status> {
+    async fn fetch(&self, slot: &Slot) -> Result<FetchedCertificate, Status> {
         let certificate =
             self.held.get(usize::from(slot.position)).map(|certificate| &certificate.current);
         self.client.fetch(&self.team, (self.task, slot.position), &slot.grant, certificate).await
@@ -206,7 +206,7 @@ impl Renewer {
         }
         let mut switched = Ok(());
         if !changed.is_empty() {
-            notifier.settle().await;
+            notifier.wait_for_load().await;
             switched = apply(updates, next.clone(), true).await.map_err(Status::internal);
         }
         if switched.is_ok() {
@@ -244,8 +244,8 @@ impl Renewer {
                     certificate.mark_loaded();
                     (slot.notification, has_notified) = (Schedule::default(), true);
                 }
-                Err(NotLoaded::Waiting) => slot.notification = Schedule::after(RETRY_FIRST),
-                Err(NotLoaded::Failed(error)) => {
+                Err(ReloadError::Waiting) => slot.notification = Schedule::after(RETRY_FIRST),
+                Err(ReloadError::Failed(error)) => {
                     slot.notification.fail(error, Some(certificate.previous().expires_at_secs));
                 }
             }

@@ -35,7 +35,7 @@ pub(super) async fn send_request(
                 client = DispatcherClient::new(worker.dial_directly().await?)
                     .max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
             }
-            let response = client.task_certificate(request_to(request)).await?;
+            let response = client.task_certificate(encode_request(request)).await?;
             parse_response(response.into_inner())
         }
     }
@@ -51,19 +51,19 @@ pub(super) async fn send_reports(
         }
         RoleHandle::Worker(worker) => {
             let Reporter { mut client, session_id } = worker.assigned().wait_for_reporter().await;
-            let reports = reports.into_iter().map(report_to).collect();
+            let reports = reports.into_iter().map(encode_report).collect();
             let request = swarmkit::ReportCertificatesRequest { session_id, reports };
             client.report_certificates(request).await.map(drop)
         }
     }
 }
 
-fn request_to(request: TaskCertificateRequest) -> swarmkit::TaskCertificateRequest {
+fn encode_request(request: TaskCertificateRequest) -> swarmkit::TaskCertificateRequest {
     swarmkit::TaskCertificateRequest {
         task_id: request.task.to_string(),
         position: request.position.into(),
         csr: request.csr,
-        held: serial_to(request.held),
+        held: encode_serial(request.held),
     }
 }
 
@@ -86,9 +86,9 @@ pub fn parse_request(
     })
 }
 
-pub fn response_to(response: TaskCertificate) -> swarmkit::TaskCertificateResponse {
+pub fn encode_response(response: TaskCertificate) -> swarmkit::TaskCertificateResponse {
     swarmkit::TaskCertificateResponse {
-        serial: serial_to(Some(response.serial)),
+        serial: encode_serial(Some(response.serial)),
         chain: response.chain,
         // The message's buffer is wiped when it is freed.
         key: response.key.map(|key| key.expose().to_vec()),
@@ -115,11 +115,11 @@ fn parse_response(response: swarmkit::TaskCertificateResponse) -> Result<TaskCer
     })
 }
 
-fn report_to(report: TaskCertificateReport) -> swarmkit::TaskCertificateReport {
+fn encode_report(report: TaskCertificateReport) -> swarmkit::TaskCertificateReport {
     swarmkit::TaskCertificateReport {
         task_id: report.task.to_string(),
         position: report.position.into(),
-        serial: serial_to(report.serial),
+        serial: encode_serial(report.serial),
         revision: report.revision,
         loaded_revision: report.loaded_revision,
         error: report.error,
@@ -152,7 +152,7 @@ fn parse_grant(task: &str, position: u32) -> Result<(TaskId, u8), Status> {
     Ok((task, position.try_into().map_err(|_| invalid("certificate position"))?))
 }
 
-fn serial_to(serial: Option<Serial>) -> Vec<u8> {
+fn encode_serial(serial: Option<Serial>) -> Vec<u8> {
     serial.map(|serial| serial.bytes().to_vec()).unwrap_or_default()
 }
 

@@ -23,13 +23,13 @@ pub(super) fn started_secs(container: &InspectedContainer) -> u64 {
 }
 
 /// Opens a pidfd for a container's init process, if this daemon can see it.
-fn process(container: &InspectedContainer) -> Option<OwnedFd> {
+fn open_init_pidfd(container: &InspectedContainer) -> Option<OwnedFd> {
     let pid = container.pid()?;
     let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
     // Check that the process is in the container's cgroup, because the PID may have been reused or
     // may belong to another PID namespace.
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    (container_in(&groups)? == container.id).then_some(process)
+    (parse_container_id(&groups)? == container.id).then_some(process)
 }
 
 /// Returns whether a container should be running according to its restart policy, but is stopped
@@ -51,7 +51,7 @@ pub(super) fn is_stranded(container: &InspectedContainer, was_refused: bool) -> 
 
 /// Finds a container's ID in a `cgroup` file: `/docker/ID` or `/system.slice/docker-ID.scope`. Uses
 /// the first match, because a container can choose the names of its child cgroups.
-pub(super) fn container_in(groups: &str) -> Option<&str> {
+pub(super) fn parse_container_id(groups: &str) -> Option<&str> {
     let is_id = |word: &&str| {
         word.len() == CONTAINER_ID_BYTES && word.bytes().all(|byte| byte.is_ascii_hexdigit())
     };
@@ -65,7 +65,7 @@ pub(super) fn container_in(groups: &str) -> Option<&str> {
 pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<(), String> {
     let details = engine.inspect(id).await.map_err(|error| chain(&error))?;
     let number = signal.number().into();
-    match process(&details) {
+    match open_init_pidfd(&details) {
         Some(process) => {
             sys::signal_process(process.as_fd(), number).map_err(|error| error.to_string())
         }
@@ -118,7 +118,9 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
 /// Stops a Docker Swarm container, and returns the ID of its replacement. Restarting it would leave
 /// both containers running.
 async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
-    let list = async || engine.users_of(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
+    let list = async || {
+        engine.list_volume_users(DRIVER, &user.volumes).await.map_err(|error| chain(&error))
+    };
     let existing_ids: Vec<String> =
         list().await?.into_iter().map(|container| container.id).collect();
     engine.run_action(&user.id, "stop").await.map_err(|error| chain(&error))?;
@@ -150,9 +152,9 @@ mod tests {
             format!("0::/docker/{id}/{other_id}\n"),
             format!("0::/system.slice/docker-{id}.scope\n"),
         ] {
-            assert_eq!(container_in(&groups), Some(id.as_str()));
+            assert_eq!(parse_container_id(&groups), Some(id.as_str()));
         }
-        assert_eq!(container_in("0::/user.slice\n"), None);
+        assert_eq!(parse_container_id("0::/user.slice\n"), None);
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl PendingConnection {
     fn new(stream: net::UnixStream, supervisor: SupervisorClient) -> Self {
         let key = format!("{SUPERVISOR_KEY_PREFIX}{:016x}", u64::from_le_bytes(entropy::random()));
         // If the supervisor does not respond, the connection closes when this process exits.
-        supervisor.keep(&key, &[], &[stream.as_fd()]).ok();
+        supervisor.save_descriptors(&key, &[], &[stream.as_fd()]).ok();
         // With a large enough buffer, the kernel accepts the whole response without blocking. If
         // the buffer cannot be enlarged, the write waits briefly for the reader.
         set_socket_send_buffer_size_force(&stream, 2 * REFUSAL_BYTES).ok();
@@ -132,7 +132,7 @@ impl Drop for PendingConnection {
         }
         // Closing is not enough, because the supervisor also holds the connection.
         self.stream.shutdown(Shutdown::Write).ok();
-        self.supervisor.forget(&self.key);
+        self.supervisor.remove_descriptors(&self.key);
     }
 }
 
@@ -254,7 +254,7 @@ impl Volumes {
         }
         let details = OpenDetails {
             reader: format!("unit {}", request.unit),
-            ..source.open_of(file).ok_or_else(missing)?
+            ..source.open_details(file).ok_or_else(missing)?
         };
         let file = file.clone();
         let load = Record { name: name.to_owned(), held, note: String::new() };
@@ -352,7 +352,7 @@ mod tests {
     }
 
     /// Runs `action` on a connection, and returns the bytes that systemd would read.
-    fn read_of(action: impl FnOnce(PendingConnection)) -> Vec<u8> {
+    fn capture_response(action: impl FnOnce(PendingConnection)) -> Vec<u8> {
         let (server, mut client) = net::UnixStream::pair().unwrap();
         let reader = std::thread::spawn(move || {
             let mut bytes = Vec::new();
@@ -365,8 +365,8 @@ mod tests {
 
     #[test]
     fn dropped_connection_sends_an_oversized_credential() {
-        assert_eq!(read_of(|connection| connection.respond(b"value")), b"value");
-        let refusal = read_of(drop);
+        assert_eq!(capture_response(|connection| connection.respond(b"value")), b"value");
+        let refusal = capture_response(drop);
         assert!(refusal.len() > 1 << 20 && refusal.starts_with(REFUSAL), "{}", refusal.len());
     }
 }

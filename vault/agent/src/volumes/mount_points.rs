@@ -18,7 +18,7 @@ const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(Moun
 const OPTIONS: &std::ffi::CStr = c"mode=0700,size=1m";
 
 /// Returns the name and writable directory of each existing volume.
-pub(super) fn existing(dir: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
+pub(super) fn list_volumes(dir: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
     let entries = match fs::read_dir(dir.join(DAEMON_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

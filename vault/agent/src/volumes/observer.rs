@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use coffer_audit::secret_access::{OpenDetails, program_of, shortened};
+use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path};
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
@@ -19,7 +19,7 @@ use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFl
 use tokio::time::{sleep, timeout};
 
 use super::Volumes;
-use super::containers::container_in;
+use super::containers::parse_container_id;
 
 /// The maximum number of distinct opens awaiting a container name lookup. Further opens are counted
 /// without process details.
@@ -78,7 +78,7 @@ fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
         match events {
             Ok(events) => events.iter().for_each(|event| handle_event(&volumes, event)),
             Err(nix::errno::Errno::EINTR) => {}
-            Err(_) => volumes.note_lost_opens(),
+            Err(_) => volumes.record_lost_opens(),
         }
         drop(volumes);
         thread::sleep(PAUSE);
@@ -87,7 +87,7 @@ fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
 
 fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     // An event without a file means that the kernel's queue overflowed.
-    let Some(file) = event.fd() else { return volumes.note_lost_opens() };
+    let Some(file) = event.fd() else { return volumes.record_lost_opens() };
     let pid = event.pid().cast_unsigned();
     if pid == std::process::id() {
         return;
@@ -100,7 +100,7 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     else {
         return;
     };
-    let origin = match container_in(&groups) {
+    let origin = match parse_container_id(&groups) {
         Some(id) => Origin::Container(id.to_owned()),
         None if !program.is_empty() => Origin::Host,
         None => Origin::Mount(mount_of(file).unwrap_or(0)),
@@ -147,7 +147,7 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
                 Origin::Host => None,
             };
             let reader = match name {
-                Some(name) => format!("container {}", shortened(name)),
+                Some(name) => format!("container {}", sanitize_program_path(name)),
                 None if origin == Origin::Host => "host process".to_owned(),
                 None => "unidentified process".to_owned(),
             };

@@ -88,19 +88,19 @@ impl Source {
     }
 
     /// Returns the audit record for opening one of the files.
-    pub(super) fn open_of(&self, file: &File) -> Option<OpenDetails> {
+    pub(super) fn open_details(&self, file: &File) -> Option<OpenDetails> {
         Some(OpenDetails::new(self.task, self.service, self.version_of(file)?))
     }
 
     /// Records that the audit log may be missing opens through the volume.
-    pub(super) fn note_gap(&self, opens: &OpenLog, reason: &str) {
-        opens.gaps((self.task, self.service), &self.held(), reason);
+    pub(super) fn record_audit_gap(&self, opens: &OpenLog, reason: &str) {
+        opens.record_gaps((self.task, self.service), &self.held(), reason);
     }
 }
 
 impl Volume {
     /// Wraps files that were either inherited from the previous daemon or newly created.
-    pub(super) fn of(files: RamFiles) -> io::Result<Self> {
+    pub(super) fn new(files: RamFiles) -> io::Result<Self> {
         Ok(Self {
             is_empty: files.is_empty()?,
             device: rustix::fs::fstat(files.root())?.st_dev,
@@ -121,17 +121,20 @@ impl Volume {
             let result = observer.map(|observer| observer.observe(self.files.root()));
             self.is_observed = Some(matches!(result, Some(Ok(()))));
             if !self.is_empty {
-                source.note_gap(opens, "the volume stayed readable while cofferd was not running");
+                source.record_audit_gap(
+                    opens,
+                    "the volume stayed readable while cofferd was not running",
+                );
             }
         }
         self.files.replace(&source.files)?;
         self.is_empty = false;
         if self.is_observed == Some(false) {
-            source.note_gap(opens, "this node cannot watch its volumes with fanotify");
+            source.record_audit_gap(opens, "this node cannot watch its volumes with fanotify");
         }
         let identify = |file: &File| {
             let stat = rustix::fs::statat(self.files.root(), file.name.as_str(), AtFlags::empty());
-            Some((key_of(&stat.ok()?), source.open_of(file)?))
+            Some((key_of(&stat.ok()?), source.open_details(file)?))
         };
         let revision = source.files.iter().filter_map(identify).collect();
         self.revisions.push_front(revision);

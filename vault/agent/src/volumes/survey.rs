@@ -76,7 +76,7 @@ impl Survey {
             live_users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
         let records = mounts.map(|(user, volume)| {
             let key = (user.id.clone(), volume.clone());
-            let record = self.record_of(user, &key, ledger);
+            let record = self.build_record(user, &key, ledger);
             (key, record)
         });
         ledger.containers = records.collect();
@@ -85,7 +85,7 @@ impl Survey {
 
     /// Builds a container's ledger entry. If the container opted in to an action on rotation, it is
     /// assumed to use the versions it started with until it is signaled or restarted.
-    fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
+    fn build_record(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
         let name = user.name.clone();
         let existing = ledger.containers.get(key);
         let Some(details) = self.inspected.get(&user.id) else {

@@ -25,8 +25,8 @@ fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     volumes.publish("web", source(1, Vec::new()));
-    volumes.expect("web", source(3, Vec::new()).task);
-    volumes.refuse("web");
+    volumes.task_starting("web", source(3, Vec::new()).task);
+    volumes.unpublish("web");
     volumes.publish("web", source(3, Vec::new()));
     volumes.publish("web", source(1, Vec::new()));
     assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
@@ -61,7 +61,7 @@ async fn task_waits_until_a_first_unit_is_reported() {
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     let is_blocked =
-        async || timeout_at(Instant::now(), volumes.until_use_is_reported("web")).await.is_err();
+        async || timeout_at(Instant::now(), volumes.wait_for_usage_report("web")).await.is_err();
     assert!(!is_blocked().await);
     let load = ledger::Record { name: "web".into(), ..ledger::Record::default() };
     volumes.inner.lock().ledger.loads.insert(("web.service".into(), "db".into()), load);

@@ -76,14 +76,14 @@ pub(crate) async fn watch(
     };
     let mut pause = PAUSE_FIRST;
     loop {
-        let max_pause = watcher.round().await;
+        let max_pause = watcher.run_round().await;
         tokio::select! {
             () = sleep(pause.min(max_pause)) => pause = PAUSE_MAX.min(pause * 2),
             () = watcher.volumes.changed.notified() => {
                 sleep(DEBOUNCE).await;
                 pause = PAUSE_FIRST;
             }
-            Some(Ok((volume, outcome))) = watcher.restarts.join_next() => watcher.finish(&volume, outcome),
+            Some(Ok((volume, outcome))) = watcher.restarts.join_next() => watcher.finish_restart(&volume, outcome),
         }
     }
 }
@@ -92,7 +92,7 @@ impl Volumes {
     /// If a volume is in use, waits until that has been reported to the managers. A task calls this
     /// before it reports new versions, or the old ones would look unused although a unit just
     /// loaded them.
-    pub(crate) async fn until_use_is_reported(&self, name: &str) {
+    pub(crate) async fn wait_for_usage_report(&self, name: &str) {
         let is_reported = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
             let is_mounted = ledger.shown.contains_key(name) && volumes.contains_key(name);
             reported.contains(name)
@@ -104,7 +104,7 @@ impl Volumes {
 
 impl Watcher {
     /// Performs all pending work, and returns the maximum delay before the next round.
-    async fn round(&mut self) -> Duration {
+    async fn run_round(&mut self) -> Duration {
         self.survey.refresh(&self.volumes).await;
         self.start_stranded().await;
         self.send_signals().await;
@@ -153,7 +153,7 @@ impl Watcher {
         }
         let with_name = |(volume, usage): (&String, _)| VolumeUse {
             volume: volume.clone(),
-            shown: inner.shown(volume),
+            shown: inner.visible_versions(volume),
             ..usage
         };
         // An engine error is irrelevant if no volume was ever mounted, since no container can be
@@ -211,7 +211,7 @@ impl Watcher {
         let engine = self.volumes.engine.clone();
         let id = next.id.clone();
         let container = self.survey.containers.get(&id).cloned();
-        self.begin(next.clone(), async move {
+        self.begin_restart(next.clone(), async move {
             match container {
                 Some(user) => containers::restart(engine, user).await.map(Some),
                 None => units::restart(id).await.map(|()| None),
@@ -240,26 +240,28 @@ impl Watcher {
         };
         if kind == HolderKind::Unit.to_string() {
             let revival = units::revive(name.to_owned());
-            self.begin(to_tracked(HolderKind::Unit, name), async { revival.await.map(|()| None) });
+            self.begin_restart(to_tracked(HolderKind::Unit, name), async {
+                revival.await.map(|()| None)
+            });
         } else if let Some(user) = self.survey.containers.values().find(is_match).cloned() {
             let tracked = to_tracked(HolderKind::Container, &user.id);
-            self.begin(tracked, containers::revive(self.volumes.engine.clone(), user));
+            self.begin_restart(tracked, containers::revive(self.volumes.engine.clone(), user));
         }
     }
 
-    fn begin(
+    fn begin_restart(
         &mut self,
         tracked: TrackedConsumer,
         restart: impl Future<Output = RestartResult> + Send + 'static,
     ) {
         let volume = tracked.volume.clone();
         if let Entry::Vacant(entry) = self.restarting.entry(volume.clone()) {
-            entry.insert((tracked, self.volumes.inner.lock().shown(&volume)));
+            entry.insert((tracked, self.volumes.inner.lock().visible_versions(&volume)));
             self.restarts.spawn(async move { (volume, restart.await) });
         }
     }
 
-    fn finish(&mut self, volume: &str, outcome: RestartResult) {
+    fn finish_restart(&mut self, volume: &str, outcome: RestartResult) {
         let Some((tracked, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
         match outcome {
@@ -285,7 +287,8 @@ impl Watcher {
         let mut recovered = std::mem::take(&mut self.recovered);
         for (volume, failure) in inner.ledger.failures.clone() {
             let is_match = |tracked: &&TrackedConsumer| {
-                tracked.volume == volume && slot(&describe(tracked)) == slot(&failure.name)
+                tracked.volume == volume
+                    && strip_task_id(&describe(tracked)) == strip_task_id(&failure.name)
             };
             let run = consumers
                 .iter()
@@ -296,7 +299,7 @@ impl Watcher {
                 Some((run, since)) if run == tracked.healthy_run => (run, since),
                 _ => (tracked.healthy_run.clone(), Instant::now()),
             });
-            let versions = inner.shown(&volume);
+            let versions = inner.visible_versions(&volume);
             let is_fixed =
                 since.as_ref().is_some_and(|(_, since)| since.elapsed() >= 2 * RESTART_SETTLE);
             let is_superseded = !versions.is_empty() && versions != failure.held;
@@ -317,7 +320,7 @@ impl Watcher {
         for tracked in consumers.into_iter().filter(|tracked| tracked.is_outdated) {
             let user = self.survey.containers.get(&tracked.id);
             let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
-            let versions = self.volumes.inner.lock().shown(&tracked.volume);
+            let versions = self.volumes.inner.lock().visible_versions(&tracked.volume);
             let result = containers::signal(&self.volumes.engine, &tracked.id, signal).await;
             let container = tracked.consumer.name;
             if let Err(error) = result {
@@ -380,7 +383,7 @@ fn describe(tracked: &TrackedConsumer) -> String {
 }
 
 /// Strips the task ID that Docker Swarm appends to a name, since it changes with each replacement.
-fn slot(name: &str) -> &str {
+fn strip_task_id(name: &str) -> &str {
     let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
     parts.map_or(name, |(slot, _)| slot)
 }
@@ -389,7 +392,7 @@ fn slot(name: &str) -> &str {
 mod tests {
     #[test]
     fn replacements_of_a_swarm_container_share_its_slot() {
-        assert_eq!(super::slot("web.1.0k3v9a7zq1x8m2c5b4n6d0f1g"), "web.1");
-        assert_eq!(super::slot("shop.service"), "shop.service");
+        assert_eq!(super::strip_task_id("web.1.0k3v9a7zq1x8m2c5b4n6d0f1g"), "web.1");
+        assert_eq!(super::strip_task_id("shop.service"), "shop.service");
     }
 }

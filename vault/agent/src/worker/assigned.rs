@@ -74,7 +74,7 @@ impl WorkerAssignments {
         for (task, assignment) in update.tasks {
             match assignment {
                 Some(assignment) => {
-                    let assignment = received.share(assignment);
+                    let assignment = received.deduplicate(assignment);
                     received.assignments.insert(task, assignment)
                 }
                 None => received.assignments.remove(&task),
@@ -108,7 +108,7 @@ pub(super) struct ReceivedAssignments {
 impl ReceivedAssignments {
     /// Deduplicates the large parts of an assignment by reusing equal ones that are already in
     /// memory.
-    fn share(&mut self, mut assignment: Assignment) -> Assignment {
+    fn deduplicate(&mut self, mut assignment: Assignment) -> Assignment {
         let Some(facts) = assignment.facts.as_mut().map(Arc::make_mut) else { return assignment };
         let (labels, specs) = self.shared.entry(facts.service).or_default();
         if *labels != facts.labels {
@@ -145,7 +145,7 @@ mod tests {
         let [first, second] = [1, 2].map(|slot| {
             let service = ServiceId::from_entropy([1; 17]);
             let labels = Labels::default();
-            received.share(Assignment {
+            received.deduplicate(Assignment {
                 spec: Some(Arc::default()),
                 facts: Some(Arc::new(TaskMetadata {
                     service,

@@ -110,7 +110,7 @@ impl SessionError {
 
 /// Maintains a session until the daemon stops it or the node is promoted. `info` is the information
 /// that the worker reports about itself.
-pub async fn keep_session(
+pub async fn maintain_session(
     worker: &Arc<Worker>,
     info: &mut WorkerInfo,
     control: &mut watch::Receiver<WorkerControl>,
@@ -139,7 +139,7 @@ pub async fn keep_session(
                 Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
                 Err(error) => {
                     needs_refresh |= error.is_unknown_key() || retry.pause == SESSION_RETRY_MAX;
-                    retry.failed(&peer, &error, start.elapsed());
+                    retry.record_failure(&peer, &error, start.elapsed());
                 }
             }
             if *control.borrow() != WorkerControl::Continue {
@@ -175,7 +175,7 @@ struct RetryState {
 }
 
 impl RetryState {
-    fn failed(&mut self, peer: &Peer, error: &SessionError, duration: Duration) {
+    fn record_failure(&mut self, peer: &Peer, error: &SessionError, duration: Duration) {
         // A long-lived session counts as a success and resets the backoff.
         if duration > SESSION_RETRY_MAX {
             self.pause = SESSION_RETRY_FIRST;
@@ -243,7 +243,7 @@ async fn run_session(
     let _reporter_guard = ReporterGuard::begin(worker, session.reporter());
     // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
-    output.spawn(keep_output_connection(Arc::clone(worker), peer.addr.clone(), info.clone()));
+    output.spawn(maintain_output_connection(Arc::clone(worker), peer.addr.clone(), info.clone()));
     let mut next_heartbeat = Instant::now();
     loop {
         let current_roots = worker.tls.roots();
@@ -287,7 +287,7 @@ async fn run_session(
 /// Serves task output and the log of secret opens on a separate connection, so that a slow reader
 /// does not block the session. That connection can fail on its own, so it is reopened until the
 /// session ends.
-async fn keep_output_connection(worker: Arc<Worker>, addr: String, info: WorkerInfo) {
+async fn maintain_output_connection(worker: Arc<Worker>, addr: String, info: WorkerInfo) {
     let mut pause = SESSION_RETRY_FIRST;
     loop {
         if let Err(error) = serve_output(&worker, &addr, &info).await {
@@ -326,7 +326,7 @@ pub(super) async fn dial_with_key_refresh(
 
 /// Connects to `addr` with the given TLS server name, and accepts only a known manager's key.
 async fn dial(worker: &Worker, addr: &str, name: &'static str) -> Result<Channel, SessionError> {
-    let client = worker.client().map_err(WorkerError::from)?;
+    let client = worker.tls_client_config().map_err(WorkerError::from)?;
     dial_once(client, addr, name).await.map_err(|error| SessionError::Dial {
         addr: addr.to_owned(),
         text: coffer_os::error_chain::chain(&error),

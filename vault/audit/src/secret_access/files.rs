@@ -51,14 +51,14 @@ impl Files {
             // Ignore a line that was truncated by a crash, and continue the chain from the last
             // complete one.
             let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
-            for (record, digest) in lines.filter_map(|line| read(&line)) {
+            for (record, digest) in lines.filter_map(|line| parse_line(&line)) {
                 (number, chain) = (record.number, digest);
             }
         }
         let mut file = open(directory)?;
         let mut bytes = file.metadata()?.len();
         // Terminate a partial line, or it would corrupt the next one.
-        if bytes > 0 && !ends_a_line(&path(directory, 0))? {
+        if bytes > 0 && !ends_with_newline(&path(directory, 0))? {
             // If the disk is full, the next write also fails and reports the loss.
             bytes += u64::from(file.write_all(b"\n").is_ok());
         }
@@ -78,7 +78,7 @@ impl Files {
         for (timestamp, details, times) in records {
             self.number += 1;
             let record = OpenLogEntry { number: self.number, at: timestamp, details, times };
-            let (line, chain) = line_of(&record, &self.chain);
+            let (line, chain) = encode_line(&record, &self.chain);
             lines.push_str(&line);
             lines.push('\n');
             self.chain = chain;
@@ -111,7 +111,7 @@ impl Files {
     }
 }
 
-fn ends_a_line(path: &Path) -> io::Result<bool> {
+fn ends_with_newline(path: &Path) -> io::Result<bool> {
     use std::io::{Read, Seek, SeekFrom};
     let mut file = File::open(path)?;
     file.seek(SeekFrom::End(-1))?;
@@ -120,7 +120,7 @@ fn ends_a_line(path: &Path) -> io::Result<bool> {
     Ok(last == *b"\n")
 }
 
-fn line_of(record: &OpenLogEntry, previous: &str) -> (String, String) {
+fn encode_line(record: &OpenLogEntry, previous: &str) -> (String, String) {
     let OpenLogEntry { number, at: timestamp, details, times } = record;
     let OpenDetails { task, service, object, version, pid, uid, program, is_refused, reader, gap } =
         details;
@@ -143,18 +143,18 @@ fn line_of(record: &OpenLogEntry, previous: &str) -> (String, String) {
             line[name] = text.as_str().into();
         }
     }
-    let chain = chained(previous, &line.to_string());
+    let chain = chain_digest(previous, &line.to_string());
     line["Chain"] = chain.as_str().into();
     (line.to_string(), chain)
 }
 
-fn chained(previous: &str, line: &str) -> String {
+fn chain_digest(previous: &str, line: &str) -> String {
     let digest = digest(&SHA256, [previous, line].concat().as_bytes());
     HEXLOWER.encode(digest.as_ref())
 }
 
 /// Parses a line into a record and its digest.
-pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
+pub(super) fn parse_line(line: &[u8]) -> Option<(OpenLogEntry, String)> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let text = |name: &str| line.get(name)?.as_str();
     let number = |name: &str| line.get(name)?.as_u64();
@@ -193,12 +193,12 @@ pub(super) fn verify(
             }
             let location = || format!("{} at line {line_number}", path.display());
             let line = line.map_err(|error| format!("{}: {error}", location()))?;
-            let Some((record, chain)) = read(&line) else {
+            let Some((record, chain)) = parse_line(&line) else {
                 // The line was truncated by a crash or corrupted. If it was part of the chain, the
                 // next line fails the check.
                 continue;
             };
-            let chains_from = |previous: &String| line_of(&record, previous).1 == chain;
+            let chains_from = |previous: &String| encode_line(&record, previous).1 == chain;
             if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1)
             {
                 return Err(format!(

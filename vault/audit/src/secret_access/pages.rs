@@ -10,7 +10,7 @@ use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 
 use super::OpenLogEntry;
-use super::files::{FILES_KEPT, path, read};
+use super::files::{FILES_KEPT, parse_line, path};
 use crate::filter::{Matcher, Term};
 use crate::{Filter, OPEN_CALL, Page, Span};
 
@@ -30,14 +30,14 @@ impl LogFile {
     fn open(path: &Path) -> Option<Self> {
         let file = File::open(path).ok()?;
         let bytes = file.metadata().ok()?.len();
-        let record = |line: &str| Some(read(line.as_bytes())?.0);
-        let first = text(&file, 0, bytes.min(END_BYTES)).ok()?.lines().find_map(record)?;
-        let end = text(&file, bytes.saturating_sub(END_BYTES), bytes).ok()?;
+        let record = |line: &str| Some(parse_line(line.as_bytes())?.0);
+        let first = read_text(&file, 0, bytes.min(END_BYTES)).ok()?.lines().find_map(record)?;
+        let end = read_text(&file, bytes.saturating_sub(END_BYTES), bytes).ok()?;
         Some(Self { last: end.lines().rev().find_map(record)?, file, bytes, first })
     }
 }
 
-fn text(file: &File, start: u64, end: u64) -> io::Result<String> {
+fn read_text(file: &File, start: u64, end: u64) -> io::Result<String> {
     let mut bytes = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
     file.read_exact_at(&mut bytes, start)?;
     Ok(String::from_utf8(bytes)
@@ -64,7 +64,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     // A client that is following the log needs only the last lines.
     let tail_bytes = (log_file.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
     let start = if span.is_backwards { 0 } else { log_file.bytes.saturating_sub(tail_bytes) };
-    let text = text(&log_file.file, start, log_file.bytes)?;
+    let text = read_text(&log_file.file, start, log_file.bytes)?;
     let matcher = Matcher::of(filter);
     let from = page.next;
     let is_in_range = |number| if span.is_backwards { number <= from } else { number >= from };
@@ -81,7 +81,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
         lines.reverse();
     }
     let records =
-        lines.into_iter().filter(may_match).filter_map(|line| Some(read(line.as_bytes())?.0));
+        lines.into_iter().filter(may_match).filter_map(|line| Some(parse_line(line.as_bytes())?.0));
     page.records = records
         .filter(|record| matcher.matches(record.at, terms(record)))
         .take(span.limit)
@@ -89,7 +89,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     let end = if span.is_backwards { &log_file.first } else { &log_file.last };
     let last_scanned =
         page.records.last().filter(|_| page.records.len() == span.limit).unwrap_or(end).number;
-    page.pass(span, last_scanned);
+    page.advance_past(span, last_scanned);
     Ok(page)
 }
 

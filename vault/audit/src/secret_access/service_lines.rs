@@ -26,7 +26,7 @@ const SEVERAL_VERSIONS: u64 = 0;
 /// The details of an open without its process and version.
 type Source = OpenDetails;
 
-pub(super) struct ServiceLines {
+pub(super) struct ServiceRateLimiter {
     repeats: TokenBucket,
     first_opens: TokenBucket,
     /// The versions whose first open has been written.
@@ -35,7 +35,7 @@ pub(super) struct ServiceLines {
     held: BTreeMap<Source, BTreeMap<u64, (Timestamp, u64)>>,
 }
 
-impl ServiceLines {
+impl ServiceRateLimiter {
     pub(super) fn new(now_secs: u64) -> Self {
         Self {
             repeats: TokenBucket::new(REPEATS, now_secs),
@@ -100,7 +100,7 @@ impl ServiceLines {
         records
     }
 
-    pub(super) fn holds_nothing(&self) -> bool {
+    pub(super) fn has_no_held_records(&self) -> bool {
         self.held.is_empty()
     }
 
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn old_versions_are_forgotten() {
-        let mut lines = ServiceLines::new(0);
+        let mut lines = ServiceRateLimiter::new(0);
         let source = open_details(0, "");
         assert!((1..1_000).all(|version| lines.remember(&source, version)));
         assert!(!lines.remember(&source, 900));

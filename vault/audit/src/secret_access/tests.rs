@@ -23,7 +23,7 @@ fn record(pid: u32) -> (Timestamp, OpenDetails, u64) {
     (Timestamp::from_nanos(5), open_details(pid, "/bin/\"x\"\n"), 7)
 }
 
-fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEntry> {
+fn read_all_pages(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEntry> {
     all_pages(is_backwards, |span| page(directory, filter, span).unwrap())
 }
 
@@ -46,11 +46,11 @@ fn paging_covers_all_files_in_both_directions() {
         });
     }
     let filter = Filter { objects: vec![object], ..Filter::default() };
-    assert_eq!((paged(dir.path(), &filter, false), written.len()), (written.clone(), 60));
+    assert_eq!((read_all_pages(dir.path(), &filter, false), written.len()), (written.clone(), 60));
     written.reverse();
-    assert_eq!(paged(dir.path(), &filter, true), written);
+    assert_eq!(read_all_pages(dir.path(), &filter, true), written);
     let unknown_caller = Filter { who: vec!["nobody".into()], ..filter };
-    assert_eq!(paged(dir.path(), &unknown_caller, false), []);
+    assert_eq!(read_all_pages(dir.path(), &unknown_caller, false), []);
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn order_and_numbering_survive_reopening() {
     let mut written = Vec::new();
     for round in 0..3 {
         let mut files = Files::open(dir.path()).unwrap();
-        assert_eq!(paged(dir.path(), &Filter::default(), false), written, "{round}");
+        assert_eq!(read_all_pages(dir.path(), &Filter::default(), false), written, "{round}");
         written.extend(files.write([record(1), record(round + 2)].into_iter()));
     }
     assert_eq!(written.iter().map(|entry| entry.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
@@ -135,7 +135,7 @@ fn sustained_opens_do_not_evict_other_records() {
             );
         }
         buffer.is_ending = secs == 9_999;
-        let records = buffer.take(secs);
+        let records = buffer.take_ready(secs);
         written_at = if records.is_empty() { written_at } else { secs };
         assert!(secs < written_at + 20, "counts are written promptly");
         lines += records.len();
@@ -150,20 +150,20 @@ fn first_open_of_secret_is_logged_promptly_despite_flood() {
     let mut buffer = OpenBuffer::default();
     for pid in 1..2_000 {
         buffer.count(Timestamp::default(), open_details(pid, "/bin/cat"), 1);
-        buffer.take(0);
+        buffer.take_ready(0);
     }
     let first_open = OpenDetails { object: "prize".to_owned(), ..open_details(1, "/bin/cat") };
     buffer.count(Timestamp::default(), first_open.clone(), 1);
-    assert_eq!(buffer.take(0), [(first_open, (Timestamp::default(), 1))]);
+    assert_eq!(buffer.take_ready(0), [(first_open, (Timestamp::default(), 1))]);
 }
 
 // Covers case 55 in docs/attacks.md.
 #[test]
 fn long_program_path_is_truncated() {
     let long = "/\u{1}\u{1f600}".repeat(1_000);
-    let short = shortened(&long);
+    let short = sanitize_program_path(&long);
     assert!(short.starts_with("/?\u{1f600}/?") && short.len() <= PROGRAM_BYTES_MAX, "{short}");
-    assert_eq!(shortened("/usr/bin/psql"), "/usr/bin/psql");
+    assert_eq!(sanitize_program_path("/usr/bin/psql"), "/usr/bin/psql");
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn record_delay_stays_bounded_under_frequent_rotation() {
                 1,
             );
         }
-        let records = buffer.take(secs);
+        let records = buffer.take_ready(secs);
         lines += records.len();
         written += records.iter().map(|(_, (_, times))| times).sum::<u64>();
         assert!(written / 2 + 90 > secs, "only {written} opens are written after {secs} s");
@@ -205,6 +205,9 @@ fn first_opens_are_logged_promptly_after_many_rotations() {
             );
         }
         buffer.count(timestamp, open_by(1), 1);
-        assert!(buffer.take(secs).contains(&(open_by(1), (timestamp, 1))), "version {version}");
+        assert!(
+            buffer.take_ready(secs).contains(&(open_by(1), (timestamp, 1))),
+            "version {version}"
+        );
     }
 }

@@ -26,7 +26,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             let catalog = client(&request).services(unfiltered_query).await?.into_inner();
             let services: BTreeMap<_, _> =
                 catalog.services.into_iter().map(|service| (service.name, service.tags)).collect();
-            Ok(response::indexed(catalog.index, response::json(&services)))
+            Ok(response::with_index_headers(catalog.index, response::json(&services)))
         }
         ["catalog", "nodes"] => {
             let catalog = client(&request).nodes(unfiltered_query).await?.into_inner();
@@ -54,7 +54,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             }
             let node = catalog.nodes.first().map(shapes::node);
             let body = node.map(|node| json!({"Node": node, "Services": services}));
-            Ok(response::indexed(catalog.index, response::json(&body)))
+            Ok(response::with_index_headers(catalog.index, response::json(&body)))
         }
         ["health", "service", name] => {
             let catalog = instances(&request, Some(Scope::Service(name.to_owned()))).await?;
@@ -114,5 +114,5 @@ fn list(index: u64, items: impl Iterator<Item = Value> + Clone) -> Response {
             serializer.collect_seq(self.0.clone())
         }
     }
-    response::indexed(index, response::json(&Array(items)))
+    response::with_index_headers(index, response::json(&Array(items)))
 }

@@ -67,7 +67,7 @@ pub fn respond(
 
     let mut buffer = Array::new();
     let mut builder = MessageBuilder::from_target(StaticCompressor::new(&mut buffer)).ok()?;
-    builder.set_push_limit(space(transport, edns.as_ref()));
+    builder.set_push_limit(max_response_len(transport, edns.as_ref()));
     let header = builder.header_mut();
     header.set_id(message.header().id());
     header.set_qr(true);
@@ -133,7 +133,7 @@ fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, Opt
 }
 
 /// Returns how many bytes the response may use, apart from its OPT record.
-fn space(transport: Transport, edns: Option<&OptRecord<&[u8]>>) -> usize {
+fn max_response_len(transport: Transport, edns: Option<&OptRecord<&[u8]>>) -> usize {
     let offered = edns.map_or(0, OptRecord::udp_payload_size);
     let total = match transport {
         Transport::Udp => offered.clamp(PLAIN_BYTES_MAX, EDNS_BYTES_MAX).into(),

@@ -65,7 +65,7 @@ async fn get(request: ApiRequest, key: String, is_prefix: bool) -> Result<Respon
         None if entries.is_empty() => not_found(),
         None => response::json(&entries.into_iter().map(Entry::from).collect::<Vec<_>>()),
     };
-    Ok(response::indexed(index, body))
+    Ok(response::with_index_headers(index, body))
 }
 
 async fn list(request: ApiRequest, prefix: String) -> Result<Response, Failure> {
@@ -78,7 +78,7 @@ async fn list(request: ApiRequest, prefix: String) -> Result<Response, Failure> 
     let v1::ConsulListResponse { keys, index } =
         ConsulKvClient::new(request.channel).list(call).await?.into_inner();
     let body = if keys.is_empty() && !is_root { not_found() } else { response::json(&keys) };
-    Ok(response::indexed(index, body))
+    Ok(response::with_index_headers(index, body))
 }
 
 fn not_found() -> Response {

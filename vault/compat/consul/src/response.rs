@@ -20,7 +20,7 @@ pub(crate) fn text(status: StatusCode, body: impl Into<Body>) -> Response {
 }
 
 /// Adds the headers of a read that can block. Clients would spin on an index of zero.
-pub(crate) fn indexed(index: u64, mut response: Response) -> Response {
+pub(crate) fn with_index_headers(index: u64, mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert("x-consul-index", index.max(1).into());
     headers.insert("x-consul-knownleader", HeaderValue::from_static("true"));

@@ -34,7 +34,7 @@ pub(crate) async fn read_all(body: hyper::body::Incoming) -> Result<Bytes, HttpE
 
 /// Returns an upper bound on the number of values in a JSON text. A parsed value can take about 30
 /// times as much memory as its text.
-fn values_in(text: &[u8]) -> usize {
+fn estimate_value_count(text: &[u8]) -> usize {
     let mut count = 1_usize;
     let mut in_string = false;
     let mut is_escaped = false;
@@ -51,7 +51,7 @@ fn values_in(text: &[u8]) -> usize {
 }
 
 /// Parses the body as a single JSON value. An empty body becomes `null`.
-pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError> {
+pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -61,19 +61,19 @@ pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError> {
         kind.trim().eq_ignore_ascii_case("application/json")
     };
     if let Some(kind) = kind.filter(|kind| !is_json(kind)) {
-        return Err(HttpError::bad(format!(
+        return Err(HttpError::bad_request(format!(
             "unsupported Content-Type header ({kind}): must be 'application/json'"
         )));
     }
-    if values_in(bytes) > VALUES_MAX {
-        return Err(HttpError::bad(format!("invalid JSON: more than {VALUES_MAX} values")));
+    if estimate_value_count(bytes) > VALUES_MAX {
+        return Err(HttpError::bad_request(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
     // Parser errors give a position but never quote the input, so they are safe to return.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {
-            HttpError::bad("unexpected content after JSON")
+            HttpError::bad_request("unexpected content after JSON")
         }
-        text => HttpError::bad(format!("invalid JSON: {text}")),
+        text => HttpError::bad_request(format!("invalid JSON: {text}")),
     })
 }
 
@@ -86,7 +86,7 @@ mod tests {
         for (text, expected) in
             [("", 1), (r#"{"a":1,"b":[2,3]}"#, 5), (r#"{"a":",,[{\",","b":"\\"}"#, 3)]
         {
-            assert_eq!(values_in(text.as_bytes()), expected, "{text}");
+            assert_eq!(estimate_value_count(text.as_bytes()), expected, "{text}");
         }
     }
 }

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// Returns the registry credentials from the request headers, or `None` if they are missing or
 /// anonymous.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpError> {
-    let invalid = || HttpError::bad("invalid X-Registry-Auth header");
+    let invalid = || HttpError::bad_request("invalid X-Registry-Auth header");
     let Some(header) = headers.get("X-Registry-Auth") else { return Ok(None) };
     // Go clients send Base64 both with and without padding.
     let text = header.to_str().map_err(|_| invalid())?.trim_end_matches('=');
@@ -36,7 +36,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpE
 
 /// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated
 /// and may collide, so later candidates get a numeric suffix.
-fn name_for(service: &str, attempt: usize) -> String {
+fn candidate_name(service: &str, attempt: usize) -> String {
     let suffix = if attempt == 0 {
         ".registry-auth".to_owned()
     } else {
@@ -52,7 +52,7 @@ async fn find_secret(
     backend: &Backend,
     service: &str,
 ) -> Result<(String, Option<v1::Secret>), HttpError> {
-    for name in (0..NAME_ATTEMPTS).map(|attempt| name_for(service, attempt)) {
+    for name in (0..NAME_ATTEMPTS).map(|attempt| candidate_name(service, attempt)) {
         let request = v1::InspectSecretRequest { reference: name.clone() };
         let response = rpc(calls::secrets(&backend.calls).inspect(request)).await;
         let secret = response.ok().and_then(|secret| secret.value);
@@ -63,7 +63,7 @@ async fn find_secret(
     }
     let text = format!(
         "secret {} already exists and does not belong to this service",
-        name_for(service, 0)
+        candidate_name(service, 0)
     );
     Err(HttpError::new(hyper::StatusCode::CONFLICT, text))
 }
@@ -107,7 +107,8 @@ pub(crate) async fn store(
         let response = rpc(calls::secrets(&backend.calls).create(request)).await?;
         response.ids.into_iter().next().unwrap_or_default()
     };
-    Grant::for_registry(&secret_id, &name).map_err(|error| HttpError::bad(error.to_string()))
+    Grant::for_registry(&secret_id, &name)
+        .map_err(|error| HttpError::bad_request(error.to_string()))
 }
 
 fn is_named(value: &v1::Secret, name: &str) -> bool {
@@ -138,10 +139,10 @@ mod tests {
 
     #[test]
     fn secret_name_truncates_long_service_names() {
-        assert_eq!(name_for("web", 0), "web.registry-auth");
+        assert_eq!(candidate_name("web", 0), "web.registry-auth");
         let long = "x".repeat(63);
-        assert_eq!(name_for(&long, 0), "x".repeat(50) + ".registry-auth");
-        assert_eq!(name_for(&long, 3), "x".repeat(48) + ".registry-auth-3");
+        assert_eq!(candidate_name(&long, 0), "x".repeat(50) + ".registry-auth");
+        assert_eq!(candidate_name(&long, 3), "x".repeat(48) + ".registry-auth-3");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use coffer_http::unix::{JSON, Local};
+use coffer_http::unix::{JSON, UnixClient};
 use http_body_util::BodyExt;
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
@@ -44,13 +44,13 @@ struct VersionCache {
 }
 
 impl Engine {
-    pub fn at(socket: PathBuf) -> Self {
+    pub fn new(socket: PathBuf) -> Self {
         Self { socket, version_cache: Mutex::default() }
     }
 
     /// Sends a GET request to the engine and parses the JSON response.
     pub(crate) async fn get_json(&self, path: &str) -> Result<Value, HttpError> {
-        let local = Local::at(self.socket.clone());
+        let local = UnixClient::at(self.socket.clone());
         let body = (JSON, String::new());
         let bytes = local.fetch(Method::GET, path, body, DEADLINE).await;
         serde_json::from_slice(&bytes.map_err(|error| engine_error(&error))?)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 use coffer_proto::v1;
 use futures_util::stream::{self, BoxStream};
 use http_body_util::{BodyExt, StreamBody};
@@ -15,7 +15,7 @@ use tokio_stream::StreamExt as _;
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{HttpResult, plain};
+use crate::response::{HttpResult, build_response};
 use crate::{Backend, time};
 
 /// The object types that the swarm emits events for. Each type is also the name of a filter.
@@ -44,7 +44,7 @@ pub(crate) async fn follow(
     } else {
         match (swarm_events(backend, query, filters).await, engine_events(backend, request).await) {
             (Ok(swarm), Ok(engine)) if query.text("until").is_empty() => {
-                until_one_ends(swarm, engine)
+                merge_until_either_ends(swarm, engine)
             }
             (Ok(swarm), Ok(engine)) => Box::pin(swarm.merge(engine)),
             (Ok(lines), Err(_)) | (Err(_), Ok(lines)) => lines,
@@ -52,19 +52,19 @@ pub(crate) async fn follow(
         }
     };
     let frames = lines.map(|lines| lines.map(|lines| Frame::data(Bytes::from(lines))));
-    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
+    Ok(build_response(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
 }
 
 /// Returns whether the filters can match an event with this scope and one of these types.
-fn can_match(filters: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
-    filters.admits("scope", |requested| requested == scope)
-        && filters.admits("type", |kind| kinds.contains(&kind))
-        && other_kinds.iter().all(|kind| filters.admits(kind, |_| false))
+fn can_match(filters: &KeyValueFilters, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
+    filters.matches("scope", |requested| requested == scope)
+        && filters.matches("type", |kind| kinds.contains(&kind))
+        && other_kinds.iter().all(|kind| filters.matches(kind, |_| false))
 }
 
 /// Merges two streams into one that ends as soon as either input ends. A client reconnects when its
 /// stream ends, but would not notice if only one source stopped.
-fn until_one_ends(first: Lines, second: Lines) -> Lines {
+fn merge_until_either_ends(first: Lines, second: Lines) -> Lines {
     let with_end = |lines: Lines| lines.map(Some).chain(stream::iter([None]));
     Box::pin(with_end(first).merge(with_end(second)).map_while(|lines| lines))
 }
@@ -79,7 +79,7 @@ async fn engine_events(backend: &Backend, request: Request<Incoming>) -> Result<
     let mut buffer = Vec::new();
     Ok(Box::pin(body.into_data_stream().map(move |chunk| {
         buffer.extend_from_slice(&chunk?);
-        let lines = take_local(&mut buffer);
+        let lines = drain_local_events(&mut buffer);
         if buffer.len() > LINE_BYTES_MAX {
             return Err("an event from the Docker Engine is too large".into());
         }
@@ -89,7 +89,7 @@ async fn engine_events(backend: &Backend, request: Request<Incoming>) -> Result<
 
 /// Drains all complete lines from the buffer. Skips the engine's swarm events, which belong to a
 /// different swarm.
-fn take_local(buffer: &mut Vec<u8>) -> Vec<u8> {
+fn drain_local_events(buffer: &mut Vec<u8>) -> Vec<u8> {
     let end = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |position| position + 1);
     let lines: Vec<u8> = buffer.drain(..end).collect();
     let is_local = |line: &&[u8]| {
@@ -101,7 +101,7 @@ fn take_local(buffer: &mut Vec<u8>) -> Vec<u8> {
 async fn swarm_events(
     backend: &Backend,
     query: &Query,
-    filters: Pairs,
+    filters: KeyValueFilters,
 ) -> Result<Lines, HttpError> {
     let since = time::parse(query.text("since"))?;
     let until = time::parse(query.text("until"))?;
@@ -111,22 +111,22 @@ async fn swarm_events(
     let events = rpc(calls::events(&backend.calls).watch(request)).await?;
     let is_match = move |event: &v1::Event| {
         let matches_object = |kind: &str| {
-            filters.admits(kind, |reference| {
+            filters.matches(kind, |reference| {
                 event.kind == kind && (reference == event.id || reference == event.name)
             })
         };
         KINDS.contains(&event.kind.as_str())
             && since.is_none_or(|since| event.at >= since)
             && until.is_none_or(|until| event.at <= until)
-            && filters.admits("type", |kind| kind == event.kind)
-            && filters.admits("event", |action| action == event.action)
-            && filters.admits("scope", |scope| scope == "swarm")
+            && filters.matches("type", |kind| kind == event.kind)
+            && filters.matches("event", |action| action == event.action)
+            && filters.matches("scope", |scope| scope == "swarm")
             && KINDS.iter().all(|kind| matches_object(kind))
-            && filters.admits_labels("label", &attributes(event))
-            && ENGINE_KINDS.iter().all(|kind| filters.admits(kind, |_| false))
+            && filters.matches_labels("label", &attributes(event))
+            && ENGINE_KINDS.iter().all(|kind| filters.matches(kind, |_| false))
     };
     let lines = events.filter_map(move |event| match event {
-        Ok(event) if is_match(&event) => Some(Ok(line(&event).into_bytes())),
+        Ok(event) if is_match(&event) => Some(Ok(format_event(&event).into_bytes())),
         Ok(_) => None,
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
@@ -138,7 +138,7 @@ fn attributes(event: &v1::Event) -> BTreeMap<String, String> {
     event.changes.clone().into_iter().chain([name]).collect()
 }
 
-fn line(event: &v1::Event) -> String {
+fn format_event(event: &v1::Event) -> String {
     let object = json!({
         "Type": event.kind,
         "Action": event.action,
@@ -165,7 +165,8 @@ mod tests {
             ("container", "web", (false, true)),
             ("scope", "local", (false, true)),
         ] {
-            let filters = Pairs::of(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
+            let filters =
+                KeyValueFilters::new(vec![(key.to_owned(), value.to_owned())], &[key]).unwrap();
             let swarm = can_match(&filters, "swarm", KINDS, ENGINE_KINDS);
             let engine = can_match(&filters, "local", ENGINE_KINDS, KINDS);
             assert_eq!((swarm, engine), expected, "{key}={value}");
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn only_complete_local_engine_events_are_forwarded() {
         let mut buffer = b"{\"scope\":\"local\"}\n{\"scope\":\"swarm\"}\n{\"sco".to_vec();
-        assert_eq!(take_local(&mut buffer), b"{\"scope\":\"local\"}\n");
+        assert_eq!(drain_local_events(&mut buffer), b"{\"scope\":\"local\"}\n");
         assert_eq!(buffer, b"{\"sco");
     }
 }

@@ -7,24 +7,24 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-/// A connection that notifies its `Flushes` after each successful flush.
-pub(crate) struct Watched<T> {
+/// A connection that notifies its `FlushWatcher` after each successful flush.
+pub(crate) struct WatchedConnection<T> {
     connection: T,
     waiters: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
 }
 
-/// A handle for waiting until a `Watched` connection is flushed.
+/// A handle for waiting until a `WatchedConnection` connection is flushed.
 #[derive(Clone)]
-pub(crate) struct Flushes(mpsc::UnboundedSender<oneshot::Sender<()>>);
+pub(crate) struct FlushWatcher(mpsc::UnboundedSender<oneshot::Sender<()>>);
 
 /// Wraps a connection so that callers can wait for its flushes. The queue of waiters stays short,
 /// because HTTP/1 handles one request at a time.
-pub(crate) fn watch<T>(connection: T) -> (Watched<T>, Flushes) {
+pub(crate) fn watch<T>(connection: T) -> (WatchedConnection<T>, FlushWatcher) {
     let (sender, waiters) = mpsc::unbounded_channel();
-    (Watched { connection, waiters }, Flushes(sender))
+    (WatchedConnection { connection, waiters }, FlushWatcher(sender))
 }
 
-impl Flushes {
+impl FlushWatcher {
     /// Returns a receiver that succeeds at the next flush, and fails if the connection ends first.
     pub(crate) fn next(&self) -> oneshot::Receiver<()> {
         let (waiter, flushed) = oneshot::channel();
@@ -33,7 +33,7 @@ impl Flushes {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for WatchedConnection<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -43,7 +43,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Watched<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Watched<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedConnection<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

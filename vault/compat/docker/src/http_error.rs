@@ -16,7 +16,7 @@ impl HttpError {
         Self { status, message: message.into() }
     }
 
-    pub(crate) fn bad(message: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
@@ -59,7 +59,7 @@ const NO_LEADER: &str = "The swarm does not have a leader.";
 impl From<RequestJsonError> for HttpError {
     fn from(error: RequestJsonError) -> Self {
         match error {
-            RequestJsonError::Bad(text) => Self::bad(text),
+            RequestJsonError::Bad(text) => Self::bad_request(text),
             RequestJsonError::Unsupported(feature) => Self::unsupported(&feature),
         }
     }

@@ -132,7 +132,7 @@ async fn swarm_info(backend: &Backend) -> Value {
         |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
     info["RemoteManagers"] = status.managers.iter().map(to_json).collect();
     // Both calls need a quorum. If there is none, still report what this node knows locally.
-    match (nodes::all(backend).await, swarm::cluster(backend).await) {
+    match (nodes::fetch_all(backend).await, swarm::cluster_json(backend).await) {
         (Ok(listing), Ok(cluster)) => {
             let managers = listing.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);
             let managers = managers.count();

@@ -52,7 +52,8 @@ const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// A function that wraps a future so that it runs to completion, even if it is dropped.
-pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type CancellationShield =
+    Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The handler for paths below `/v1/`, which belong to Vault's API and can share a connection.
 pub type VaultApi =
@@ -84,7 +85,7 @@ pub struct Backend {
     /// The caller's memory quota for list requests, which wait until enough is available.
     pub lists: Arc<Semaphore>,
     /// Runs a multi-call change to completion, even if the client disconnects.
-    pub protect: Protect,
+    pub protect: CancellationShield,
     pub vault: VaultApi,
 }
 

@@ -13,7 +13,7 @@ use tokio_stream::StreamExt as _;
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{self, HttpResult, plain};
+use crate::response::{self, HttpResult, build_response};
 use crate::{Backend, nodes, services, tasks, time};
 
 /// The first API version in which multiplexed streams have their own content type.
@@ -69,14 +69,14 @@ async fn follow(
     let streams: Vec<u8> =
         streams.filter(|(name, _)| query.flag(name)).map(|(_, number)| number).collect();
     if streams.is_empty() {
-        return Err(HttpError::bad("Bad parameters: you must choose at least one stream"));
+        return Err(HttpError::bad_request("Bad parameters: you must choose at least one stream"));
     }
     let tail = match query.text("tail") {
         "" | "all" => None,
         lines => Some(
             lines
                 .parse()
-                .map_err(|_| HttpError::bad("invalid tail: expected a number or 'all'"))?,
+                .map_err(|_| HttpError::bad_request("invalid tail: expected a number or 'all'"))?,
         ),
     };
     let request = v1::LogsRequest {
@@ -85,7 +85,7 @@ async fn follow(
         tail,
         since: time::parse(query.text("since"))?.unwrap_or(0),
     };
-    let nodes = nodes::all(backend).await?.nodes.into_iter();
+    let nodes = nodes::fetch_all(backend).await?.nodes.into_iter();
     let options = LogOptions {
         streams,
         timestamps: query.flag("timestamps"),
@@ -105,7 +105,7 @@ async fn follow(
     } else {
         "application/vnd.docker.raw-stream"
     };
-    Ok(plain(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync()))
+    Ok(build_response(StatusCode::OK, content_type, StreamBody::new(frames).boxed_unsync()))
 }
 
 impl LogOptions {
@@ -122,7 +122,7 @@ impl LogOptions {
         }
         let mut text = Vec::new();
         if self.timestamps {
-            text.extend_from_slice(time::fixed(line.at).as_bytes());
+            text.extend_from_slice(time::rfc3339_fixed_width(line.at).as_bytes());
             text.push(b' ');
         }
         if self.details {

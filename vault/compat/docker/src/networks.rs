@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use coffer_core::service::{Attachment, NETWORK_LABEL};
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 use coffer_proto::v1;
 use coffer_service_spec::request_json::JsonObject;
 use futures_util::TryStreamExt as _;
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{HttpResult, created, done, ok};
+use crate::response::{HttpResult, created, empty_response, ok};
 use crate::{Backend, body, services};
 
 const NO_OVERLAY: &str = "this cluster has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
@@ -55,8 +55,8 @@ pub(crate) async fn handle(
         ("POST", ["create"]) => {
             let (head, body) = request.into_parts();
             let bytes = body::read_all(body).await?;
-            let value = body::json(&head, &bytes)?;
-            let fields = JsonObject::of(&value)?;
+            let value = body::parse_json(&head, &bytes)?;
+            let fields = JsonObject::from_value(&value)?;
             let is_in_stack = fields.labels("Labels")?.contains_key(STACK);
             if is_in_stack
                 || fields.text("Driver")? == "overlay"
@@ -67,7 +67,9 @@ pub(crate) async fn handle(
             forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
         // There is nothing to delete, because a stack's network disappears along with its services.
-        ("DELETE", [id]) if id.starts_with(STACK_ID_PREFIX) => done(StatusCode::NO_CONTENT),
+        ("DELETE", [id]) if id.starts_with(STACK_ID_PREFIX) => {
+            empty_response(StatusCode::NO_CONTENT)
+        }
         // Clients look up every network that a service refers to, so report these predefined
         // networks, which exist on every node.
         ("GET", [name @ ("host" | "bridge" | "none")])
@@ -104,15 +106,15 @@ where
 /// Lists the swarm networks. If there is an engine, errors are ignored, so that the engine's own
 /// networks stay usable while the swarm is unavailable.
 async fn list_best_effort(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
-    match all(backend).await {
+    match fetch_all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
         result => result,
     }
 }
 
-async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
+async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     let mut networks: BTreeMap<String, Network> = BTreeMap::new();
-    let mut services = services::all(backend).await?;
+    let mut services = services::stream_all(backend).await?;
     while let Some(service) = services.try_next().await? {
         let stack = service.spec.labels.as_map().get(STACK);
         for Attachment { network: name, .. } in service.spec.task.networks() {
@@ -146,7 +148,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> 
 
 /// Returns the network's name, rejecting any options that a bridge cannot honor.
 fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
-    fields.only(&[
+    fields.reject_unknown_fields(&[
         "Name",
         "CheckDuplicate",
         "Driver",
@@ -162,14 +164,15 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
         return Err(HttpError::unsupported(&format!("network driver {driver}")));
     }
     // `encrypted` is safe to accept, because traffic never leaves the node.
-    fields.object("Options")?.only(&["encrypted"])?;
+    fields.object("Options")?.reject_unknown_fields(&["encrypted"])?;
     let ipam = fields.object("IPAM")?;
-    if ipam.only(&["Driver"]).is_err() || !["", "default"].contains(&ipam.text("Driver")?.as_str())
+    if ipam.reject_unknown_fields(&["Driver"]).is_err()
+        || !["", "default"].contains(&ipam.text("Driver")?.as_str())
     {
         return Err(HttpError::unsupported("IPAM (network subnets and addresses)"));
     }
     let attachment = Attachment::parse(fields.text("Name")?, Vec::new());
-    Ok(attachment.map_err(|error| HttpError::bad(error.to_string()))?.network)
+    Ok(attachment.map_err(|error| HttpError::bad_request(error.to_string()))?.network)
 }
 
 /// Creates a swarm network. A stack's network needs no placeholder config, because its services are
@@ -177,7 +180,7 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
 async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) -> HttpResult {
     let name = parse_name(fields)?;
     if !is_in_stack {
-        if all(backend).await?.contains_key(&name) {
+        if fetch_all(backend).await?.contains_key(&name) {
             let text = format!("network with name {name} already exists");
             return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
@@ -203,34 +206,36 @@ async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) ->
 
 async fn remove(backend: &Backend, name: &str, network: Network) -> HttpResult {
     if let Some(service) = network.used_by {
-        return Err(HttpError::bad(format!("network {name} is in use by service {service}")));
+        return Err(HttpError::bad_request(format!(
+            "network {name} is in use by service {service}"
+        )));
     }
     let request = v1::RemoveSecretRequest { reference: network.config.unwrap_or_default() };
     rpc(calls::configs(&backend.calls).remove(request)).await?;
-    done(StatusCode::NO_CONTENT)
+    empty_response(StatusCode::NO_CONTENT)
 }
 
 fn to_json(id: &str, name: &str, network: &Network) -> Value {
     json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Attachable": true, "Labels": network.labels })
 }
 
-fn matches_filters(filters: &Pairs, name: &str, network: &Network) -> bool {
+fn matches_filters(filters: &KeyValueFilters, name: &str, network: &Network) -> bool {
     let is_dangling = network.used_by.is_none();
-    filters.admits_labels("label", &network.labels)
-        && filters.admits("name", |part| name.contains(part))
-        && filters.admits("id", |start| name.starts_with(start))
+    filters.matches_labels("label", &network.labels)
+        && filters.matches("name", |part| name.contains(part))
+        && filters.matches("id", |start| name.starts_with(start))
         // Also match `overlay`, because scripts filter by the driver they created the network with.
-        && filters.admits("driver", |driver| ["bridge", "overlay"].contains(&driver))
-        && filters.admits("scope", |scope| scope == "swarm")
-        && filters.admits("type", |kind| kind == "custom")
-        && filters.admits("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
+        && filters.matches("driver", |driver| ["bridge", "overlay"].contains(&driver))
+        && filters.matches("scope", |scope| scope == "swarm")
+        && filters.matches("type", |kind| kind == "custom")
+        && filters.matches("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
 }
 
 async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     let is_for_stack = query.text("filters").contains(STACK);
     let networks =
-        if is_for_stack { all(backend).await? } else { list_best_effort(backend).await? };
+        if is_for_stack { fetch_all(backend).await? } else { list_best_effort(backend).await? };
     let prefix = if is_for_stack { STACK_ID_PREFIX } else { "" };
     let matching =
         networks.iter().filter(|(name, network)| matches_filters(&filters, name, network));

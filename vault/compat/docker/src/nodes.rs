@@ -11,23 +11,23 @@ use serde_json::Value;
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{HttpResult, done, ok};
+use crate::response::{HttpResult, empty_response, ok};
 use crate::{Backend, root_certificate};
 
 const FILTERS: &[&str] = &["id", "name", "label", "node.label", "role", "membership"];
 
-pub(crate) fn availability_from(text: &str) -> Result<v1::Availability, HttpError> {
+pub(crate) fn parse_availability(text: &str) -> Result<v1::Availability, HttpError> {
     let word = if text.is_empty() { "active" } else { &text.to_lowercase() };
     v1::Availability::from_word(word)
-        .ok_or_else(|| HttpError::bad(format!("invalid Availability: {text:?}")))
+        .ok_or_else(|| HttpError::bad_request(format!("invalid Availability: {text:?}")))
 }
 
-fn role_from(text: &str) -> Result<v1::NodeRole, HttpError> {
+fn parse_role(text: &str) -> Result<v1::NodeRole, HttpError> {
     v1::NodeRole::from_word(&text.to_lowercase())
-        .ok_or_else(|| HttpError::bad(format!("invalid Role: {text:?}")))
+        .ok_or_else(|| HttpError::bad_request(format!("invalid Role: {text:?}")))
 }
 
-pub(crate) async fn all(backend: &Backend) -> Result<v1::ListNodesResponse, HttpError> {
+pub(crate) async fn fetch_all(backend: &Backend) -> Result<v1::ListNodesResponse, HttpError> {
     rpc(calls::nodes(&backend.calls).list(v1::ListNodesRequest {})).await
 }
 
@@ -41,22 +41,22 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("role", &["manager", "worker"])?;
     query.require_one_of("membership", &["accepted", "pending"])?;
-    let trust = root_certificate::trust(backend).await?;
+    let trust = root_certificate::tls_info(backend).await?;
     let is_match = |node: &&v1::Node| {
-        filters.admits("id", |id| node.id.starts_with(id))
-            && filters.admits("name", |name| node.hostname.starts_with(name))
-            && filters.admits("role", |role| role == node.role().word())
-            && filters.admits("membership", |membership| membership == "accepted")
-            && filters.admits_labels("node.label", &node.labels)
-            && filters.admits_labels("label", &node.engine_labels)
+        filters.matches("id", |id| node.id.starts_with(id))
+            && filters.matches("name", |name| node.hostname.starts_with(name))
+            && filters.matches("role", |role| role == node.role().word())
+            && filters.matches("membership", |membership| membership == "accepted")
+            && filters.matches_labels("node.label", &node.labels)
+            && filters.matches_labels("label", &node.engine_labels)
     };
-    let nodes = all(backend).await?.nodes;
+    let nodes = fetch_all(backend).await?.nodes;
     ok(&nodes.iter().filter(is_match).map(|node| node_json(node, &trust)).collect())
 }
 
 pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
     let node = find(backend, reference).await?;
-    ok(&node_json(&node, &root_certificate::trust(backend).await?))
+    ok(&node_json(&node, &root_certificate::tls_info(backend).await?))
 }
 
 fn node_json(node: &v1::Node, trust: &Value) -> Value {
@@ -85,34 +85,34 @@ pub(crate) async fn update(
     body: &Value,
 ) -> HttpResult {
     let expected = query.version("node")?;
-    let fields = JsonObject::of(body)?;
+    let fields = JsonObject::from_value(body)?;
     if !fields.text("Name")?.is_empty() {
         return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
-    fields.only(&["Labels", "Role", "Availability"])?;
-    let role = role_from(&fields.text("Role")?)?;
+    fields.reject_unknown_fields(&["Labels", "Role", "Availability"])?;
+    let role = parse_role(&fields.text("Role")?)?;
     let labels = fields.labels("Labels")?;
-    let availability = availability_from(&fields.text("Availability")?)?;
+    let availability = parse_availability(&fields.text("Availability")?)?;
     let node = find(backend, reference).await?;
     let request = v1::UpdateNodeRequest {
         reference: node.id.clone(),
         role: Some(role.into()).filter(|role| *role != node.role),
         availability: Some(availability.into()).filter(|desired| *desired != node.availability),
-        label_rm: missing(&node.labels, &labels),
-        label_add: added(&node.labels, labels),
+        label_rm: removed_keys(&node.labels, &labels),
+        label_add: changed_entries(&node.labels, labels),
         expected: Some(expected),
     };
     // A role change waits for Raft, which may take longer than an ordinary call.
     let mut nodes = calls::nodes(&backend.calls);
     calls::long_rpc(async move { nodes.update(request).await }).await?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }
 
-fn missing(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Vec<String> {
+fn removed_keys(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Vec<String> {
     old.keys().filter(|key| !new.contains_key(*key)).cloned().collect()
 }
 
-fn added(
+fn changed_entries(
     old: &BTreeMap<String, String>,
     mut new: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
@@ -124,5 +124,5 @@ pub(crate) async fn remove(backend: &Backend, reference: &str, query: &Query) ->
     let reference = find(backend, reference).await?.id;
     let request = v1::RemoveNodeRequest { reference, force: query.flag("force") };
     rpc(calls::nodes(&backend.calls).remove(request)).await?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }

@@ -1,6 +1,6 @@
 //! Query-string parsing.
 
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 use coffer_pki::url::percent_decoded;
 use serde_json::Value;
 
@@ -16,7 +16,8 @@ pub(crate) struct Query(Vec<(String, String)>);
 impl Query {
     pub(crate) fn parse(text: &str) -> Result<Self, HttpError> {
         let decode = |text: &str| {
-            percent_decoded(&text.replace('+', " ")).ok_or_else(|| HttpError::bad("invalid query"))
+            percent_decoded(&text.replace('+', " "))
+                .ok_or_else(|| HttpError::bad_request("invalid query"))
         };
         let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -42,7 +43,7 @@ impl Query {
             // No object has version 0, and the underlying API would treat it as "any version".
             Ok(0) => Err(HttpError::out_of_sequence()),
             Ok(version) => Ok(version),
-            Err(_) => Err(HttpError::bad(format!("invalid {kind} version"))),
+            Err(_) => Err(HttpError::bad_request(format!("invalid {kind} version"))),
         }
     }
 
@@ -52,7 +53,7 @@ impl Query {
         if text.is_empty() {
             return Ok(Vec::new());
         }
-        let invalid = || HttpError::bad("invalid filter");
+        let invalid = || HttpError::bad_request("invalid filter");
         let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(invalid()) };
         let mut filters = Vec::new();
         for (name, values) in object {
@@ -71,7 +72,7 @@ impl Query {
             filters.extend(values.into_iter().map(|value| (name.clone(), value)));
         }
         if filters.len() > FILTERS_MAX {
-            return Err(HttpError::bad(format!("more than {FILTERS_MAX} filters")));
+            return Err(HttpError::bad_request(format!("more than {FILTERS_MAX} filters")));
         }
         Ok(filters)
     }
@@ -81,16 +82,18 @@ impl Query {
     pub(crate) fn require_one_of(&self, filter: &str, allowed: &[&str]) -> Result<(), HttpError> {
         let mut filters = self.filters()?.into_iter();
         match filters.find(|(name, value)| name == filter && !allowed.contains(&value.as_str())) {
-            Some((_, value)) => Err(HttpError::bad(format!("Invalid {filter} filter: '{value}'"))),
+            Some((_, value)) => {
+                Err(HttpError::bad_request(format!("Invalid {filter} filter: '{value}'")))
+            }
             None => Ok(()),
         }
     }
 
     /// Parses the filters for an endpoint whose results are filtered in this crate. Rejects filter
     /// names that are not in `allowed`.
-    pub(crate) fn parse_filters(&self, allowed: &[&str]) -> Result<Pairs, HttpError> {
-        let filters = Pairs::of(self.filters()?, allowed);
-        filters.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))
+    pub(crate) fn parse_filters(&self, allowed: &[&str]) -> Result<KeyValueFilters, HttpError> {
+        let filters = KeyValueFilters::new(self.filters()?, allowed);
+        filters.map_err(|name| HttpError::bad_request(format!("invalid filter '{name}'")))
     }
 }
 

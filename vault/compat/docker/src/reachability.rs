@@ -10,7 +10,7 @@ use coffer_proto::v1;
 /// Sets a warning as the error of each affected task. `networks` maps service IDs to their
 /// networks. `engines` lists the nodes that are stock Docker Engines, which have no service
 /// networks.
-pub(crate) fn warn(
+pub(crate) fn add_warnings(
     tasks: &mut [v1::Task],
     networks: &BTreeMap<String, Vec<String>>,
     engines: &BTreeSet<String>,
@@ -72,7 +72,7 @@ mod tests {
             state: v1::TaskState::Running.into(),
             ..v1::Task::default()
         });
-        warn(&mut tasks, &services, &["engine".to_owned()].into());
+        add_warnings(&mut tasks, &services, &["engine".to_owned()].into());
         let warnings = tasks.each_ref().map(|task| task.error.split(':').next().unwrap());
         assert_eq!(
             warnings,

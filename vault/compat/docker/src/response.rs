@@ -30,7 +30,7 @@ pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-pub(crate) fn too_many() -> HttpError {
+pub(crate) fn too_many_requests() -> HttpError {
     let text = "too many large requests in progress: wait for some of them to finish";
     HttpError::new(StatusCode::TOO_MANY_REQUESTS, text)
 }
@@ -43,7 +43,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(crate) fn charge_quota(backend: &Backend, response: Response<Body>) -> HttpResult {
     let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    let permit = Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
+    let permit =
+        Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many_requests())?;
     Ok(with_permit(response, permit))
 }
 
@@ -74,7 +75,7 @@ pub(crate) async fn with_list_quota<T>(
 ) -> Result<(T, OwnedSemaphorePermit), HttpError> {
     let permit =
         timeout(LIST_QUOTA_TIMEOUT, Arc::clone(&backend.lists).acquire_many_owned(LIST_KIB)).await;
-    let permit = permit.ok().and_then(Result::ok).ok_or_else(too_many)?;
+    let permit = permit.ok().and_then(Result::ok).ok_or_else(too_many_requests)?;
     Ok((work.await?, permit))
 }
 
@@ -124,7 +125,11 @@ impl hyper::body::Body for ChunkedBody {
 }
 
 /// Builds a response with the given status and content type.
-pub(crate) fn plain(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn build_response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: Body,
+) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -132,20 +137,20 @@ pub(crate) fn plain(status: StatusCode, content_type: &'static str, body: Body) 
 }
 
 /// Builds a JSON response. It ends with a newline, like the output of Go's JSON encoder.
-pub(crate) fn json_of(status: StatusCode, value: &Value) -> Response<Body> {
+pub(crate) fn json_response(status: StatusCode, value: &Value) -> Response<Body> {
     let mut text = value.to_string();
     text.push('\n');
-    plain(status, "application/json", full_body(text))
+    build_response(status, "application/json", full_body(text))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn ok(value: &Value) -> HttpResult {
-    Ok(json_of(StatusCode::OK, value))
+    Ok(json_response(StatusCode::OK, value))
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn created(value: &Value) -> HttpResult {
-    Ok(json_of(StatusCode::CREATED, value))
+    Ok(json_response(StatusCode::CREATED, value))
 }
 
 /// Streams a JSON array, which may be too large to hold in memory. Each part is the JSON text of
@@ -166,19 +171,19 @@ pub(crate) fn list(
         tokio_stream::once(Ok(Frame::data(Bytes::from_static(text.as_bytes()))))
     };
     let frames = literal("[").chain(elements).chain(literal("]\n"));
-    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
+    Ok(build_response(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
 }
 
 /// Returns a response with an empty body.
 #[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
-pub(crate) fn done(status: StatusCode) -> HttpResult {
+pub(crate) fn empty_response(status: StatusCode) -> HttpResult {
     let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = status;
     Ok(response)
 }
 
 pub(crate) fn error_response(error: &HttpError) -> Response<Body> {
-    json_of(error.status, &json!({ "message": error.message }))
+    json_response(error.status, &json!({ "message": error.message }))
 }
 
 /// Adds the server headers that every response carries. A response from the engine keeps its own

@@ -28,7 +28,7 @@ pub(crate) fn to_json(root: &v1::RootStatusResponse) -> Value {
 
 /// Returns the `TLSInfo` object to show for each node. It is empty during a root rotation, because
 /// nodes then differ in which roots they trust.
-pub(crate) async fn trust(backend: &Backend) -> Result<Value, HttpError> {
+pub(crate) async fn tls_info(backend: &Backend) -> Result<Value, HttpError> {
     let root = status(backend).await?;
     Ok(if root.rotation.is_some() { json!({}) } else { to_json(&root) })
 }

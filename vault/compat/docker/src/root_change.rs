@@ -33,19 +33,21 @@ impl RootChange {
         let key = ca_config.text("SigningCAKey")?;
         let is_supplied = !certificate.is_empty() || !key.is_empty();
         let signer = if is_supplied { &certificate } else { &root.certificate };
-        let external = external_cas(ca_config, signer)?;
+        let external_cas = external_cas(ca_config, signer)?;
         if !is_supplied && settings.force_rotate.is_none() {
-            let has_changed = external != root.external;
-            return Ok(has_changed.then_some(Self::SignBy(v1::SignByRequest { external })));
+            let has_changed = external_cas != root.external;
+            return Ok(
+                has_changed.then_some(Self::SignBy(v1::SignByRequest { external: external_cas }))
+            );
         }
         // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
         // the new root CA's key, because they do not apply to that CA.
-        let is_for_old_root = external == root.external && (!is_supplied || !key.is_empty());
+        let is_for_old_root = external_cas == root.external && (!is_supplied || !key.is_empty());
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
             key: key.into_bytes(),
             lifetime_secs: settings.cert_expiry_secs,
-            external: if is_for_old_root { Vec::new() } else { external },
+            external: if is_for_old_root { Vec::new() } else { external_cas },
             ..v1::RotateRootRequest::default()
         })))
     }
@@ -88,7 +90,7 @@ fn external_cas(ca_config: JsonObject<'_>, root: &str) -> Result<Vec<String>, Ht
         if !["", "cfssl"].contains(&ca.text("Protocol")?.as_str()) {
             return reject("ExternalCAs.Protocol", "the only supported protocol is cfssl");
         }
-        if ca.only(&["Protocol", "URL", "CACert"]).is_err() {
+        if ca.reject_unknown_fields(&["Protocol", "URL", "CACert"]).is_err() {
             return reject("ExternalCAs.Options", "set only protocol, url and cacert");
         }
         if !["", root.trim()].contains(&ca.text("CACert")?.trim()) {
@@ -108,8 +110,9 @@ mod tests {
 
     #[test]
     fn new_root_does_not_inherit_external_cas() {
-        let external = vec!["https://ca/".to_owned()];
-        let root = v1::RootStatusResponse { external, ..v1::RootStatusResponse::default() };
+        let external_cas = vec!["https://ca/".to_owned()];
+        let root =
+            v1::RootStatusResponse { external: external_cas, ..v1::RootStatusResponse::default() };
         let external_cas = json!([{ "Protocol": "cfssl", "URL": "https://ca/" }]);
         for (certificate, key, force_rotate, expected) in [
             ("", "", None, None),
@@ -119,7 +122,8 @@ mod tests {
         ] {
             let body = json!({ "ExternalCAs": external_cas, "SigningCACert": certificate, "SigningCAKey": key });
             let settings = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-            let change = RootChange::of(JsonObject::of(&body).unwrap(), &settings, &root).unwrap();
+            let change =
+                RootChange::of(JsonObject::from_value(&body).unwrap(), &settings, &root).unwrap();
             let external_count = change.map(|change| match change {
                 RootChange::Rotate(request) => request.external.len(),
                 RootChange::SignBy(_) => unreachable!("the external CAs are unchanged"),

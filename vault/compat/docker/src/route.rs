@@ -53,7 +53,7 @@ pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Bod
 }
 
 /// Splits a version prefix such as `v1.41` off a path. Defaults to the newest version.
-fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpError> {
+fn split_version_prefix<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpError> {
     let version = segments.first().and_then(|first| first.strip_prefix("v1.")?.parse().ok());
     let Some(version) = version else { return Ok((Versions::SUPPORTED.newest, segments)) };
     Versions::SUPPORTED.require(version)?;
@@ -63,9 +63,9 @@ fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpEr
 async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let uri = request.uri().clone();
     let segments: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
-    let (version, path) = versioned(&segments)?;
+    let (version, path) = split_version_prefix(&segments)?;
     let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
-    let names = names.ok_or_else(|| HttpError::bad("invalid path"))?;
+    let names = names.ok_or_else(|| HttpError::bad_request("invalid path"))?;
     let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
     let method = request.method().clone();
     let is_served_here = match names.as_slice() {
@@ -84,7 +84,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     // The reservation is held until the request has been handled.
     let permit = Arc::clone(&backend.quota).try_acquire_many_owned(length);
-    let permit = permit.map_err(|_| response::too_many())?;
+    let permit = permit.map_err(|_| response::too_many_requests())?;
     if let ["networks", rest @ ..] = names.as_slice() {
         return response::list_within_quota(
             backend,
@@ -106,7 +106,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     }
     let (head, body) = request.into_parts();
     let body = if method == "POST" {
-        body::json(&head, &body::read_all(body).await?)?
+        body::parse_json(&head, &body::read_all(body).await?)?
     } else {
         Value::Null
     };
@@ -203,7 +203,7 @@ mod tests {
     fn path_version_defaults_to_the_newest() {
         let split_version = |path: &str| {
             let segments: Vec<&str> = path.split('/').collect();
-            versioned(&segments).map(|(version, rest)| (version, rest.join("/")))
+            split_version_prefix(&segments).map(|(version, rest)| (version, rest.join("/")))
         };
         assert_eq!(split_version("v1.24/secrets"), Ok((24, "secrets".to_owned())));
         assert_eq!(split_version("secrets/v1.24"), Ok((51, "secrets/v1.24".to_owned())));

@@ -14,7 +14,7 @@ use crate::Backend;
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{self, HttpResult, created, done};
+use crate::response::{self, HttpResult, created, empty_response};
 
 /// The page size, large enough to list thousands of objects in a few calls.
 const PAGE: u32 = 1_000;
@@ -48,7 +48,7 @@ macro_rules! ask {
 
 /// Fetches a page of matching objects whose names sort after `after`. Returns their JSON and the
 /// next cursor, which is `None` on the last page.
-async fn page(
+async fn fetch_page(
     backend: &Backend,
     class: Class,
     filters: &[v1::Filter],
@@ -77,7 +77,7 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
     let filters = query.filters()?.into_iter();
     let filters: Vec<_> = filters.map(|(key, value)| v1::Filter { key, value }).collect();
     // Docker validates filters before calling a manager, so that error has no gRPC prefix.
-    let first = page(backend, class, &filters, String::new()).await;
+    let first = fetch_page(backend, class, &filters, String::new()).await;
     let (first, next) = first.map_err(|error| {
         if error.message.contains("invalid filter") { error.without_rpc_prefix() } else { error }
     })?;
@@ -87,7 +87,7 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Http
         let filters = filters.clone();
         async move {
             let Some(after) = next else { return Ok(None) };
-            page(&backend, class, &filters, after).await.map(Some)
+            fetch_page(&backend, class, &filters, after).await.map(Some)
         }
     });
     response::list(stream::once(future::ready(Ok(first))).chain(rest))
@@ -103,7 +103,7 @@ pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) ->
     let mut text = Vec::new();
     write(&mut text, class, &find(backend, class, reference).await?);
     text.push(b'\n');
-    Ok(response::plain(StatusCode::OK, "application/json", response::full_body(text)))
+    Ok(response::build_response(StatusCode::OK, "application/json", response::full_body(text)))
 }
 
 fn write(text: &mut Vec<u8>, class: Class, value: &v1::Secret) {
@@ -112,22 +112,22 @@ fn write(text: &mut Vec<u8>, class: Class, value: &v1::Secret) {
 }
 
 /// Parses the spec and value of a new object.
-fn spec(
+fn parse_spec(
     class: Class,
     fields: JsonObject<'_>,
     version: u32,
 ) -> Result<(v1::SecretSpec, Vec<u8>), HttpError> {
-    fields.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
+    fields.reject_unknown_fields(&["Name", "Labels", "Data", "Driver", "Templating"])?;
     let templating = fields.object("Templating")?;
     if fields.has("Templating") && version < TEMPLATES_SINCE {
-        return Err(HttpError::bad(format!(
+        return Err(HttpError::bad_request(format!(
             "{} templating is not supported on the specified API version: 1.{version}",
             class.name()
         )));
     }
     let driver = fields.object("Driver")?;
     for options in [templating, driver] {
-        options.only(&["Name"])?;
+        options.reject_unknown_fields(&["Name"])?;
     }
     let spec = v1::SecretSpec {
         name: fields.text("Name")?,
@@ -138,7 +138,7 @@ fn spec(
     };
     let data = STANDARD.decode(fields.text("Data")?);
     // Discard the decoder's error, which would quote a byte of the value.
-    Ok((spec, data.map_err(|_| HttpError::bad("invalid JSON: Data must be base64"))?))
+    Ok((spec, data.map_err(|_| HttpError::bad_request("invalid JSON: Data must be base64"))?))
 }
 
 pub(crate) async fn create(
@@ -147,7 +147,7 @@ pub(crate) async fn create(
     body: &Value,
     version: u32,
 ) -> HttpResult {
-    let (spec, value) = spec(class, JsonObject::of(body)?, version)?;
+    let (spec, value) = parse_spec(class, JsonObject::from_value(body)?, version)?;
     if spec.name.contains('/') {
         return Err(tonic::Status::invalid_argument(NameError::NotASecretName.to_string()).into());
     }
@@ -172,7 +172,7 @@ pub(crate) async fn update(
     body: &Value,
 ) -> HttpResult {
     let expected = query.version(class.name())?;
-    let (spec, same_value) = spec(class, JsonObject::of(body)?, u32::MAX)?;
+    let (spec, same_value) = parse_spec(class, JsonObject::from_value(body)?, u32::MAX)?;
     let existing = find(backend, class, reference).await?;
     require_same_drivers(&spec, &existing.spec.unwrap_or_default())?;
     let request = v1::UpdateSecretRequest {
@@ -184,7 +184,7 @@ pub(crate) async fn update(
         expiry: None,
     };
     ask!(backend, class, update, request)?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }
 
 /// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
@@ -197,7 +197,7 @@ fn require_same_drivers(
         ("Templating", &requested.template_driver, &existing.template_driver),
     ] {
         if !requested.is_empty() && requested != existing {
-            return Err(HttpError::bad(format!(
+            return Err(HttpError::bad_request(format!(
                 "only updates to Labels are allowed, not to {name}"
             )));
         }
@@ -208,7 +208,7 @@ fn require_same_drivers(
 pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> HttpResult {
     let reference = find(backend, class, reference).await?.id;
     ask!(backend, class, remove, v1::RemoveSecretRequest { reference })?;
-    done(StatusCode::NO_CONTENT)
+    empty_response(StatusCode::NO_CONTENT)
 }
 
 #[cfg(test)]
@@ -248,14 +248,16 @@ mod tests {
     #[test]
     fn invalid_base64_is_not_quoted_in_the_error() {
         let body = json!({ "Name": "x", "Data": "hunter2!" });
-        let error = spec(Class::Secret, JsonObject::of(&body).unwrap(), 51).unwrap_err();
+        let error =
+            parse_spec(Class::Secret, JsonObject::from_value(&body).unwrap(), 51).unwrap_err();
         assert!(!error.message.contains("hunter2"), "{}", error.message);
     }
 
     #[test]
     fn old_api_versions_reject_templates() {
         let body = json!({ "Name": "x", "Templating": { "Name": "golang" } });
-        let error = spec(Class::Secret, JsonObject::of(&body).unwrap(), 36).unwrap_err();
+        let error =
+            parse_spec(Class::Secret, JsonObject::from_value(&body).unwrap(), 36).unwrap_err();
         assert_eq!(
             error.message,
             "secret templating is not supported on the specified API version: 1.36"

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::calls::{self, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{self, HttpResult, created, done, ok};
+use crate::response::{self, HttpResult, created, empty_response, ok};
 use crate::{Backend, credentials};
 
 const PAGE: u32 = 1_000;
@@ -24,17 +24,17 @@ const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 
 /// Streams all services, holding one page in memory at a time. The first page is fetched eagerly,
 /// so that an error can still set the response status.
-pub(crate) async fn all(
+pub(crate) async fn stream_all(
     backend: &Backend,
 ) -> Result<BoxStream<'static, Result<Service, HttpError>>, HttpError> {
-    let first = page(backend, String::new()).await?;
+    let first = fetch_page(backend, String::new()).await?;
     let backend = backend.clone();
     let next = Some(first.next).filter(|next| !next.is_empty());
     let rest = stream::try_unfold(next, move |next| {
         let backend = backend.clone();
         async move {
             let Some(after) = next else { return Ok::<_, HttpError>(None) };
-            let page = page(&backend, after).await?;
+            let page = fetch_page(&backend, after).await?;
             let next = Some(page.next).filter(|next| !next.is_empty());
             Ok(Some((stream::iter(page.services).map(decode_service), next)))
         }
@@ -42,7 +42,10 @@ pub(crate) async fn all(
     Ok(stream::iter(first.services).map(decode_service).chain(rest.try_flatten()).boxed())
 }
 
-async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, HttpError> {
+async fn fetch_page(
+    backend: &Backend,
+    after: String,
+) -> Result<v1::ListServicesResponse, HttpError> {
     let request = v1::ListServicesRequest { limit: PAGE, after, ..Default::default() };
     rpc(calls::services(&backend.calls).list_services(request)).await
 }
@@ -50,7 +53,7 @@ async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesRespon
 /// Decodes a service message. The manager runs in this process, so the message never comes from a
 /// different version of Coffer.
 fn decode_service(service: v1::Service) -> Result<Service, HttpError> {
-    service.try_into().map_err(|error: MessageError| HttpError::bad(error.to_string()))
+    service.try_into().map_err(|error: MessageError| HttpError::bad_request(error.to_string()))
 }
 
 pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, HttpError> {
@@ -64,14 +67,14 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let is_match = move |service: &Service| {
         let spec = &service.spec;
-        filters.admits("id", |id| service.id.starts_with(id))
-            && filters.admits("name", |name| spec.name.as_str().starts_with(name))
-            && filters.admits("mode", |mode| mode == spec.mode.word())
-            && filters.admits("runtime", |runtime| runtime == "container")
-            && filters.admits_labels("label", spec.labels.as_map())
+        filters.matches("id", |id| service.id.starts_with(id))
+            && filters.matches("name", |name| spec.name.as_str().starts_with(name))
+            && filters.matches("mode", |mode| mode == spec.mode.word())
+            && filters.matches("runtime", |runtime| runtime == "container")
+            && filters.matches_labels("label", spec.labels.as_map())
     };
     let with_tasks = query.flag("status");
-    let services = all(backend).await?.try_filter(move |service| ready(is_match(service)));
+    let services = stream_all(backend).await?.try_filter(move |service| ready(is_match(service)));
     response::list(
         services
             .map_ok(move |service| docker::service(&service, with_tasks).to_string().into_bytes()),
@@ -93,15 +96,16 @@ pub(crate) async fn create(
     registry_auth: Option<Vec<u8>>,
 ) -> HttpResult {
     let mut named_body = body.clone();
-    let has_name = !JsonObject::of(body)?.text("Name")?.is_empty();
+    let has_name = !JsonObject::from_value(body)?.text("Name")?.is_empty();
     if !has_name {
         if registry_auth.is_some() {
             let message = "a service with registry credentials needs a name";
-            return Err(HttpError::bad(message));
+            return Err(HttpError::bad_request(message));
         }
         named_body["Name"] = random_service_name((backend.random)()).into();
     }
-    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(&named_body)?, None)?;
+    let ParsedSpec { mut spec, warnings } =
+        docker::read(JsonObject::from_value(&named_body)?, None)?;
     let name = spec.name.clone();
     let mut registry = None;
     if let Some(registry_auth) = registry_auth {
@@ -115,7 +119,7 @@ pub(crate) async fn create(
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
     }
-    let spec = Some(message::spec_to(&spec));
+    let spec = Some(message::encode_spec(&spec));
     let request = v1::CreateServiceRequest { spec, request_id: Vec::new() };
     let response = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
     if let (Err(_), Some(registry)) = (&response, registry) {
@@ -136,7 +140,9 @@ pub(crate) async fn update(
     let is_rollback = match query.text("rollback") {
         "" | "none" => false,
         "previous" => true,
-        other => return Err(HttpError::bad(format!("unrecognized rollback option {other}"))),
+        other => {
+            return Err(HttpError::bad_request(format!("unrecognized rollback option {other}")));
+        }
     };
     if !is_rollback && !["", "spec"].contains(&query.text("registryAuthFrom")) {
         return Err(HttpError::unsupported("a registryAuthFrom other than spec"));
@@ -148,7 +154,8 @@ pub(crate) async fn update(
         rpc(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));
     }
-    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(body)?, Some(&old_spec))?;
+    let ParsedSpec { mut spec, warnings } =
+        docker::read(JsonObject::from_value(body)?, Some(&old_spec))?;
     let name = spec.name.clone();
     let mut new_registry = None;
     // An update that is going to be rejected must not change the credentials.
@@ -160,7 +167,7 @@ pub(crate) async fn update(
         new_registry = Some(registry.clone()).filter(|_| old_spec.task.registry().is_none());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
-    let spec = Some(message::spec_to(&spec));
+    let spec = Some(message::encode_spec(&spec));
     let request = v1::UpdateServiceRequest { reference, spec, expected };
     let result = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
     if let (Err(_), Some(registry)) = (&result, new_registry) {
@@ -175,5 +182,5 @@ pub(crate) async fn remove(backend: &Backend, reference: &str) -> HttpResult {
     rpc(calls::services(&backend.calls)
         .remove(v1::RemoveServiceRequest { reference, force: false }))
     .await?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }

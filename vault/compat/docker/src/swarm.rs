@@ -11,7 +11,7 @@ use tonic::Code;
 use crate::calls::{self, long_rpc, rpc};
 use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::response::{HttpResult, done, ok};
+use crate::response::{HttpResult, empty_response, ok};
 use crate::root_change::RootChange;
 use crate::swarm_settings::{self, refuse};
 use crate::{Backend, nodes, root_certificate, time};
@@ -37,11 +37,11 @@ async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
 }
 
 pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
-    let fields = JsonObject::of(body)?;
+    let fields = JsonObject::from_value(body)?;
     if !fields.flag("ForceNewCluster")? {
         require_no_swarm(backend).await?;
     }
-    fields.only(&[
+    fields.reject_unknown_fields(&[
         "ListenAddr",
         "AdvertiseAddr",
         "ForceNewCluster",
@@ -54,14 +54,14 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         "DataPathPort",
     ])?;
     swarm_settings::refuse_overlay(fields)?;
-    if nodes::availability_from(&fields.text("Availability")?)? != v1::Availability::Active {
+    if nodes::parse_availability(&fields.text("Availability")?)? != v1::Availability::Active {
         let hint =
             "the first node always starts as active; change it afterward with 'docker node update'";
         return Err(refuse(Some("--availability"), "Availability", hint));
     }
     let spec = fields.object("Spec")?;
     let settings = swarm_settings::parse(spec)?;
-    if spec.object("CAConfig")?.only(&["NodeCertExpiry", "ForceRotate"]).is_err() {
+    if spec.object("CAConfig")?.reject_unknown_fields(&["NodeCertExpiry", "ForceRotate"]).is_err() {
         let hint = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
         return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", hint));
     }
@@ -73,7 +73,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         listen_addr: fields.text("ListenAddr")?,
         dry_run: false,
         volumes: false,
-        settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
+        settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
     let response = long_rpc(async move { swarm.init(request).await }).await?;
@@ -82,24 +82,30 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
 
 pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
     require_no_swarm(backend).await?;
-    let fields = JsonObject::of(body)?;
+    let fields = JsonObject::from_value(body)?;
     swarm_settings::refuse_overlay(fields)?;
-    fields.only(&["ListenAddr", "AdvertiseAddr", "RemoteAddrs", "JoinToken", "Availability"])?;
+    fields.reject_unknown_fields(&[
+        "ListenAddr",
+        "AdvertiseAddr",
+        "RemoteAddrs",
+        "JoinToken",
+        "Availability",
+    ])?;
     let remotes = fields.texts("RemoteAddrs")?;
-    let mut last_error = HttpError::bad("at least 1 RemoteAddr is required to join");
+    let mut last_error = HttpError::bad_request("at least 1 RemoteAddr is required to join");
     for remote in remotes {
         let has_port = remote.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let request = v1::JoinRequest {
             remote: if has_port { remote } else { format!("{remote}:{PORT}") },
             token: fields.text("JoinToken")?,
             advertise_addr: fields.text("AdvertiseAddr")?,
-            availability: nodes::availability_from(&fields.text("Availability")?)?.into(),
+            availability: nodes::parse_availability(&fields.text("Availability")?)?.into(),
             listen_addr: fields.text("ListenAddr")?,
             volumes: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
-            Ok(Ok(response)) if response.get_ref().done => return done(StatusCode::OK),
+            Ok(Ok(response)) if response.get_ref().done => return empty_response(StatusCode::OK),
             Ok(Ok(_)) | Err(_) => return Err(unavailable(STILL_JOINING)),
             // Trying the next address would undo the operator's leave.
             Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.into()),
@@ -124,7 +130,7 @@ pub(crate) async fn leave(backend: &Backend, query: &Query) -> HttpResult {
     let mut swarm = calls::swarm(&backend.calls);
     let result = long_rpc(async move { swarm.leave(request).await }).await;
     result.map_err(|error| unavailable(&error.without_rpc_prefix().message))?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }
 
 /// Marks a response as containing the pending unlock key with this version number.
@@ -162,7 +168,8 @@ pub(crate) async fn unlock_key(backend: &Backend) -> HttpResult {
 }
 
 pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
-    let request = v1::UnlockRequest { unlock_key: JsonObject::of(body)?.text("UnlockKey")? };
+    let request =
+        v1::UnlockRequest { unlock_key: JsonObject::from_value(body)?.text("UnlockKey")? };
     let mut swarm = calls::swarm(&backend.calls);
     let result = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
     result.map_err(HttpError::without_rpc_prefix).map_err(|error| {
@@ -172,7 +179,7 @@ pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
             _ => error,
         }
     })?;
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }
 
 async fn inspect_swarm(backend: &Backend) -> Result<v1::InspectSwarmResponse, HttpError> {
@@ -186,7 +193,7 @@ async fn has_autolock(backend: &Backend) -> bool {
 }
 
 /// Returns the cluster's JSON, without the join tokens.
-pub(crate) async fn cluster(backend: &Backend) -> Result<Value, HttpError> {
+pub(crate) async fn cluster_json(backend: &Backend) -> Result<Value, HttpError> {
     let swarm = inspect_swarm(backend).await?;
     let root = root_certificate::status(backend).await?;
     let mut spec = swarm_settings::to_json(&swarm.settings.unwrap_or_default());
@@ -211,7 +218,7 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, HttpError> {
 }
 
 pub(crate) async fn inspect(backend: &Backend) -> HttpResult {
-    let mut cluster = cluster(backend).await?;
+    let mut cluster = cluster_json(backend).await?;
     // If access is denied, return the reason in place of the token, so that clients print it.
     let tokens = match rpc(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
     {
@@ -237,9 +244,10 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     if swarm.version_index != expected {
         return Err(HttpError::out_of_sequence());
     }
-    let fields = JsonObject::of(body)?;
+    let fields = JsonObject::from_value(body)?;
     let requested = swarm_settings::parse(fields)?;
-    let mut settings = swarm_settings::changed(requested, &swarm.settings.unwrap_or_default());
+    let mut settings =
+        swarm_settings::changed_settings(requested, &swarm.settings.unwrap_or_default());
     let root_status = root_certificate::status(backend).await?;
     let root = RootChange::of(fields.object("CAConfig")?, &settings, &root_status)?;
     let force_rotate = settings.force_rotate.take();
@@ -247,7 +255,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // The rotation request already carries the new certificate lifetime.
         settings.cert_expiry_secs = None;
     }
-    let mut changes = changes(fields, has_autolock(backend).await, query)?;
+    let mut changes = parse_changes(fields, has_autolock(backend).await, query)?;
     changes
         .extend((settings != v1::SwarmSettings::default()).then(|| Change::Set(settings.into())));
     // Dry-run every change except the first, so that a rejection cannot leave the update half
@@ -269,7 +277,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     for change in &changes {
         change.apply(backend, false).await?;
     }
-    done(StatusCode::OK)
+    empty_response(StatusCode::OK)
 }
 
 /// A change to something other than the root CA. Changes are applied in this order.
@@ -308,7 +316,7 @@ impl Change {
     }
 }
 
-fn changes(
+fn parse_changes(
     fields: JsonObject<'_>,
     has_autolock: bool,
     query: &Query,
@@ -320,7 +328,7 @@ fn changes(
     let autolock = if encryption.has(LOCKS) { encryption.flag(LOCKS)? } else { has_autolock };
     let rotates_key = query.flag("rotateManagerUnlockKey");
     if rotates_key && !autolock {
-        return Err(HttpError::bad("cannot rotate because autolock is not turned on"));
+        return Err(HttpError::bad_request("cannot rotate because autolock is not turned on"));
     }
     let candidates = [
         (autolock != has_autolock, Change::Autolock(autolock)),
@@ -366,7 +374,8 @@ mod tests {
         ] {
             let requested = spec(requested.clone());
             let query = Query::parse(query).unwrap();
-            let actual = changes(JsonObject::of(&requested).unwrap(), *current == on, &query);
+            let actual =
+                parse_changes(JsonObject::from_value(&requested).unwrap(), *current == on, &query);
             assert_eq!(actual.ok(), expected, "{requested} {current}");
         }
     }

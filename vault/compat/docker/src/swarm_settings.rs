@@ -60,8 +60,8 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
     let orchestration = spec.object("Orchestration")?;
     let authority = spec.object("CAConfig")?;
     let history_field = "TaskHistoryRetentionLimit";
-    orchestration.only(&[history_field])?;
-    authority.only(&[
+    orchestration.reject_unknown_fields(&[history_field])?;
+    authority.reject_unknown_fields(&[
         "NodeCertExpiry",
         "ForceRotate",
         "ExternalCAs",
@@ -74,7 +74,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
     Ok(v1::SwarmSettings {
         task_history_limit: orchestration
             .has(history_field)
-            .then(|| orchestration.signed(history_field))
+            .then(|| orchestration.signed_number(history_field))
             .transpose()?,
         cert_expiry_secs: expiry_ns.map(|nanos| nanos / SECOND_NS),
         labels: labels.map(|labels| v1::Labels { labels }),
@@ -86,7 +86,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
 
 /// Returns only the settings that differ from the current ones, since clients send back the entire
 /// spec.
-pub(crate) fn changed(
+pub(crate) fn changed_settings(
     requested: v1::SwarmSettings,
     current: &v1::SwarmSettings,
 ) -> v1::SwarmSettings {
@@ -119,7 +119,7 @@ pub(crate) fn defaults() -> v1::SwarmSettings {
 }
 
 fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
-    spec.only(&[
+    spec.reject_unknown_fields(&[
         "Name",
         "Labels",
         "Orchestration",
@@ -130,7 +130,7 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
         "EncryptionConfig",
     ])?;
     if !["", "default"].contains(&spec.text("Name")?.as_str()) {
-        return Err(HttpError::bad("swarm spec must be named \"default\""));
+        return Err(HttpError::bad_request("swarm spec must be named \"default\""));
     }
     for &(section, field, default, flag) in FIXED {
         if !is_default(spec.object(section)?, field, default) {
@@ -138,10 +138,10 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
         }
     }
     let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
-    spec.object("Raft")?.only(&fixed)?;
-    spec.object("Dispatcher")?.only(&fixed)?;
-    spec.object("EncryptionConfig")?.only(&["AutoLockManagers"])?;
-    let defaults = spec.object("TaskDefaults")?.only(&[]);
+    spec.object("Raft")?.reject_unknown_fields(&fixed)?;
+    spec.object("Dispatcher")?.reject_unknown_fields(&fixed)?;
+    spec.object("EncryptionConfig")?.reject_unknown_fields(&["AutoLockManagers"])?;
+    let defaults = spec.object("TaskDefaults")?.reject_unknown_fields(&[]);
     defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))
 }
 
@@ -170,9 +170,10 @@ fn is_default(fields: JsonObject<'_>, field: &str, default: u64) -> bool {
 mod tests {
     use super::*;
 
-    fn change_of(spec: &Value) -> Result<v1::SwarmSettings, String> {
-        let requested = parse(JsonObject::of(spec).unwrap()).map_err(|error| error.message)?;
-        Ok(changed(requested, &defaults()))
+    fn parse_settings(spec: &Value) -> Result<v1::SwarmSettings, String> {
+        let requested =
+            parse(JsonObject::from_value(spec).unwrap()).map_err(|error| error.message)?;
+        Ok(changed_settings(requested, &defaults()))
     }
 
     #[test]
@@ -180,7 +181,7 @@ mod tests {
         let from_go_client = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
             "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
         for spec in [json!(null), from_go_client, to_json(&defaults())] {
-            assert_eq!(change_of(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
+            assert_eq!(parse_settings(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
         }
     }
 
@@ -194,12 +195,12 @@ mod tests {
             keep_deleted_secs: None,
             api: None,
         };
-        assert_eq!(change_of(&to_json(&settings)), Ok(settings));
+        assert_eq!(parse_settings(&to_json(&settings)), Ok(settings));
     }
 
     #[test]
     fn unsupported_settings_are_named_in_the_error() {
-        for (spec, name) in [
+        for (spec, expected_prefix) in [
             (json!({ "Raft": { "SnapshotInterval": 5 } }), "--snapshot-interval (Raft.Snap"),
             (json!({ "Raft": { "KeepOldSnapshots": 1 } }), "--max-snapshots"),
             (json!({ "Raft": { "ElectionTick": 3 } }), "Raft.ElectionTick is not"),
@@ -208,18 +209,18 @@ mod tests {
             (json!({ "Orchestration": { "Other": 1 } }), "Other"),
             (json!({ "Other": 1 }), "Other"),
         ] {
-            let error = change_of(&spec).unwrap_err();
-            assert!(error.starts_with(name), "{spec}: {error}");
+            let error = parse_settings(&spec).unwrap_err();
+            assert!(error.starts_with(expected_prefix), "{spec}: {error}");
         }
         let default_options = json!({ "DefaultAddrPool": [ADDRESS_POOL], "SubnetSize": 24 });
-        assert_eq!(refuse_overlay(JsonObject::of(&default_options).unwrap()), Ok(()));
+        assert_eq!(refuse_overlay(JsonObject::from_value(&default_options).unwrap()), Ok(()));
         for (init, name) in [
             (json!({ "DefaultAddrPool": ["2.0.0.0/16"] }), "--default-addr-pool ("),
             (json!({ "SubnetSize": 26 }), "--default-addr-pool-mask-length"),
             (json!({ "DataPathAddr": "eth0" }), "--data-path-addr"),
             (json!({ "DataPathPort": 4242 }), "--data-path-port"),
         ] {
-            let error = refuse_overlay(JsonObject::of(&init).unwrap()).unwrap_err().message;
+            let error = refuse_overlay(JsonObject::from_value(&init).unwrap()).unwrap_err().message;
             assert!(error.starts_with(name), "{init}: {error}");
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::service::ServiceSpec;
 use coffer_core::service::task::TaskState;
-use coffer_core::state::filter::Pairs;
+use coffer_core::state::filter::KeyValueFilters;
 use coffer_proto::v1;
 use coffer_service_spec::{Service, docker, message};
 use futures_util::{TryStreamExt as _, stream};
@@ -44,13 +44,13 @@ const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
 /// Returns all tasks, including unschedulable ones, and a summary of each service. `filters`
 /// supplies the label filters.
-async fn all(
+async fn fetch_all(
     backend: &Backend,
-    filters: &Pairs,
+    filters: &KeyValueFilters,
 ) -> Result<(Vec<v1::Task>, ServiceSummaries), HttpError> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = rpc(calls::services(&backend.calls).tasks(request)).await?.tasks;
-    let mut services = services::all(backend).await?;
+    let mut services = services::stream_all(backend).await?;
     let mut summaries = ServiceSummaries::new();
     let mut networks = BTreeMap::new();
     let mut bytes = 0_u64;
@@ -62,7 +62,7 @@ async fn all(
         networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
         bytes = bytes.saturating_add(spec.memory_bytes());
         let summary = ServiceSummary {
-            has_labels: filters.admits_labels("label", spec.labels.as_map()),
+            has_labels: filters.matches_labels("label", spec.labels.as_map()),
             has_tty: spec.task.has_tty(),
             iteration: job.map(|job| job.iteration),
             spec: (bytes <= TEMPLATE_BYTES_KEPT).then_some(spec),
@@ -70,9 +70,9 @@ async fn all(
         summaries.insert(id, summary);
     }
     if !networks.is_empty() {
-        let nodes = nodes::all(backend).await?.nodes.into_iter();
+        let nodes = nodes::fetch_all(backend).await?.nodes.into_iter();
         let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
-        reachability::warn(&mut tasks, &networks, &engines);
+        reachability::add_warnings(&mut tasks, &networks, &engines);
     }
     Ok((tasks, summaries))
 }
@@ -104,7 +104,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     };
     let is_done = |task: &&&v1::Task| {
         let state = TaskState::from_number(task.state);
-        !task.is_outdated && state.is_some_and(|state| spec.restart.condition.ends_with(state))
+        !task.is_outdated && state.is_some_and(|state| spec.restart.condition.is_final_state(state))
     };
     used_slots.extend(newest.values().filter(is_done).map(|task| task.slot));
     let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
@@ -159,7 +159,7 @@ impl TaskFormatter {
         Self { backend: backend.clone(), services, last: (String::new(), None) }
     }
 
-    async fn show(&mut self, task: &v1::Task) -> Value {
+    async fn format_task(&mut self, task: &v1::Task) -> Value {
         if self.last.0 != task.service_id {
             let template = match self.services.get(&task.service_id) {
                 Some(ServiceSummary { spec: Some(spec), .. }) => Some(docker::task(spec)),
@@ -190,7 +190,7 @@ impl TaskFormatter {
             "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
             "PortStatus": {},
         });
-        if let Some(Ok(container)) = task.container.clone().map(message::container_from) {
+        if let Some(Ok(container)) = task.container.clone().map(message::decode_container) {
             status["ContainerStatus"]["ContainerID"] = container.id.into();
             if !container.ports.is_empty() {
                 status["PortStatus"]["Ports"] =
@@ -229,8 +229,8 @@ impl TaskFormatter {
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
-    let (mut tasks, services) = all(backend, &filters).await?;
-    let v1::ListNodesResponse { self_id, nodes, .. } = nodes::all(backend).await?;
+    let (mut tasks, services) = fetch_all(backend, &filters).await?;
+    let v1::ListNodesResponse { self_id, nodes, .. } = nodes::fetch_all(backend).await?;
     // Labels are deleted with their service, so the tasks of a removed stack cannot be identified.
     // A client that is waiting for such a stack to stop is therefore sent every stopping task that
     // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
@@ -238,7 +238,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let is_stack_gone = query.text("filters").contains(STACK)
         && !services.values().any(|service| service.has_labels);
     let has_labels = |task: &v1::Task| {
-        let matches_unlabeled = || filters.admits_labels("label", &BTreeMap::new());
+        let matches_unlabeled = || filters.matches_labels("label", &BTreeMap::new());
         services.get(&task.service_id).map_or_else(matches_unlabeled, |service| service.has_labels)
     };
     let is_ending = |task: &v1::Task| {
@@ -257,19 +257,19 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
                 || node == task.node_hostname
                 || node == "self" && self_id == task.node_id
         };
-        filters.admits("id", |id| task.id.starts_with(id))
-            && filters.admits("name", |prefix| name.starts_with(prefix))
-            && filters.admits("service", |reference| {
+        filters.matches("id", |id| task.id.starts_with(id))
+            && filters.matches("name", |prefix| name.starts_with(prefix))
+            && filters.matches("service", |reference| {
                 reference == task.service_id || reference == task.service_name
             })
-            && filters.admits("node", is_node)
-            && filters.admits("desired-state", |requested| match requested {
+            && filters.matches("node", is_node)
+            && filters.matches("desired-state", |requested| match requested {
                 // Clients expect a finished task to have the desired state `shutdown`.
                 "accepted" | "running" => desired == "running",
                 requested => requested == desired,
             })
-            && filters.admits("runtime", |runtime| runtime == "container")
-            && filters.admits("_up-to-date", |flag| (flag == "true") != task.is_outdated)
+            && filters.matches("runtime", |runtime| runtime == "container")
+            && filters.matches("_up-to-date", |flag| (flag == "true") != task.is_outdated)
             && (has_labels(task) || is_stack_gone && is_ending(task))
     };
     tasks.retain(is_match);
@@ -277,7 +277,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     // Stream the tasks, because each includes its own copy of a potentially large template.
     let start = (tasks.into_iter(), TaskFormatter::new(backend, services));
     response::list(stream::unfold(start, async |(mut tasks, mut formatter)| {
-        let text = formatter.show(&tasks.next()?).await.to_string();
+        let text = formatter.format_task(&tasks.next()?).await.to_string();
         Some((Ok(text.into_bytes()), (tasks, formatter)))
     }))
 }
@@ -297,14 +297,14 @@ async fn find(
     backend: &Backend,
     reference: &str,
 ) -> Result<(v1::Task, ServiceSummaries), HttpError> {
-    let (tasks, services) = all(backend, &Query::default().parse_filters(FILTERS)?).await?;
+    let (tasks, services) = fetch_all(backend, &Query::default().parse_filters(FILTERS)?).await?;
     let mut matches = tasks.into_iter().filter(|task| task.id.starts_with(reference));
     let not_found =
         || HttpError::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
     let first = matches.next().filter(|_| !reference.is_empty()).ok_or_else(not_found)?;
     match matches.count() {
         0 => Ok((first, services)),
-        others => Err(HttpError::bad(format!(
+        others => Err(HttpError::bad_request(format!(
             "task {reference} is ambiguous ({} matches found)",
             others.saturating_add(1)
         ))),
@@ -313,7 +313,7 @@ async fn find(
 
 pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
     let (task, services) = find(backend, reference).await?;
-    ok(&TaskFormatter::new(backend, services).show(&task).await)
+    ok(&TaskFormatter::new(backend, services).format_task(&task).await)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(crate) fn rfc3339(nanos: i64) -> String {
 }
 
 /// Formats a time with all nine fractional digits, as used at the start of log lines.
-pub(crate) fn fixed(nanos: i64) -> String {
+pub(crate) fn rfc3339_fixed_width(nanos: i64) -> String {
     timestamp(nanos).to_string()
 }
 
@@ -31,7 +31,9 @@ pub(crate) fn parse(text: &str) -> Result<Option<i64>, HttpError> {
         Some((seconds, nanos)) => {
             Ok(Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanos)))
         }
-        None => Err(HttpError::bad(format!("invalid time '{text}': expected seconds since 1970"))),
+        None => Err(HttpError::bad_request(format!(
+            "invalid time '{text}': expected seconds since 1970"
+        ))),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn serve(mut request: ApiRequest, path: &str) -> Result<Respons
         ["auth", "token", "renew-self"] => renew(request).await,
         ["auth", "token", "revoke-self"] => revoke(request, None).await,
         ["auth", "token", "revoke"] => {
-            let token = request.body.or_default("token")?;
+            let token = request.body.take_or_default("token")?;
             revoke(request, Some(token)).await
         }
         ["auth", "token", "create"] => create(request).await,
@@ -70,7 +70,7 @@ async fn list_methods(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Read)?;
     // The list is fixed, but the call authorizes and audits the request.
     SessionsClient::new(request.channel).lookup(v1::OwnSessionRequest {}).await?;
-    Ok(envelope::mirrored(&responses::methods()))
+    Ok(envelope::mirrored_response(&responses::methods()))
 }
 
 /// Logs in at any mount. The parameters determine the method.
@@ -78,8 +78,8 @@ async fn log_in(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, .. } = request;
     let (identity, credential) = match (body.take("jwt")?, body.take("role_id")?) {
-        (Some(jwt), None) => (body.or_default("role")?, Credential::Jwt(jwt)),
-        (None, Some(role)) => (role, Credential::AccessToken(body.or_default("secret_id")?)),
+        (Some(jwt), None) => (body.take_or_default("role")?, Credential::Jwt(jwt)),
+        (None, Some(role)) => (role, Credential::AccessToken(body.take_or_default("secret_id")?)),
         _ => {
             let hint = "send either \"role\" and \"jwt\", or \"role_id\" and \"secret_id\"";
             return Err(Failure::unsupported(
@@ -112,18 +112,19 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
     body.refuse(&["no_parent", "id", "entity_alias", "role_name"], CREATE_HINT)?;
     body.refuse(&["no_default_policy", "bound_cidrs"], "a child token has its parent's rights")?;
     body.refuse(&["num_uses", "period"], "set \"ttl\" and \"explicit_max_ttl\" instead")?;
-    if !matches!(body.or_default::<String>("type")?.as_str(), "" | "service") {
+    if !matches!(body.take_or_default::<String>("type")?.as_str(), "" | "service") {
         return Err(Failure::unsupported("batch tokens", "leave out \"type\""));
     }
     // `lease` is the former name of `ttl`.
-    let (ttl, lease): (Duration, Duration) = (body.or_default("ttl")?, body.or_default("lease")?);
+    let (ttl, lease): (Duration, Duration) =
+        (body.take_or_default("ttl")?, body.take_or_default("lease")?);
     let ttl_secs = if ttl.is_zero() { lease } else { ttl }.as_secs();
     let child = v1::CreateSessionRequest {
         ttl_secs,
-        max_ttl_secs: body.or_default::<Duration>("explicit_max_ttl")?.as_secs(),
+        max_ttl_secs: body.take_or_default::<Duration>("explicit_max_ttl")?.as_secs(),
         is_renewable: body.take("renewable")?.unwrap_or(true),
-        policies: body.or_default("policies")?,
-        display_name: body.or_default("display_name")?,
+        policies: body.take_or_default("policies")?,
+        display_name: body.take_or_default("display_name")?,
     };
     let meta = body.take_json("meta").filter(|json| json.get() != "{}");
     let start = Instant::now();
@@ -138,7 +139,7 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
 async fn renew(request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let ApiRequest { channel, mut body, token, .. } = request;
-    let ttl_secs = body.or_default::<Duration>("increment")?.as_secs();
+    let ttl_secs = body.take_or_default::<Duration>("increment")?.as_secs();
     let renewal = v1::RenewSessionRequest { ttl_secs };
     let start = Instant::now();
     let session = SessionsClient::new(channel).renew(renewal).await?.into_inner();

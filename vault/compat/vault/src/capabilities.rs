@@ -22,8 +22,8 @@ type Verbs = &'static [(&'static str, &'static [&'static str])];
 
 pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
-    let mut paths: Vec<String> = request.body.or_default("paths")?;
-    paths.extend(request.body.or_default::<Vec<_>>("path")?);
+    let mut paths: Vec<String> = request.body.take_or_default("paths")?;
+    paths.extend(request.body.take_or_default::<Vec<_>>("path")?);
     if !(1..=PATHS_MAX).contains(&paths.len()) {
         return Err(Failure::invalid(format!("paths must be supplied: expected 1 to {PATHS_MAX}")));
     }
@@ -35,7 +35,7 @@ pub(crate) async fn serve(mut request: ApiRequest) -> Result<Response, Failure> 
         }
         by_path.insert(path, list);
     }
-    Ok(envelope::mirrored(&by_path))
+    Ok(envelope::mirrored_response(&by_path))
 }
 
 async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>, Status> {

@@ -68,7 +68,7 @@ impl<D: Serialize, A: Serialize> Envelope<D, A> {
 
 /// Responds with an envelope that repeats the fields of `data` at the top level, as parts of `sys/`
 /// do for older clients.
-pub(crate) fn mirrored(data: &impl Serialize) -> Response {
+pub(crate) fn mirrored_response(data: &impl Serialize) -> Response {
     let mut merged = serde_json::Map::new();
     // The envelope comes last, so that its fields win if a name is in both.
     for part in [serde_json::to_value(data), serde_json::to_value(Envelope::data(data))] {

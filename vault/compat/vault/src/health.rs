@@ -59,7 +59,7 @@ struct SealStatus {
 pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Response, Failure> {
     match (endpoint, request.operation) {
         (_, Operation::Read) | ("health", Operation::Head) => {}
-        ("init", Operation::Write) => return Err(unsupported::sys(endpoint)),
+        ("init", Operation::Write) => return Err(unsupported::sys_endpoint_error(endpoint)),
         _ => return Err(Failure::wrong_method()),
     }
     let reply = PublicClient::new(request.channel).health(v1::PublicHealthRequest {}).await;

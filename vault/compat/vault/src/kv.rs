@@ -87,7 +87,7 @@ async fn read(
     path: String,
     is_subkeys: bool,
 ) -> Result<Response, Failure> {
-    let version = clamp(request.query.or_default("version")?);
+    let version = clamp(request.query.take_or_default("version")?);
     let call = v1::KvGetRequest { path, version };
     let v1::KvValue { version, data, labels, refresh_secs } =
         KvClient::new(request.channel).get(call).await?.into_inner();
@@ -109,7 +109,8 @@ async fn write(request: ApiRequest, path: String) -> Result<Response, Failure> {
     let data = body.take_json("data").ok_or_else(|| Failure::invalid("no data provided"))?;
     let data = Box::<str>::from(data).into_string().into_bytes();
     // As in Vault, a `cas` of null means 0.
-    let cas = body.or_default::<Params>("options")?.take("cas")?.map(Option::unwrap_or_default);
+    let cas =
+        body.take_or_default::<Params>("options")?.take("cas")?.map(Option::unwrap_or_default);
     let merge = operation == Operation::Patch;
     let call = v1::KvPutRequest { path, data, cas, merge, ..Default::default() };
     let value = match KvClient::new(channel).put(call).await {
@@ -123,7 +124,7 @@ async fn write(request: ApiRequest, path: String) -> Result<Response, Failure> {
 async fn mark(mut request: ApiRequest, path: String, mark: KvMark) -> Result<Response, Failure> {
     let mut versions = Vec::new();
     if request.operation == Operation::Write {
-        versions.extend(request.body.or_default::<Vec<_>>("versions")?.into_iter().map(clamp));
+        versions.extend(request.body.take_or_default::<Vec<_>>("versions")?.into_iter().map(clamp));
         // An empty list would select the current version.
         if versions.is_empty() {
             return Err(Failure::invalid("No version number provided"));

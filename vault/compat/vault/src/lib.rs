@@ -42,12 +42,12 @@ pub type Channel = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible
 
 /// Serves a request for a path below `/v1/`.
 pub async fn respond(channel: Channel, request: Request) -> Response {
-    uncached(dispatch(channel, request).await.unwrap_or_else(Failure::into_response))
+    disable_caching(dispatch(channel, request).await.unwrap_or_else(Failure::into_response))
 }
 
 /// Returns the response for a request that the daemon rejected.
 pub fn error(status: &Status) -> Response {
-    uncached(Failure::from(status.clone()).into_response())
+    disable_caching(Failure::from(status.clone()).into_response())
 }
 
 /// Returns whether a path needs no token. The daemon must serve such a request anonymously.
@@ -101,15 +101,15 @@ async fn serve_sys(request: ApiRequest, path: &str) -> Result<Response, Failure>
         return mounts::preflight(request, target).await;
     }
     match route::split(path) {
-        ("mounts", "") => Ok(envelope::mirrored(&mounts::list(request).await?)),
+        ("mounts", "") => Ok(envelope::mirrored_response(&mounts::list(request).await?)),
         ("mounts", rest) => mounts::serve(request, rest).await,
         ("internal", "ui/mounts") => mounts::overview(request).await,
         ("capabilities-self", "") => capabilities::serve(request).await,
-        (endpoint, _) => Err(unsupported::sys(endpoint)),
+        (endpoint, _) => Err(unsupported::sys_endpoint_error(endpoint)),
     }
 }
 
-fn uncached(mut response: Response) -> Response {
+fn disable_caching(mut response: Response) -> Response {
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

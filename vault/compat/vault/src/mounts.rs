@@ -104,10 +104,12 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
     let ApiRequest { channel, operation, mut body, .. } = request;
     let (name, rest) = route::split(path);
     let call = match (rest, operation) {
-        ("", Operation::Read) => return Ok(envelope::mirrored(&existing(channel, name).await?)),
+        ("", Operation::Read) => {
+            return Ok(envelope::mirrored_response(&find_mount(channel, name).await?));
+        }
         ("tune", Operation::Read) => {
-            let Mount { config, description, options, .. } = existing(channel, name).await?;
-            return Ok(envelope::mirrored(&Tuning { config, description, options }));
+            let Mount { config, description, options, .. } = find_mount(channel, name).await?;
+            return Ok(envelope::mirrored_response(&Tuning { config, description, options }));
         }
         ("", Operation::Delete) => {
             MountsClient::new(channel).remove(v1::MountRequest { name: name.to_owned() }).await?;
@@ -116,7 +118,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
         ("", Operation::Write) => parse_change(name, &mut body, true)?,
         ("tune", Operation::Write) => {
             if let Some(refusal) =
-                unsupported::engine(existing(channel.clone(), name).await?.engine)
+                unsupported::engine_error(find_mount(channel.clone(), name).await?.engine)
             {
                 return Err(refusal);
             }
@@ -162,7 +164,7 @@ impl Mount {
 
 /// Looks up a mount. The CA has no record, but is reported under the usual names such as `pki_int`,
 /// because Terraform reissues a certificate whose mount it cannot find.
-async fn existing(channel: Channel, name: &str) -> Result<Mount, Failure> {
+async fn find_mount(channel: Channel, name: &str) -> Result<Mount, Failure> {
     let is_pki = name.split(['_', '-']).any(|word| word == "pki");
     let is_refusal = |code| matches!(code, Code::InvalidArgument | Code::PermissionDenied);
     match inspect(channel, name).await {
@@ -180,16 +182,16 @@ fn parse_change(
     body: &mut Params,
     create: bool,
 ) -> Result<v1::ConfigureMountRequest, Failure> {
-    let engine: String = if create { body.or_default("type")? } else { "kv-v2".to_owned() };
-    let mut options: Params = body.or_default("options")?;
-    require_kv_v2(&engine, &options.or_default::<String>("version")?)?;
+    let engine: String = if create { body.take_or_default("type")? } else { "kv-v2".to_owned() };
+    let mut options: Params = body.take_or_default("options")?;
+    require_kv_v2(&engine, &options.take_or_default::<String>("version")?)?;
     // Terraform would report drift forever if a setting were accepted but not stored.
     if options.warning().is_some() {
         return Err(Failure::unsupported("mount options other than \"version\"", "remove them"));
     }
     body.refuse(&["local", "seal_wrap", "external_entropy_access"], "leave it unset")?;
     let description = body.take("description")?;
-    let config = if create { &mut body.or_default("config")? } else { body };
+    let config = if create { &mut body.take_or_default("config")? } else { body };
     config.refuse(
         &[
             "listing_visibility",
@@ -226,7 +228,7 @@ fn require_kv_v2(engine: &str, version: &str) -> Result<(), Failure> {
         ("kv" | "kv-v1" | "kv-v2" | "generic", _) => {
             Err(Failure::unsupported("KV version 1", hint))
         }
-        _ => Err(unsupported::engine(engine)
+        _ => Err(unsupported::engine_error(engine)
             .unwrap_or_else(|| Failure::unsupported("this type of secrets engine", hint))),
     }
 }

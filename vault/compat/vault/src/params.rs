@@ -75,7 +75,7 @@ impl Params {
     }
 
     /// Like `take`, but returns the type's default if the parameter is absent.
-    pub(crate) fn or_default<T: Param + Default>(
+    pub(crate) fn take_or_default<T: Param + Default>(
         &mut self,
         name: &'static str,
     ) -> Result<T, Failure> {

@@ -71,7 +71,8 @@ pub(crate) async fn sign(mut request: ApiRequest, role: &str) -> Result<Response
 pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     let body = &mut request.body;
-    let (kind, bits): (String, u32) = (body.or_default("key_type")?, body.or_default("key_bits")?);
+    let (kind, bits): (String, u32) =
+        (body.take_or_default("key_type")?, body.take_or_default("key_bits")?);
     let (kind, label) = match (kind.as_str(), bits) {
         ("" | "ec", 0 | 256) => (KeyType::P256, "ec"),
         ("" | "ec", 384) => (KeyType::P384, "ec"),
@@ -98,9 +99,9 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
     body.take::<bool>("exclude_cn_from_sans")?;
     // Keys are always PKCS #8.
     body.take::<String>("private_key_format")?;
-    let format = Format::parse(&body.or_default::<String>("format")?)?;
-    let omits_root: bool = body.or_default("remove_roots_from_chain")?;
-    let ttl_secs = body.or_default::<Duration>("ttl")?.as_secs();
+    let format = Format::parse(&body.take_or_default::<String>("format")?)?;
+    let omits_root: bool = body.take_or_default("remove_roots_from_chain")?;
+    let ttl_secs = body.take_or_default::<Duration>("ttl")?.as_secs();
     let call = v1::SignCertRequest {
         profile: role.to_owned(),
         csr: order.csr.into_bytes(),
@@ -117,7 +118,8 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         Format::Bundle => [key.unwrap_or_default(), signed.chain.trim_end()].concat(),
         Format::Pem | Format::Der => format.encode(first_block(&signed.chain)),
     });
-    let mut ca_chain: Vec<_> = blocks(&signed.issuer_path).map(|ca| format.encode(ca)).collect();
+    let mut ca_chain: Vec<_> =
+        split_pem_chain(&signed.issuer_path).map(|ca| format.encode(ca)).collect();
     if omits_root {
         ca_chain.pop();
     }
@@ -132,7 +134,7 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key_type: order.key.as_ref().map(|(_, label)| *label),
     };
     let has_no_subject = key.is_some()
-        && Summary::of_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
+        && Summary::from_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
     let subject_warning = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));
     let envelope = Envelope::data(issued)
         .with_warning(order.warning)
@@ -164,7 +166,7 @@ fn parse_names(body: &mut Params) -> Result<Vec<String>, Failure> {
     body.refuse(&["uri_sans", "other_sans", "user_ids", "serial_number"], hint)?;
     let mut names = Vec::new();
     for field in ["common_name", "alt_names", "ip_sans"] {
-        names.extend(body.or_default::<Vec<String>>(field)?);
+        names.extend(body.take_or_default::<Vec<String>>(field)?);
     }
     Ok(names)
 }
@@ -195,12 +197,12 @@ fn ttl_warning(requested_secs: u64, cert: &v1::Cert) -> Option<String> {
 }
 
 /// Splits a PEM chain into its certificates, without trailing newlines.
-fn blocks(chain: &str) -> impl Iterator<Item = &str> {
+fn split_pem_chain(chain: &str) -> impl Iterator<Item = &str> {
     chain.trim_end().split_inclusive("-----END CERTIFICATE-----").map(str::trim)
 }
 
 fn first_block(chain: &str) -> &str {
-    blocks(chain).next().unwrap_or_default()
+    split_pem_chain(chain).next().unwrap_or_default()
 }
 
 fn with_colons(hex: &str) -> String {

@@ -48,7 +48,7 @@ impl ApiRequest {
         query.refuse(&["scan"], "list one folder at a time")?;
         query.refuse(&["help"], "see docs/reference/vault-api.md")?;
         let operation = match head.method.as_str() {
-            "GET" if query.or_default("list")? => Operation::List,
+            "GET" if query.take_or_default("list")? => Operation::List,
             "GET" => Operation::Read,
             "HEAD" => Operation::Head,
             "LIST" => Operation::List,

@@ -59,7 +59,7 @@ impl<'a> Route<'a> {
             (_, "config") if key.is_empty() => Self::Kv { mount, endpoint, key },
             // These mounts are never a CA, so `secret/ca` is a KV version 1 path.
             ("secret" | "coffer" | "transit", _) => Self::Unknown { mount, rest },
-            _ => Self::of_pki(rest).unwrap_or(Self::Unknown { mount, rest }),
+            _ => Self::parse_pki(rest).unwrap_or(Self::Unknown { mount, rest }),
         }
     }
 
@@ -67,7 +67,7 @@ impl<'a> Route<'a> {
         matches!(self, Self::Login | Self::Status(_) | Self::Authority(_))
     }
 
-    fn of_pki(rest: &'a str) -> Option<Self> {
+    fn parse_pki(rest: &'a str) -> Option<Self> {
         match *rest.split('/').collect::<Vec<_>>() {
             ["ca" | "ca_chain" | "crl"] | ["ca" | "crl", "pem"] | ["cert", _] => {
                 Some(Self::Authority(rest))

@@ -10,7 +10,7 @@ use crate::request::{ApiRequest, Operation};
 use crate::{mounts, route};
 
 /// Refuses `sys/ENDPOINT`.
-pub(crate) fn sys(endpoint: &str) -> Failure {
+pub(crate) fn sys_endpoint_error(endpoint: &str) -> Failure {
     let hint = match endpoint {
         "wrapping" => return Failure::unsupported("response wrapping", "read the secret directly"),
         "leases" | "renew" | "revoke" | "revoke-prefix" | "revoke-force" => {
@@ -31,7 +31,7 @@ pub(crate) fn sys(endpoint: &str) -> Failure {
 }
 
 /// Returns the refusal for a secrets engine, if the name is that of a well-known one.
-pub(crate) fn engine(name: &str) -> Option<Failure> {
+pub(crate) fn engine_error(name: &str) -> Option<Failure> {
     let hint = match name {
         "pki" => {
             let hint = "the CA is served under any mount name; see 'coffer cert ca' and 'coffer cert profile'";
@@ -60,7 +60,7 @@ pub(crate) async fn serve(
         return Ok(kv_v1(request.operation));
     }
     // Mounts are usually named after their engine, as in `pki_int` or `aws-prod`.
-    if let Some(refusal) = mount.split(['_', '-']).next().and_then(engine) {
+    if let Some(refusal) = mount.split(['_', '-']).next().and_then(engine_error) {
         return Err(refusal);
     }
     lookup?;

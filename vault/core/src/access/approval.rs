@@ -77,7 +77,7 @@ impl Policy {
     ) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
         let binding = requested.binding(now);
-        if !self.outlasts(&binding) {
+        if !self.has_binding_at_least_as_long(&binding) {
             next.grant(&binding, now)?;
         }
         Ok(next)
@@ -101,7 +101,7 @@ impl Policy {
     /// Checks that this caller is the right person to open or close a request. For example, callers
     /// cannot approve their own requests. These checks do not depend on rights, so they also apply
     /// to root.
-    pub(crate) fn require_author(
+    pub(crate) fn require_permitted_caller(
         &self,
         change: &RequestChange,
         rights: &Rights,
@@ -124,7 +124,7 @@ impl Policy {
         };
         let mut visible = self.requests_for(rights, None, now);
         let requested =
-            &visible.find(|request| request.id == *id).ok_or_else(|| no_request(*id))?.grant;
+            &visible.find(|request| request.id == *id).ok_or_else(|| request_not_found(*id))?.grant;
         let subject = &requested.subject;
         let is_requester = caller == Some(&requested.subject);
         match decision.verdict {
@@ -177,7 +177,7 @@ impl Policy {
                 "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters are escaped and count as several"
             ));
         }
-        if self.outlasts(&requested.binding(now)) {
+        if self.has_binding_at_least_as_long(&requested.binding(now)) {
             return invalid(format!(
                 "{subject} already has the {role} role over '{names}' for at least that long"
             ));
@@ -194,7 +194,7 @@ impl Policy {
         let request_count =
             self.requests().filter(|request| request.requester == requester).count();
         if request_count >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
-            return Err(RefusalKind::Full.because(format!(
+            return Err(RefusalKind::Full.with_message(format!(
                 "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
             )));
         }
@@ -213,14 +213,17 @@ impl Policy {
         decision: &Decision,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let request = self.requests.get(&id).cloned().ok_or_else(|| no_request(id))?;
-        let requester = self.requester(&request, now).ok_or_else(|| no_request(id))?;
+        let request = self.requests.get(&id).cloned().ok_or_else(|| request_not_found(id))?;
+        let requester = self.requester(&request, now).ok_or_else(|| request_not_found(id))?;
         if let Some(earlier) = &request.decision {
             return invalid(format!("request {id} was already {}", earlier.verdict.as_str()));
         }
         if decision.verdict == Verdict::Approved {
             if !requester.is_active(now) {
-                return Err(AccessRefusal { kind: RefusalKind::Invalid, ..requester.inactive() });
+                return Err(AccessRefusal {
+                    kind: RefusalKind::Invalid,
+                    ..requester.inactive_error()
+                });
             }
             if self.could_grant(requester, &request.grant, now) {
                 return invalid(format!(
@@ -256,9 +259,11 @@ impl Policy {
         (identity.id == request.requester && now < request.until).then_some(identity)
     }
 
-    fn outlasts(&self, binding: &Binding) -> bool {
+    fn has_binding_at_least_as_long(&self, binding: &Binding) -> bool {
         let bindings = self.bindings_of(binding.subject.as_str());
-        bindings.iter().any(|existing| existing.is(binding) && existing.until >= binding.until)
+        bindings
+            .iter()
+            .any(|existing| existing.eq_ignoring_expiry(binding) && existing.until >= binding.until)
     }
 
     /// Returns the audit details for a change to a request: the full requested grant, and the
@@ -275,16 +280,16 @@ impl Policy {
     }
 }
 
-fn no_request(id: ObjectId) -> AccessRefusal {
-    RefusalKind::NotFound.because(format!(
+fn request_not_found(id: ObjectId) -> AccessRefusal {
+    RefusalKind::NotFound.with_message(format!(
         "request {id} not found, or not visible to you. Requests expire after an hour. See: coffer access requests"
     ))
 }
 
 fn denied(text: &str) -> Result<(), AccessRefusal> {
-    Err(RefusalKind::Denied.because(text))
+    Err(RefusalKind::Denied.with_message(text))
 }
 
 fn invalid(text: String) -> Result<(), AccessRefusal> {
-    Err(RefusalKind::Invalid.because(text))
+    Err(RefusalKind::Invalid.with_message(text))
 }

@@ -33,7 +33,7 @@ impl Policy {
         if index == self.index {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.because(format!(
+        Err(RefusalKind::Invalid.with_message(format!(
             "access has changed since the plan was made (index {index}, now {}), so nothing was applied. Run 'coffer access plan' again",
             self.index
         )))
@@ -63,7 +63,7 @@ impl Policy {
         if step.is_allowed_in_file() {
             self.required_rights(step, now)
         } else {
-            vec![RequiredRight::of_all(Verb::Write, Kind::Access)]
+            vec![RequiredRight::on_all(Verb::Write, Kind::Access)]
         }
     }
 
@@ -84,7 +84,9 @@ impl Policy {
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         if !step.is_allowed_in_file() {
-            return Err(RefusalKind::Invalid.because("this change is not allowed in a policy file"));
+            return Err(
+                RefusalKind::Invalid.with_message("this change is not allowed in a policy file")
+            );
         }
         let is_new = |policy: &Self, name: &SubjectName| {
             !policy.has_subject(name) && name.issuer().is_none()
@@ -101,7 +103,7 @@ impl Policy {
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
         }
-        *self = self.after(step, now)?;
+        *self = self.with_change(step, now)?;
         Ok(())
     }
 }

@@ -61,7 +61,7 @@ pub fn bearer_key(token: &str) -> Option<KeyDigest> {
 
 impl Lease {
     /// Returns the lease of a program's login.
-    pub(super) fn of_login(max_ttl_ns: u64, now: Timestamp) -> Self {
+    pub(super) fn for_login(max_ttl_ns: u64, now: Timestamp) -> Self {
         let terms = LeaseTerms { ttl_ns: PROGRAM_SESSION_NS, max_ttl_ns, is_renewable: true };
         Self { parent: None, issued_at: now, renewed_at: now, terms }
     }
@@ -85,7 +85,7 @@ impl Session {
     }
 
     /// Returns the session with an earlier expiry. Its lease moves too, since that limits renewals.
-    pub(super) fn moved_back_to(&self, until: Timestamp) -> Self {
+    pub(super) fn with_earlier_expiry(&self, until: Timestamp) -> Self {
         let moved_ns = self.until.since(until);
         let lease = self.lease.map(|lease| Lease {
             issued_at: lease.issued_at.minus(moved_ns),
@@ -132,7 +132,7 @@ impl Rights {
         {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.because(
+        Err(RefusalKind::Invalid.with_message(
             "a child token has exactly its parent's rights, so 'policies' cannot change them. For a token with other rights, run: coffer access token create NAME --role ROLE --names NAMES",
         ))
     }
@@ -195,9 +195,9 @@ impl Policy {
         // This also works while the identity is suspended, since resuming it would revive the
         // token.
         let already_revoked =
-            || RefusalKind::Unauthenticated.because("this token was already revoked");
+            || RefusalKind::Unauthenticated.with_message("this token was already revoked");
         let identity = self.owner(&Credential::Token(digest)).ok_or_else(already_revoked)?;
-        let unchanged = IdentityChange::of(identity.name.clone(), identity.id);
+        let unchanged = IdentityChange::new(identity.name.clone(), identity.id);
         self.change_identity(&IdentityChange { remove_token: Some(digest), ..unchanged }, now)
     }
 
@@ -218,12 +218,12 @@ impl Policy {
         self.programs.insert(identity.name.clone(), child);
         match (self.authenticate(&parent), self.authenticate(&key)) {
             (_, Some(_)) => Ok(()),
-            (Some(_), None) => Err(RefusalKind::Invalid.because(format!(
+            (Some(_), None) => Err(RefusalKind::Invalid.with_message(format!(
                 "child tokens can be nested at most {ANCESTORS_MAX} deep: create this one from an earlier token"
             ))),
             // Making room would evict an ancestor.
             (None, None) => Err(RefusalKind::Full
-                .because(format!("{} has too many sessions: revoke some first", identity.name))),
+                .with_message(format!("{} has too many sessions: revoke some first", identity.name))),
         }
     }
 
@@ -231,7 +231,7 @@ impl Policy {
         let (identity, Session { origin, lease, .. }) = self.valid_session(&key, now)?;
         let renewable = lease.filter(|lease| lease.terms.is_renewable);
         let until = renewable
-            .ok_or_else(|| RefusalKind::Invalid.because("lease is not renewable"))?
+            .ok_or_else(|| RefusalKind::Invalid.with_message("lease is not renewable"))?
             .expiry(ttl_ns, now);
         let lease = lease.map(|lease| Lease { renewed_at: now, ..lease });
         let renewed = Session { lease, ..Session::new(key, origin, until) };
@@ -249,7 +249,7 @@ impl Policy {
                 Ok((Arc::clone(identity), session))
             }
             _ => Err(RefusalKind::Unauthenticated
-                .because("this token has expired or was revoked: log in again")),
+                .with_message("this token has expired or was revoked: log in again")),
         }
     }
 }

@@ -106,7 +106,7 @@ macro_rules! calls {
             }
 
             /// Returns the call's access rule.
-            pub fn who(self) -> CallRule {
+            pub fn rule(self) -> CallRule {
                 match self { $(Self::$name => $who,)* }
             }
         }
@@ -337,9 +337,9 @@ impl Caller {
 
 /// Returns whether this kind of caller may make the call. For users, a separate check also verifies
 /// their rights.
-pub fn may(caller: Caller, call: Call) -> bool {
+pub fn may_call(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
-    match call.who() {
+    match call.rule() {
         CallRule::Root(_) => caller.owns_daemon(),
         CallRule::Socket => is_operator,
         CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
@@ -386,7 +386,11 @@ mod tests {
                 CallRule::AnyPeer => &[Manager, Worker, Certified, Stranger],
             };
             for caller in [Root, Owner, Operator, Remote, Manager, Worker, Certified, Stranger] {
-                assert_eq!(may(caller, *call), expected.contains(&caller), "{caller:?} {call:?}");
+                assert_eq!(
+                    may_call(caller, *call),
+                    expected.contains(&caller),
+                    "{caller:?} {call:?}"
+                );
             }
         }
     }
@@ -435,7 +439,7 @@ mod tests {
     // Covers case 8 in docs/attacks.md.
     #[test]
     fn unauthenticated_callers_can_only_probe_and_request_certificates() {
-        let public_calls = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));
+        let public_calls = CALLS.iter().filter(|(call, ..)| may_call(Caller::Stranger, *call));
         let public_calls: Vec<_> = public_calls.map(|(call, ..)| *call).collect();
         assert_eq!(public_calls, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);
         assert_eq!(Call::from_path("/coffer.v1.Secrets/Reveal"), None);

@@ -91,7 +91,7 @@ pub enum AddressError {
 }
 
 /// Returns the address if keys may be fetched from it.
-pub fn dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
+pub fn require_dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
     let is_in = |address, networks: &[&str]| {
         networks.iter().any(|network| {
             Network::parse(network).expect("the built-in networks are valid").contains(address)
@@ -165,7 +165,7 @@ mod tests {
         ] {
             for address in addresses.split(' ') {
                 let actual = [false, true]
-                    .map(|private| dialable(address.parse().unwrap(), private).is_ok());
+                    .map(|private| require_dialable(address.parse().unwrap(), private).is_ok());
                 assert_eq!(actual, expected, "{address}");
             }
         }

@@ -96,9 +96,9 @@ impl PolicyFile {
             };
             result.map_err(|text| LineError { line, text })?;
         }
-        file.declare_named();
+        file.declare_mentioned_identities();
         let conflicts = file.facts.iter().filter_map(|(fact, declaration)| {
-            Some(LineError { line: declaration.line, text: file.conflict_of(fact)? })
+            Some(LineError { line: declaration.line, text: file.find_conflict(fact)? })
         });
         conflicts.min_by_key(|error| error.line).map_or(Ok(()), Err).map(|()| file)
     }
@@ -110,18 +110,18 @@ impl PolicyFile {
         match words.as_slice() {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
-            ["scope", names @ ..] if !names.is_empty() => {
-                names.iter().try_for_each(|names| self.widen(stringify_error(Names::parse(names))?))
-            }
+            ["scope", names @ ..] if !names.is_empty() => names
+                .iter()
+                .try_for_each(|names| self.add_to_scope(stringify_error(Names::parse(names))?)),
             ["identity", name, expiry @ ..] => self.declare(
-                Fact::Identity(subject(name)?),
+                Fact::Identity(parse_subject(name)?),
                 Declaration { line, until: parse_expiry(expiry)? },
             ),
             ["group", group, members @ ..] => {
-                let group = subject(group)?;
+                let group = parse_subject(group)?;
                 for member in members {
                     self.declare(
-                        Fact::Member { group: group.clone(), member: subject(member)? },
+                        Fact::Member { group: group.clone(), member: parse_subject(member)? },
                         permanent,
                     )?;
                 }
@@ -131,14 +131,14 @@ impl PolicyFile {
                 let role = stringify_error(Role::parse(role))?;
                 let names = stringify_error(Names::parse(names))?;
                 self.declare(
-                    Fact::Grant(subject(name)?, role, names),
+                    Fact::Grant(parse_subject(name)?, role, names),
                     Declaration { line, until: parse_expiry(expiry)? },
                 )
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
                     .ok_or("expected SHA256:..., as printed by 'ssh-keygen -lf KEY.pub'")?;
-                self.declare(Fact::Login(subject(name)?, Login::SshKey(key)), permanent)
+                self.declare(Fact::Login(parse_subject(name)?, Login::SshKey(key)), permanent)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
                 let login = JwtLogin::parse_claims(
@@ -146,7 +146,7 @@ impl PolicyFile {
                     claims.iter().copied(),
                 );
                 self.declare(
-                    Fact::Login(subject(name)?, Login::Jwt(stringify_error(login)?)),
+                    Fact::Login(parse_subject(name)?, Login::Jwt(stringify_error(login)?)),
                     permanent,
                 )
             }
@@ -155,7 +155,7 @@ impl PolicyFile {
                     user.rsplit_once(':').and_then(|(host, uid)| Some((host, uid.parse().ok()?)));
                 let (host, uid) =
                     user.ok_or("expected a manager and a user ID, as in host-1:1000")?;
-                let name = subject(name)?;
+                let name = parse_subject(name)?;
                 let host = host.to_owned();
                 self.users.push(UserLine { line, name, host, uid });
                 Ok(())
@@ -163,11 +163,11 @@ impl PolicyFile {
             [word @ ("can" | "cannot"), name, verb, object] => {
                 let verb = stringify_error(Verb::parse(verb))?;
                 let (kind, names) = parse_object(object)?;
-                if !Role::Admin.has(verb, kind) {
+                if !Role::Admin.allows(verb, kind) {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }
                 let can = *word == "can";
-                let subject = subject(name)?;
+                let subject = parse_subject(name)?;
                 self.claims.push(Claim { line, can, subject, verb, kind, names });
                 Ok(())
             }
@@ -175,7 +175,7 @@ impl PolicyFile {
         }
     }
 
-    fn widen(&mut self, names: Names) -> Result<(), String> {
+    fn add_to_scope(&mut self, names: Names) -> Result<(), String> {
         self.scope.push(names);
         let is_full = self.scope.len() > SUBJECT_BINDINGS_MAX;
         if is_full {
@@ -198,7 +198,7 @@ impl PolicyFile {
         }
     }
 
-    fn declare_named(&mut self) {
+    fn declare_mentioned_identities(&mut self) {
         let mentioned = self.facts.iter().filter_map(|(fact, declaration)| match fact {
             Fact::Member { member: name, .. } | Fact::Login(name, _) => {
                 Some((name.clone(), declaration.line))
@@ -212,16 +212,16 @@ impl PolicyFile {
     }
 
     /// Returns the reason that a fact conflicts with the rest of the file, if it does.
-    fn conflict_of(&self, fact: &Fact) -> Option<String> {
+    fn find_conflict(&self, fact: &Fact) -> Option<String> {
         match fact {
-            Fact::Grant(_, _, names) if !self.reaches(names) => {
+            Fact::Grant(_, _, names) if !self.is_in_scope(names) => {
                 Some(format!("'{names}' is outside the scope of this file"))
             }
-            Fact::Grant(name, ..) => self.unknown(name),
+            Fact::Grant(name, ..) => self.undeclared_subject_error(name),
             _ if !self.scope.is_empty() => Some(
                 "a file with a scope can contain only grants: put identities, groups and logins in a file without a scope".to_owned(),
             ),
-            Fact::Identity(name) | Fact::Group(name) if name.has_members_elsewhere() => {
+            Fact::Identity(name) | Fact::Group(name) if name.has_implicit_members() => {
                 Some(format!("{name} is a built-in group or an OIDC provider's group, so the file can only grant roles to it"))
             }
             Fact::Identity(name) if self.facts.contains_key(&Fact::Group(name.clone())) => {
@@ -233,18 +233,18 @@ impl PolicyFile {
 
     /// Returns an error message if a subject is not declared in the file. Without this check, a
     /// misspelled name would have no rights and would pass every `cannot` test.
-    fn unknown(&self, name: &SubjectName) -> Option<String> {
+    fn undeclared_subject_error(&self, name: &SubjectName) -> Option<String> {
         let is_declared =
             |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
-            || name.has_members_elsewhere()
+            || name.has_implicit_members()
             || is_declared(Fact::Identity)
             || is_declared(Fact::Group);
         (!is_known).then(|| format!("the file has no identity or group {name}: add 'identity {name}', or add a scope if the file covers only some names"))
     }
 
     /// Returns whether bindings over these names are within the file's scope.
-    pub(crate) fn reaches(&self, names: &Names) -> bool {
+    pub(crate) fn is_in_scope(&self, names: &Names) -> bool {
         self.scope.is_empty() || self.scope.iter().any(|scope| scope.covers(names.as_str()))
     }
 
@@ -263,11 +263,13 @@ impl PolicyFile {
     pub fn failures(&self, tests: &Self, now: Timestamp) -> Vec<LineError> {
         let policy = self.policy();
         let failure = |claim: &Claim| {
-            let is_outside = claim.kind.has_names() && !self.reaches(&claim.names);
+            let is_outside = claim.kind.has_names() && !self.is_in_scope(&claim.names);
             let outside =
                 is_outside.then(|| format!("'{}' is outside the scope of this file", claim.names));
-            let text =
-                self.unknown(&claim.subject).or(outside).or_else(|| claim.failure(&policy, now))?;
+            let text = self
+                .undeclared_subject_error(&claim.subject)
+                .or(outside)
+                .or_else(|| claim.failure(&policy, now))?;
             Some(LineError { line: claim.line, text })
         };
         tests.claims.iter().filter_map(failure).collect()
@@ -327,7 +329,7 @@ fn stringify_error<T>(parsed: Result<T, impl Display>) -> Result<T, String> {
     parsed.map_err(|error| error.to_string())
 }
 
-fn subject(text: &str) -> Result<SubjectName, String> {
+fn parse_subject(text: &str) -> Result<SubjectName, String> {
     stringify_error(SubjectName::parse(text))
 }
 

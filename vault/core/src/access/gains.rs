@@ -45,7 +45,7 @@ impl Policy {
     fn expiries(&self, name: &SecretName) -> BTreeMap<(&SubjectName, Verb), Timestamp> {
         let mut expiries = BTreeMap::new();
         for binding in self.bindings().filter(|binding| binding.names.covers(name.as_str())) {
-            for verb in Verb::ALL.iter().filter(|verb| binding.role.has(**verb, Kind::Secret)) {
+            for verb in Verb::ALL.iter().filter(|verb| binding.role.allows(**verb, Kind::Secret)) {
                 let until = expiries.entry((&binding.subject, *verb)).or_insert(binding.until);
                 *until = binding.until.max(*until);
             }

@@ -28,14 +28,15 @@ pub struct Binding {
 
 impl Binding {
     /// Returns whether the bindings are equal, ignoring their expiry.
-    pub fn is(&self, other: &Self) -> bool {
+    pub fn eq_ignoring_expiry(&self, other: &Self) -> bool {
         (&self.subject, self.role, &self.names) == (&other.subject, other.role, &other.names)
     }
 
     /// Formats the binding as the arguments of `coffer access grant`. Every audit record needs
     /// this, so it is built in one allocation.
     pub(crate) fn text(&self) -> String {
-        let text = [self.subject.as_str(), self.role.as_str(), &self.names.word()].join(" ");
+        let text =
+            [self.subject.as_str(), self.role.as_str(), &self.names.to_quoted_word()].join(" ");
         if self.until == FOREVER {
             text
         } else {
@@ -154,7 +155,7 @@ impl Session {
 }
 
 impl SessionOrigin {
-    pub(super) fn is(&self, login: &Login) -> bool {
+    pub(super) fn matches_login(&self, login: &Login) -> bool {
         match self {
             Self::SshKey(key) => *login == Login::SshKey(*key),
             Self::Jwt(used) => matches!(login, Login::Jwt(other) if other == used),

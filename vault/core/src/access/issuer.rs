@@ -123,7 +123,7 @@ impl Issuer {
         if self.audiences.len() > AUDIENCES_MAX
             || self.audiences.iter().any(|audience| audience.is_empty() || !is_plain(audience))
         {
-            return Err(RefusalKind::Invalid.because(format!(
+            return Err(RefusalKind::Invalid.with_message(format!(
                 "an issuer can have at most {AUDIENCES_MAX} audiences, each with 1 to {ISSUER_FIELD_BYTES_MAX} ASCII characters"
             )));
         }
@@ -140,7 +140,7 @@ impl Issuer {
             }
             None | Some(_) => "an oidc issuer needs --client-id",
         };
-        Err(RefusalKind::Invalid.because(problem))
+        Err(RefusalKind::Invalid.with_message(problem))
     }
 }
 

@@ -79,7 +79,7 @@ impl JwtLogin {
     }
 
     /// Creates a login that matches one subject of an issuer.
-    pub fn of_subject(issuer: IssuerName, subject: &str) -> Result<Self, JwtLoginError> {
+    pub fn for_subject(issuer: IssuerName, subject: &str) -> Result<Self, JwtLoginError> {
         Self::new(issuer, vec![("sub".to_owned(), subject.to_owned())])
     }
 
@@ -116,7 +116,7 @@ impl JwtLogin {
     }
 
     /// Returns whether a token has all the required claim values.
-    pub fn is_met_by(&self, claims: &Claims<'_>) -> bool {
+    pub fn matches_claims(&self, claims: &Claims<'_>) -> bool {
         self.claims
             .iter()
             .all(|(name, value)| claims.text(name).is_some_and(|actual| actual == **value))
@@ -132,7 +132,7 @@ impl JwtLogin {
         ID_CLAIMS.into_iter().filter_map(lower_bound).collect()
     }
 
-    pub(super) fn has_id_of(&self, other: &Self) -> bool {
+    pub(super) fn has_same_id(&self, other: &Self) -> bool {
         self.issuer == other.issuer && self.claims.first() == other.claims.first()
     }
 
@@ -141,7 +141,7 @@ impl JwtLogin {
     pub(super) fn require_safe(&self, kind: IssuerKind) -> Result<(), AccessRefusal> {
         let rules = self.rules(kind).into_iter();
         let violation = rules.filter(|(is_met, _)| !is_met).map(|(_, reason)| reason).next();
-        violation.map_or(Ok(()), |reason| Err(RefusalKind::Invalid.because(reason)))
+        violation.map_or(Ok(()), |reason| Err(RefusalKind::Invalid.with_message(reason)))
     }
 
     fn rules(&self, kind: IssuerKind) -> Vec<(bool, &'static str)> {

@@ -92,7 +92,7 @@ impl Names {
     }
 
     /// Returns the pattern as one word of a policy file, in quotes if it contains a space.
-    pub fn word(&self) -> String {
+    pub fn to_quoted_word(&self) -> String {
         if self.0.contains(' ') { format!("'{self}'") } else { self.to_string() }
     }
 
@@ -155,7 +155,7 @@ impl SubjectName {
 
     /// Returns whether this is a built-in or provider group, whose members are not listed in the
     /// policy.
-    pub(super) fn has_members_elsewhere(&self) -> bool {
+    pub(super) fn has_implicit_members(&self) -> bool {
         self.is_built_in() || self.issuer().is_some()
     }
 

@@ -133,7 +133,7 @@ impl Policy {
 
     /// Returns the logins that specify the same ID claim as the search key `lower_bound`, each with
     /// the identity that owns it.
-    pub(super) fn logins_with_id_of<'a>(
+    pub(super) fn logins_with_same_id<'a>(
         &'a self,
         lower_bound: &'a JwtLogin,
     ) -> impl Iterator<Item = (&'a JwtLogin, &'a SubjectName)> {
@@ -141,7 +141,7 @@ impl Policy {
             self.credentials.range(Credential::Login(Login::Jwt(lower_bound.clone()))..);
         following.map_while(|(credential, identity)| {
             let Credential::Login(Login::Jwt(login)) = credential else { return None };
-            login.has_id_of(lower_bound).then_some((login, &identity.name))
+            login.has_same_id(lower_bound).then_some((login, &identity.name))
         })
     }
 
@@ -190,7 +190,10 @@ impl Policy {
     }
 
     /// Returns `name` if the subject exists, and an error otherwise.
-    pub fn subject<'a>(&self, name: &'a SubjectName) -> Result<&'a SubjectName, AccessRefusal> {
+    pub fn require_subject<'a>(
+        &self,
+        name: &'a SubjectName,
+    ) -> Result<&'a SubjectName, AccessRefusal> {
         if self.has_subject(name) { Ok(name) } else { Err(AccessRefusal::no_subject(name)) }
     }
 
@@ -237,7 +240,10 @@ impl Policy {
     /// Adds a binding, or replaces one that differs only in its expiry.
     pub fn put_binding(&mut self, binding: Binding) {
         let subject = binding.subject.clone();
-        let others = self.bindings_of(subject.as_str()).iter().filter(|other| !other.is(&binding));
+        let others = self
+            .bindings_of(subject.as_str())
+            .iter()
+            .filter(|other| !other.eq_ignoring_expiry(&binding));
         let mut bindings: Vec<_> = others.cloned().collect();
         bindings.push(binding);
         self.set_bindings(&subject, bindings);
@@ -319,7 +325,7 @@ impl Policy {
         for (name, session) in before.programs.all() {
             let until = map(session.until, format_args!("{name}'s {session}"));
             if until != session.until {
-                self.programs.insert(name.clone(), session.moved_back_to(until));
+                self.programs.insert(name.clone(), session.with_earlier_expiry(until));
             }
         }
         for binding in before.bindings() {

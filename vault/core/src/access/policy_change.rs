@@ -101,7 +101,7 @@ pub struct IdentityChange {
 
 impl IdentityChange {
     /// Creates an empty change.
-    pub fn of(name: SubjectName, id: ObjectId) -> Self {
+    pub fn new(name: SubjectName, id: ObjectId) -> Self {
         let invite = None;
         let grant = None;
         let is_suspended = None;
@@ -131,9 +131,9 @@ impl Policy {
     /// Any change that lets someone act as a subject counts as granting all of that subject's
     /// bindings.
     pub fn required_rights(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
-        let manage_all = RequiredRight::of_all(Verb::Write, Kind::Access);
+        let manage_all = RequiredRight::on_all(Verb::Write, Kind::Access);
         let manage_until =
-            |until| RequiredRight { until, ..RequiredRight::of_all(Verb::Write, Kind::Access) };
+            |until| RequiredRight { until, ..RequiredRight::on_all(Verb::Write, Kind::Access) };
         let grants_of = |subject: &SubjectName| {
             let bindings = self.bindings_of(subject.as_str()).iter();
             bindings.filter(|binding| now < binding.until).map(RequiredRight::to_grant)
@@ -185,10 +185,10 @@ impl Policy {
             // Require an admin role that never expires, because anyone who controls an issuer's
             // keys can log in as any of its current or future users.
             PolicyChange::SetIssuer(_) => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster), manage_until(FOREVER)]
             }
             PolicyChange::RemoveIssuer { .. } => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), manage_all]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster), manage_all]
             }
             PolicyChange::Request(step) => self.rights_for_request(step, now),
             PolicyChange::Apply(batch) => self.rights_for_batch(batch, now),
@@ -205,7 +205,7 @@ impl Policy {
     /// for root and admins over `*`, so that a team's admin cannot use up all bindings.
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
-        let is_other = |other: &&Binding| now < other.until && !other.is(binding);
+        let is_other = |other: &&Binding| now < other.until && !other.eq_ignoring_expiry(binding);
         let subject_count =
             self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
         is_near(subject_count, SUBJECT_BINDINGS_MAX)
@@ -215,7 +215,7 @@ impl Policy {
 
     /// Returns the policy that results from a change. The caller's rights must already have been
     /// checked.
-    pub fn after(&self, step: &PolicyChange, now: Timestamp) -> Result<Self, AccessRefusal> {
+    pub fn with_change(&self, step: &PolicyChange, now: Timestamp) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
         match step {
             PolicyChange::Grant(binding) => next.grant(binding, now)?,
@@ -241,13 +241,17 @@ impl Policy {
     }
 
     pub(super) fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
-        let subject = self.subject(&binding.subject)?;
+        let subject = self.require_subject(&binding.subject)?;
         if binding.until <= now {
-            return Err(RefusalKind::Invalid.because("a binding's expiry must be in the future"));
+            return Err(
+                RefusalKind::Invalid.with_message("a binding's expiry must be in the future")
+            );
         }
         let count = self.bindings_of(subject.as_str()).len();
         let dropped_by = self.expiry_cutoff(now, count, SUBJECT_BINDINGS_MAX);
-        self.retain_bindings(subject, |other| dropped_by < other.until && !other.is(binding));
+        self.retain_bindings(subject, |other| {
+            dropped_by < other.until && !other.eq_ignoring_expiry(binding)
+        });
         if self.binding_count() >= BINDINGS_MAX {
             let expired = self
                 .bindings()
@@ -270,7 +274,8 @@ impl Policy {
 
     fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
         let Binding { subject, role, names, .. } = binding;
-        if !self.bindings_of(subject.as_str()).iter().any(|other| other.is(binding)) {
+        if !self.bindings_of(subject.as_str()).iter().any(|other| other.eq_ignoring_expiry(binding))
+        {
             let mut groups =
                 self.identity(subject.as_str()).into_iter().flat_map(|identity| &identity.groups);
             let is_bound = |group: &&SubjectName| {
@@ -282,11 +287,11 @@ impl Policy {
                 || ". See: coffer access ls".to_owned(),
                 |group| format!(", but the group {group} does. To remove {subject} from it, run: coffer access group rm {group} {subject}"),
             );
-            return Err(RefusalKind::NotFound.because(format!(
+            return Err(RefusalKind::NotFound.with_message(format!(
                 "{subject} has no direct binding for the {role} role over '{names}'{hint}"
             )));
         }
-        self.retain_bindings(subject, |other| !other.is(binding));
+        self.retain_bindings(subject, |other| !other.eq_ignoring_expiry(binding));
         Ok(())
     }
 
@@ -300,7 +305,7 @@ impl Policy {
             invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
         let mut identity = match self.identity(name.as_str()) {
             Some(existing) => Identity::clone(existing),
-            None if self.has_subject(name) => return Err(is_not(name, "an identity")),
+            None if self.has_subject(name) => return Err(wrong_subject_kind(name, "an identity")),
             None if !adds_credential || name.issuer().is_some() => {
                 return Err(AccessRefusal::no_subject(name));
             }
@@ -322,7 +327,10 @@ impl Policy {
         self.change_logins(&mut identity, change, now)?;
         if let Some(code) = invite {
             if !identity.is_active(now) {
-                return Err(AccessRefusal { kind: RefusalKind::Invalid, ..identity.inactive() });
+                return Err(AccessRefusal {
+                    kind: RefusalKind::Invalid,
+                    ..identity.inactive_error()
+                });
             }
             identity.invitation = Some(Invitation { code: *code, until: now.plus(INVITATION_NS) });
         }
@@ -339,13 +347,14 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         let IdentityChange { name, add_login, remove_login, add_token, remove_token, .. } = change;
         let missing = |noun| {
-            RefusalKind::NotFound
-                .because(format!("{name} has no such {noun}. See: coffer access inspect {name}"))
+            RefusalKind::NotFound.with_message(format!(
+                "{name} has no such {noun}. See: coffer access inspect {name}"
+            ))
         };
         if let Some(login) = remove_login {
             identity.logins.take(login).ok_or_else(|| missing("login"))?;
-            identity.sessions.retain(|session| !session.origin.is(login));
-            self.programs.remove_matching(name, |session| session.origin.is(login));
+            identity.sessions.retain(|session| !session.origin.matches_login(login));
+            self.programs.remove_matching(name, |session| session.origin.matches_login(login));
         }
         if let Some(digest) = *remove_token {
             identity.token(digest).ok_or_else(|| missing("token"))?;
@@ -367,7 +376,7 @@ impl Policy {
         }
         match self.owner(&Credential::Login(login.clone())) {
             Some(owner) if owner.name == identity.name => Ok(()),
-            Some(_) => Err(RefusalKind::Invalid.because(format!(
+            Some(_) => Err(RefusalKind::Invalid.with_message(format!(
                 "{login} already belongs to another identity: use a different key, user or claim"
             ))),
             None => {
@@ -387,7 +396,7 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         if !self.has_group(name) {
             if self.has_subject(name) || name.issuer().is_some() || add.is_empty() {
-                return Err(is_not(name, "a group whose members can be changed"));
+                return Err(wrong_subject_kind(name, "a group whose members can be changed"));
             }
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
@@ -395,7 +404,7 @@ impl Policy {
         for member in remove {
             let mut identity = self.member(member)?;
             if !identity.groups.remove(name) {
-                return Err(is_not(member, &format!("in the group {name}")));
+                return Err(wrong_subject_kind(member, &format!("in the group {name}")));
             }
             self.put_identity(identity);
         }
@@ -413,20 +422,20 @@ impl Policy {
     fn member(&self, name: &SubjectName) -> Result<Identity, AccessRefusal> {
         match self.identity(name.as_str()) {
             Some(identity) => Ok(Identity::clone(identity)),
-            None if self.has_subject(name) => Err(is_not(name, "an identity")),
+            None if self.has_subject(name) => Err(wrong_subject_kind(name, "an identity")),
             None => Err(AccessRefusal::no_subject(name)),
         }
     }
 
     fn remove(&mut self, name: &SubjectName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
-            return Err(RefusalKind::Invalid.because(format!(
+            return Err(RefusalKind::Invalid.with_message(format!(
                 "{name} is built in. Revoke its rights instead: coffer access revoke {name} ROLE NAMES"
             )));
         }
         if !self.has_subject(name) {
             return Err(
-                RefusalKind::NotFound.because(format!("there is no identity or group {name}"))
+                RefusalKind::NotFound.with_message(format!("there is no identity or group {name}"))
             );
         }
         self.retain_bindings(name, |_| false);
@@ -450,18 +459,18 @@ impl Policy {
         code: Option<CodeDigest>,
         now: Timestamp,
     ) -> Result<&Identity, AccessRefusal> {
-        let invited = self.invited(code, now);
+        let invited = self.invited_identity(code, now);
         match (invited.or_else(|| self.owner(&Credential::Login(Login::SshKey(fingerprint)))), code) {
             (Some(identity), _) if identity.is_active(now) => Ok(identity),
-            (Some(identity), _) => Err(identity.inactive()),
+            (Some(identity), _) => Err(identity.inactive_error()),
             (None, Some(_)) => Err(AccessRefusal::no_invitation()),
-            (None, None) => Err(RefusalKind::Denied.because(format!(
+            (None, None) => Err(RefusalKind::Denied.with_message(format!(
                 "the SSH key {fingerprint} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
             ))),
         }
     }
 
-    pub(super) fn invited(
+    pub(super) fn invited_identity(
         &self,
         code: Option<CodeDigest>,
         now: Timestamp,
@@ -489,8 +498,10 @@ impl Policy {
     pub(super) fn drop_expired_sessions(&mut self, now: Timestamp) {
         if self.session_count() >= SESSIONS_MAX {
             self.change_identities(
-                |identity| !identity.sessions.iter().all(|session| is_kept(session, now)),
-                |identity| identity.sessions.retain(|session| is_kept(session, now)),
+                |identity| {
+                    !identity.sessions.iter().all(|session| should_retain_session(session, now))
+                },
+                |identity| identity.sessions.retain(|session| should_retain_session(session, now)),
             );
         }
     }
@@ -508,7 +519,7 @@ impl Policy {
         identity.invitation =
             identity.invitation.filter(|invitation| Some(invitation.code) != code);
         let dropped_by = self.expiry_cutoff(now, identity.sessions.len(), IDENTITY_SESSIONS_MAX);
-        identity.sessions.retain(|session| is_kept(session, dropped_by));
+        identity.sessions.retain(|session| should_retain_session(session, dropped_by));
         if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
             identity.sessions.sort_by_key(|session| session.until);
             identity.sessions.remove(0);
@@ -525,7 +536,7 @@ impl Policy {
     pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
         let reused_key = || {
             RefusalKind::Invalid
-                .because("this key was already used for a session: generate a new one")
+                .with_message("this key was already used for a session: generate a new one")
         };
         // Reusing the key of a revoked session would revive its children.
         let is_used = self.session(key).is_some() || self.programs.has_children(key);
@@ -546,7 +557,7 @@ impl Policy {
     }
 
     /// Revokes all sessions and invitations.
-    pub(crate) fn log_all_out(&mut self) {
+    pub(crate) fn revoke_all_sessions(&mut self) {
         self.programs = ProgramSessions::default();
         self.change_identities(
             |_| true,
@@ -557,12 +568,12 @@ impl Policy {
 
 /// Returns whether a session must stay in the policy. An expired session is kept for as long as its
 /// login request could be replayed, so that the replay is rejected.
-fn is_kept(session: &Session, now: Timestamp) -> bool {
+fn should_retain_session(session: &Session, now: Timestamp) -> bool {
     now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }
 
-fn is_not(name: &SubjectName, expected: &str) -> AccessRefusal {
-    RefusalKind::Invalid.because(format!("{name} is not {expected}"))
+fn wrong_subject_kind(name: &SubjectName, expected: &str) -> AccessRefusal {
+    RefusalKind::Invalid.with_message(format!("{name} is not {expected}"))
 }
 
 /// Formats the change for the audit log.
@@ -571,7 +582,7 @@ impl fmt::Display for PolicyChange {
         match self {
             Self::Grant(binding) => write!(f, "grant {binding}"),
             Self::Revoke(Binding { subject, role, names, .. }) => {
-                write!(f, "revoke {subject} {role} {}", names.word())
+                write!(f, "revoke {subject} {role} {}", names.to_quoted_word())
             }
             Self::Identity(change) => change.fmt(f),
             Self::Group { name, add, remove } => {

@@ -28,7 +28,7 @@ pub enum RefusalKind {
 
 impl RefusalKind {
     /// Creates an error of this kind with the given message.
-    pub fn because(self, text: impl Into<String>) -> AccessRefusal {
+    pub fn with_message(self, text: impl Into<String>) -> AccessRefusal {
         AccessRefusal { kind: self, text: text.into() }
     }
 }
@@ -36,17 +36,17 @@ impl RefusalKind {
 impl AccessRefusal {
     pub(super) fn no_subject(name: &SubjectName) -> Self {
         if let Some(issuer) = name.issuer() {
-            return RefusalKind::NotFound.because(format!(
+            return RefusalKind::NotFound.with_message(format!(
                 "{name} refers to the OIDC provider {issuer}, which does not exist. See: coffer access issuer ls"
             ));
         }
-        RefusalKind::NotFound.because(format!(
+        RefusalKind::NotFound.with_message(format!(
             "there is no identity or group {name}. Create it first: coffer access invite {name}"
         ))
     }
 
     pub(super) fn no_invitation() -> Self {
-        RefusalKind::Denied.because(
+        RefusalKind::Denied.with_message(
             "this invitation was already used, has expired, or never existed. Ask for a new one: coffer access invite NAME",
         )
     }
@@ -54,7 +54,7 @@ impl AccessRefusal {
     pub(super) fn require_capacity(count: usize, max: usize, noun: &str) -> Result<(), Self> {
         let full = || {
             RefusalKind::Full
-                .because(format!("at most {max} {noun} are allowed: remove some first"))
+                .with_message(format!("at most {max} {noun} are allowed: remove some first"))
         };
         if count < max { Ok(()) } else { Err(full()) }
     }

@@ -50,7 +50,7 @@ impl RequiredRight {
 
     /// Creates a requirement that covers all names, or that applies to a kind of object without
     /// names, such as the cluster.
-    pub fn of_all(verb: Verb, kind: Kind) -> Self {
+    pub fn on_all(verb: Verb, kind: Kind) -> Self {
         Self::new(verb, kind, "*")
     }
 
@@ -97,7 +97,7 @@ impl Binding {
                 verb == Verb::See || self.names.is_all()
             }
         };
-        covers_name() && self.role.has(verb, kind)
+        covers_name() && self.role.allows(verb, kind)
     }
 }
 
@@ -223,11 +223,11 @@ impl Rights {
 
     /// Returns the name patterns that match the objects of this kind that the caller may see. The
     /// patterns are sorted and do not overlap.
-    pub fn visible(&self, kind: Kind) -> Vec<Names> {
+    pub fn visible_patterns(&self, kind: Kind) -> Vec<Names> {
         if self.is_root {
             return vec![Names::all()];
         }
-        let bindings = self.bindings().filter(|binding| binding.role.has(Verb::See, kind));
+        let bindings = self.bindings().filter(|binding| binding.role.allows(Verb::See, kind));
         Names::widest(bindings.map(|binding| binding.names.clone()))
     }
 
@@ -235,13 +235,13 @@ impl Rights {
     /// expired.
     pub fn require_login(&self) -> Result<(), AccessRefusal> {
         let login_error =
-            |text: &str| RefusalKind::Unauthenticated.because(format!("{text}: coffer login"));
+            |text: &str| RefusalKind::Unauthenticated.with_message(format!("{text}: coffer login"));
         match (&self.identity, &self.session) {
             _ if self.is_root => Ok(()),
             (None, _) if self.built_in.is_none() => {
                 Err(login_error("you are not logged in, or your login was revoked"))
             }
-            (Some(identity), _) if !identity.is_active(self.now) => Err(identity.inactive()),
+            (Some(identity), _) if !identity.is_active(self.now) => Err(identity.inactive_error()),
             (_, Some(session)) if session.until <= self.now => {
                 Err(login_error(&format!("your login expired at {}", session.until.to_second())))
             }
@@ -264,7 +264,7 @@ impl Rights {
         {
             return Ok(());
         }
-        Err(RefusalKind::Denied.because(format!("this login may not be used from {address}")))
+        Err(RefusalKind::Denied.with_message(format!("this login may not be used from {address}")))
     }
 
     /// Checks that the caller has a right. The error names the missing right without revealing
@@ -275,14 +275,14 @@ impl Rights {
         }
         self.require_login()?;
         let RequiredRight { verb, kind, name, id, action, .. } = required;
-        let caller = self.caller();
+        let caller = self.describe_caller();
         if let Some(action) = action {
-            return Err(RefusalKind::Denied.because(format!("{caller} may not {action}")));
+            return Err(RefusalKind::Denied.with_message(format!("{caller} may not {action}")));
         }
         if let Some(id) = id.filter(|_| !self.may(Verb::See, *kind, name)) {
             return Err(self.not_found(*kind, id.as_str()));
         }
-        Err(RefusalKind::Denied.because(if self.may(*verb, *kind, name) {
+        Err(RefusalKind::Denied.with_message(if self.may(*verb, *kind, name) {
             let expiry = self.expiry_of(required).to_second();
             format!(
                 "{caller} may {required} only until {expiry}, and cannot grant anything that lasts longer"
@@ -304,11 +304,11 @@ impl Rights {
             return Ok(());
         }
         if !kind.has_names() {
-            return self.require(&RequiredRight::of_all(verb, kind));
+            return self.require(&RequiredRight::on_all(verb, kind));
         }
         self.require_login()?;
-        let caller = self.caller();
-        Err(RefusalKind::Denied.because(match (verb, kind) {
+        let caller = self.describe_caller();
+        Err(RefusalKind::Denied.with_message(match (verb, kind) {
             (Verb::See, Kind::Access) => format!("{caller} may not view identities and their rights. To view your own rights, run: coffer whoami"),
             (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
             _ => format!(
@@ -321,15 +321,15 @@ impl Rights {
     /// Returns the error for a missing or hidden object. The two cases are deliberately
     /// indistinguishable.
     pub fn not_found(&self, kind: Kind, reference: &str) -> AccessRefusal {
-        let caller = self.caller();
+        let caller = self.describe_caller();
         RefusalKind::NotFound
-            .because(format!("{kind} {reference} not found, or not visible to {caller}"))
+            .with_message(format!("{kind} {reference} not found, or not visible to {caller}"))
     }
 
     /// Returns a hint on how to request access. It is empty for callers without an identity, who
     /// cannot make requests.
     fn request_hint_for(&self, verb: Verb, kind: Kind, names: &str) -> String {
-        let role = Role::with(verb, kind).next().filter(|_| self.identity.is_some());
+        let role = Role::allowing(verb, kind).next().filter(|_| self.identity.is_some());
         role.map_or_else(String::new, |role| {
             format!(
                 ". To ask for it: coffer access request {role} '{names}' --for 1h --reason TEXT"
@@ -345,7 +345,7 @@ impl Rights {
         self.identity.as_ref().map_or(expiry, |identity| identity.until.min(expiry))
     }
 
-    fn caller(&self) -> String {
+    fn describe_caller(&self) -> String {
         match (&self.identity, self.built_in) {
             (Some(identity), _) => identity.name.to_string(),
             (None, Some(group)) => format!("the group {group}"),
@@ -356,9 +356,9 @@ impl Rights {
 
 impl Identity {
     /// Returns the error for an identity that is suspended or has expired.
-    pub(super) fn inactive(&self) -> AccessRefusal {
+    pub(super) fn inactive_error(&self) -> AccessRefusal {
         let name = &self.name;
-        RefusalKind::Denied.because(if self.is_suspended {
+        RefusalKind::Denied.with_message(if self.is_suspended {
             format!("{name} is suspended. An admin can undo that: coffer access resume {name}")
         } else {
             format!("access for {name} expired at {}", self.until.to_second())

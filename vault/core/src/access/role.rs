@@ -89,7 +89,7 @@ impl From<Class> for Kind {
 
 impl Role {
     /// Returns whether the role allows an action on this kind of object.
-    pub fn has(self, verb: Verb, kind: Kind) -> bool {
+    pub fn allows(self, verb: Verb, kind: Kind) -> bool {
         let [secret, config, service, node, cluster, access, audit, cert] = match self {
             Self::Reader => ["sr", "sr", "", "", "", "", "", ""],
             Self::Registrar => ["", "", "sg", "", "", "", "", ""],
@@ -120,8 +120,8 @@ impl Role {
     }
 
     /// Returns the roles that allow an action on this kind of object, least privileged first.
-    pub fn with(verb: Verb, kind: Kind) -> impl Iterator<Item = Self> {
-        Self::ALL.iter().copied().filter(move |role| role.has(verb, kind))
+    pub fn allowing(verb: Verb, kind: Kind) -> impl Iterator<Item = Self> {
+        Self::ALL.iter().copied().filter(move |role| role.allows(verb, kind))
     }
 }
 
@@ -132,14 +132,14 @@ mod tests {
     fn all_rights() -> impl Iterator<Item = (Role, Verb, Kind)> {
         let pairs =
             Verb::ALL.iter().flat_map(|verb| Kind::ALL.iter().map(move |kind| (verb, kind)));
-        pairs.flat_map(|(verb, kind)| Role::with(*verb, *kind).map(|role| (role, *verb, *kind)))
+        pairs.flat_map(|(verb, kind)| Role::allowing(*verb, *kind).map(|role| (role, *verb, *kind)))
     }
 
     /// `RequiredRight::to_grant` relies on the admin role including every other role's rights.
     #[test]
     fn admin_has_all_rights_and_only_admin_grants() {
-        assert!(all_rights().all(|(_, verb, kind)| Role::Admin.has(verb, kind)));
-        assert!(Role::with(Verb::Write, Kind::Access).eq([Role::Admin]));
+        assert!(all_rights().all(|(_, verb, kind)| Role::Admin.allows(verb, kind)));
+        assert!(Role::allowing(Verb::Write, Kind::Access).eq([Role::Admin]));
     }
 
     /// Every role that can write an object can also read it, so a client never writes back a
@@ -148,9 +148,9 @@ mod tests {
     #[test]
     fn writers_can_read_and_every_right_includes_see() {
         for (role, verb, kind) in all_rights().filter(|(.., kind)| *kind != Kind::Audit) {
-            assert!(role.has(Verb::See, kind), "{role} {kind}");
+            assert!(role.allows(Verb::See, kind), "{role} {kind}");
             let has_content = matches!(kind, Kind::Secret | Kind::Config | Kind::Service);
-            assert!(verb != Verb::Write || !has_content || role.has(Verb::Read, kind));
+            assert!(verb != Verb::Write || !has_content || role.allows(Verb::Read, kind));
         }
     }
 

@@ -66,7 +66,7 @@ impl Policy {
             // issuer's kind or URL can change only while it is unused.
             Some(_) if self.subjects_of_issuer(name).is_empty() => {}
             Some(_) => {
-                return Err(RefusalKind::Invalid.because(format!(
+                return Err(RefusalKind::Invalid.with_message(format!(
                     "the issuer {name} is in use, so its kind and URL cannot change: add the new one under another name"
                 )));
             }
@@ -85,9 +85,9 @@ impl Policy {
         self.issuer(name).ok_or_else(|| no_issuer(name))?;
         let subjects = self.subjects_of_issuer(name);
         if !force && !subjects.is_empty() {
-            return Err(RefusalKind::Invalid.because(format!(
+            return Err(RefusalKind::Invalid.with_message(format!(
                 "the issuer {name} is used by {}. Pass --force to permanently remove their logins from this issuer",
-                listed(subjects.iter())
+                format_name_list(subjects.iter())
             )));
         }
         let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
@@ -140,7 +140,7 @@ impl Policy {
         {
             return Ok(());
         }
-        Err(RefusalKind::Invalid.because(format!(
+        Err(RefusalKind::Invalid.with_message(format!(
             "tokens are for programs: {} cannot have both a token and a person's login or invitation. Use another name",
             identity.name
         )))
@@ -165,22 +165,23 @@ impl Policy {
         let code = None;
         let newcomer = None;
         let Some(client) = &issuer.client else {
-            let login = self.login_met_by(issuer, claims, request.identity)?;
+            let login = self.find_matching_login(issuer, claims, request.identity)?;
             return Ok(JwtEntry { session, login, groups, code, newcomer });
         };
         let login =
-            JwtLogin::of_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
-        let login =
-            login.map_err(|_| RefusalKind::Denied.because("the ID token has no usable 'sub'"))?;
+            JwtLogin::for_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
+        let login = login
+            .map_err(|_| RefusalKind::Denied.with_message("the ID token has no usable 'sub'"))?;
         let is_bound = |group: &SubjectName| self.is_bound(group, now);
-        let groups: BTreeSet<_> = groups_of(issuer, client, claims).filter(is_bound).collect();
+        let groups: BTreeSet<_> =
+            groups_from_claims(issuer, client, claims).filter(is_bound).collect();
         let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
         if !is_known && request.code.is_none() && groups.is_empty() {
-            return Err(RefusalKind::Denied.because(format!(
+            return Err(RefusalKind::Denied.with_message(format!(
                 "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, groups: {}",
                 claims_text(claims, &["sub"]),
-                listed(groups_of(issuer, client, claims))
+                format_name_list(groups_from_claims(issuer, client, claims))
             )));
         }
         let hint = claims.text("preferred_username").unwrap_or_default();
@@ -193,26 +194,26 @@ impl Policy {
         self.bindings_of(group.as_str()).iter().any(|binding| now < binding.until)
     }
 
-    fn login_met_by(
+    fn find_matching_login(
         &self,
         issuer: &Issuer,
         claims: &Claims<'_>,
         requested: Option<&SubjectName>,
     ) -> Result<JwtLogin, AccessRefusal> {
         let bounds = JwtLogin::lower_bounds(&issuer.name, claims);
-        let matches = bounds.iter().flat_map(|bound| self.logins_with_id_of(bound));
+        let matches = bounds.iter().flat_map(|bound| self.logins_with_same_id(bound));
         let matches = matches.filter(|(login, name)| {
-            requested.is_none_or(|requested| requested == *name) && login.is_met_by(claims)
+            requested.is_none_or(|requested| requested == *name) && login.matches_claims(claims)
         });
         let matches: Vec<_> = matches.collect();
         let names: BTreeSet<_> = matches.iter().map(|(_, name)| *name).collect();
         match matches.first() {
             Some((login, _)) if names.len() == 1 => Ok((*login).clone()),
-            Some(_) => Err(RefusalKind::Denied.because(format!(
+            Some(_) => Err(RefusalKind::Denied.with_message(format!(
                 "this JWT matches several identities: {}. Choose one with --as",
-                listed(names.into_iter())
+                format_name_list(names.into_iter())
             ))),
-            None => Err(RefusalKind::Denied.because(format!(
+            None => Err(RefusalKind::Denied.with_message(format!(
                 "this JWT from {} matches no login{}. Its claims are: {}. To see the expected claims, run: coffer access inspect {}",
                 issuer.name,
                 requested.map(|name| format!(" of {name}")).unwrap_or_default(),
@@ -230,9 +231,9 @@ impl Policy {
         now: Timestamp,
     ) -> Result<Arc<Identity>, AccessRefusal> {
         let login_owner = || self.owner(&Credential::Login(Login::Jwt(entry.login.clone())));
-        match (self.invited(entry.code, now).or_else(login_owner), &entry.newcomer) {
+        match (self.invited_identity(entry.code, now).or_else(login_owner), &entry.newcomer) {
             (Some(identity), _) if identity.is_active(now) => Ok(Arc::clone(identity)),
-            (Some(identity), _) => Err(identity.inactive()),
+            (Some(identity), _) => Err(identity.inactive_error()),
             (None, Some((name, id)))
                 if !self.has_subject(name)
                     && entry.groups.iter().any(|group| self.is_bound(group, now)) =>
@@ -243,7 +244,7 @@ impl Policy {
                 Ok(Arc::new(Identity::new(*id, name.clone())))
             }
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
-            (None, _) => Err(RefusalKind::Denied.because("this login has just been removed")),
+            (None, _) => Err(RefusalKind::Denied.with_message("this login has just been removed")),
         }
     }
 
@@ -260,7 +261,7 @@ impl Policy {
             let identity = self.identity_for_jwt(entry, now)?;
             // Renewals cannot extend the session, because nothing shows that the job is still
             // running.
-            let lease = Lease::of_login(PROGRAM_SESSION_NS, now);
+            let lease = Lease::for_login(PROGRAM_SESSION_NS, now);
             let session = Session::new(key, origin, identity.until);
             return self.open_program_session(&identity, session, lease);
         }
@@ -281,7 +282,7 @@ impl Policy {
     ) -> Result<(&Arc<Identity>, &Token), AccessRefusal> {
         let owner = self.owner(&Credential::Token(digest));
         let denied = |reason: String| {
-            Err(RefusalKind::Denied.because(format!("the token {digest} {reason}")))
+            Err(RefusalKind::Denied.with_message(format!("the token {digest} {reason}")))
         };
         match owner.and_then(|identity| Some((identity, identity.token(digest)?))) {
             None => {
@@ -295,7 +296,7 @@ impl Policy {
                 token.until.to_second(),
                 identity.name
             )),
-            Some((identity, _)) if !identity.is_active(now) => Err(identity.inactive()),
+            Some((identity, _)) if !identity.is_active(now) => Err(identity.inactive_error()),
             Some(pair) => Ok(pair),
         }
     }
@@ -314,7 +315,7 @@ impl Policy {
         let is_used_today =
             token.used_at.is_some_and(|time| time.secs() / DAY_SECS == now.secs() / DAY_SECS);
         let identity = Arc::clone(identity);
-        let lease = Lease::of_login(if is_extensible { 0 } else { PROGRAM_SESSION_NS }, now);
+        let lease = Lease::for_login(if is_extensible { 0 } else { PROGRAM_SESSION_NS }, now);
         self.open_program_session(&identity, session, lease)?;
         if !is_used_today {
             let mut identity = Arc::unwrap_or_clone(identity);
@@ -353,7 +354,7 @@ impl Policy {
         token: &Token,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let invalid = |reason: &str| Err(RefusalKind::Invalid.because(reason));
+        let invalid = |reason: &str| Err(RefusalKind::Invalid.with_message(reason));
         if token.until <= now || token.until > now.plus(ACCESS_TOKEN_NS_MAX) {
             return invalid("a token's expiry must be in the future and within a year");
         }
@@ -372,7 +373,7 @@ impl Policy {
             });
         }
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
-            return Err(RefusalKind::Full.because(format!(
+            return Err(RefusalKind::Full.with_message(format!(
                 "{} already has {IDENTITY_TOKENS_MAX} tokens. Remove one first: see 'coffer access token ls'",
                 identity.name
             )));
@@ -382,7 +383,7 @@ impl Policy {
     }
 }
 
-fn groups_of<'a>(
+fn groups_from_claims<'a>(
     issuer: &'a Issuer,
     client: &OidcClient,
     claims: &Claims<'a>,
@@ -403,7 +404,7 @@ fn claims_text(claims: &Claims<'_>, names: &[&str]) -> String {
     names.iter().filter_map(format_claim).collect::<Vec<_>>().join(" ")
 }
 
-fn listed(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
+fn format_name_list(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
     let first: Vec<_> = names.by_ref().take(NAMED_MAX).map(|name| name.to_string()).collect();
     match names.count() {
         0 if first.is_empty() => "none".to_owned(),
@@ -414,5 +415,5 @@ fn listed(mut names: impl Iterator<Item = impl fmt::Display>) -> String {
 
 fn no_issuer(name: &IssuerName) -> AccessRefusal {
     RefusalKind::NotFound
-        .because(format!("there is no issuer {name}. See: coffer access issuer --help"))
+        .with_message(format!("there is no issuer {name}. See: coffer access issuer --help"))
 }

@@ -73,7 +73,7 @@ impl Rights {
         table: &'a Table<T>,
         after: Option<&'a Folded>,
     ) -> impl Iterator<Item = &'a Arc<T>> {
-        self.visible(kind.into()).into_iter().flat_map(move |names| {
+        self.visible_patterns(kind.into()).into_iter().flat_map(move |names| {
             let entries = table.named_from(&Folded::of(names.prefix()), after);
             entries
                 .take_while(move |(name, _)| names.covers(name.as_str()))
@@ -89,7 +89,7 @@ impl Rights {
         prefix: &'a Folded,
         after: Option<&'a Folded>,
     ) -> impl Iterator<Item = &'a Arc<T>> {
-        self.visible(kind.into()).into_iter().flat_map(move |names| {
+        self.visible_patterns(kind.into()).into_iter().flat_map(move |names| {
             table
                 .named_from(prefix.max(&Folded::of(names.prefix())), after)
                 .take_while(move |(name, _)| {
@@ -109,7 +109,7 @@ impl Rights {
     }
 
     /// Removes objects that the caller may not see from the warnings of `coffer status`.
-    pub fn hide_from(&self, facts: &mut HealthFacts) {
+    pub fn filter_health_facts(&self, facts: &mut HealthFacts) {
         facts.stored_certificates.retain(|certificate| {
             let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
@@ -131,7 +131,7 @@ impl Rights {
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
         for (_, failure) in &mut facts.rotations {
-            failure.reason = self.reason_of(failure).to_owned();
+            failure.reason = self.visible_reason(failure).to_owned();
         }
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
@@ -147,7 +147,7 @@ impl Rights {
 
     /// Returns the reason for a failure if the caller may read the service that caused it, because
     /// it may quote a command or a health check's output.
-    pub fn reason_of<'a>(&self, failure: &'a Failure) -> &'a str {
+    pub fn visible_reason<'a>(&self, failure: &'a Failure) -> &'a str {
         if failure.service.is_empty() || self.may(Verb::Read, Kind::Service, &failure.service) {
             &failure.reason
         } else {
@@ -156,7 +156,7 @@ impl Rights {
     }
 
     /// Returns whether the caller may see an event.
-    pub fn sees(&self, event: &Event) -> bool {
+    pub fn may_see_event(&self, event: &Event) -> bool {
         self.may(Verb::See, event.kind, &event.name)
     }
 }

@@ -71,7 +71,7 @@ impl fmt::Display for KeyStatus {
 }
 
 fn invalid(text: impl fmt::Display) -> AccessRefusal {
-    RefusalKind::Invalid.because(text.to_string())
+    RefusalKind::Invalid.with_message(text.to_string())
 }
 
 impl KeySpec {
@@ -174,7 +174,7 @@ impl ExternalKey {
             .identity()
             .map(|identity| Creator { name: identity.name.clone(), id: identity.id });
         if creator.is_none() && !rights.is_root() {
-            return Err(RefusalKind::Denied.because(
+            return Err(RefusalKind::Denied.with_message(
 "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
 ));
         }

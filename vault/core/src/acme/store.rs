@@ -88,7 +88,7 @@ impl Acme {
         self.accounts.values()
     }
 
-    pub(crate) fn account_with(&self, key: KeyDigest) -> Option<&Arc<Account>> {
+    pub(crate) fn account_by_key(&self, key: KeyDigest) -> Option<&Arc<Account>> {
         self.account(*self.by_digest.get(&key)?)
     }
 
@@ -110,7 +110,7 @@ impl Acme {
     pub fn put_key(&mut self, key: ExternalKey) {
         let id = key.id;
         if self.keys.insert(id, Arc::new(key)).is_none() {
-            self.charge(id, |used| used.saturating_add(KEY_BYTES));
+            self.update_quota_usage(id, |used| used.saturating_add(KEY_BYTES));
         }
     }
 
@@ -119,7 +119,7 @@ impl Acme {
         let account = Arc::new(account);
         match self.accounts.insert(id, Arc::clone(&account)) {
             Some(old) => self.unindex(&old),
-            None => self.charge(id, |used| used.saturating_add(ACCOUNT_BYTES)),
+            None => self.update_quota_usage(id, |used| used.saturating_add(ACCOUNT_BYTES)),
         }
         self.by_digest.insert(account.key.digest(), id);
         self.expiries.insert((account.expiry_secs, id, None));
@@ -131,7 +131,7 @@ impl Acme {
         let id = order.id;
         let order = Arc::new(order);
         self.remove_order(account, id);
-        self.charge(account, |used| used.saturating_add(memory_bytes(&order)));
+        self.update_quota_usage(account, |used| used.saturating_add(memory_bytes(&order)));
         self.expiries.insert((order.expiry_secs, account, Some(id)));
         self.orders.insert((account, id), Arc::clone(&order));
         order
@@ -149,7 +149,7 @@ impl Acme {
         for account in accounts.map(|account| account.id).collect::<Vec<_>>() {
             self.remove_account(account);
         }
-        self.charge(id, |used| used.saturating_sub(KEY_BYTES));
+        self.update_quota_usage(id, |used| used.saturating_sub(KEY_BYTES));
         self.keys.remove(&id);
         self.spent.remove(&id);
     }
@@ -166,7 +166,7 @@ impl Acme {
     }
 
     /// Fails if one of the quotas of an account or a key is exceeded.
-    pub(crate) fn require_room(&self, id: ObjectId) -> Result<(), Problem> {
+    pub(crate) fn require_within_quotas(&self, id: ObjectId) -> Result<(), Problem> {
         for quota in self.quotas(id) {
             let (name, max) = match quota {
                 Quota::Account(_) => ("this account", ACCOUNT_BYTES_MAX),
@@ -175,7 +175,7 @@ impl Acme {
                 Quota::Tenants => ("all users", TENANT_BYTES_MAX),
             };
             if self.bytes.get(&quota).is_some_and(|used| *used > max) {
-                return Err(ProblemKind::RateLimited.because(format!(
+                return Err(ProblemKind::RateLimited.with_detail(format!(
                     "ACME's storage limit of {} MiB for {name} has been reached. Wait for orders to expire, or remove unused keys: coffer cert acme rm",
                     max >> 20
                 )));
@@ -188,7 +188,7 @@ impl Acme {
         for order in self.orders_of(id).map(|order| order.id).collect::<Vec<_>>() {
             self.remove_order(id, order);
         }
-        self.charge(id, |used| used.saturating_sub(ACCOUNT_BYTES));
+        self.update_quota_usage(id, |used| used.saturating_sub(ACCOUNT_BYTES));
         if let Some(account) = self.accounts.remove(&id) {
             self.unindex(&account);
         }
@@ -202,11 +202,11 @@ impl Acme {
     fn remove_order(&mut self, account: ObjectId, id: ObjectId) {
         if let Some(order) = self.orders.remove(&(account, id)) {
             self.expiries.remove(&(order.expiry_secs, account, Some(id)));
-            self.charge(account, |used| used.saturating_sub(memory_bytes(&order)));
+            self.update_quota_usage(account, |used| used.saturating_sub(memory_bytes(&order)));
         }
     }
 
-    fn charge(&mut self, id: ObjectId, change: impl Fn(usize) -> usize) {
+    fn update_quota_usage(&mut self, id: ObjectId, change: impl Fn(usize) -> usize) {
         for quota in self.quotas(id) {
             match change(self.bytes.get(&quota).copied().unwrap_or(0)) {
                 0 => self.bytes.remove(&quota),

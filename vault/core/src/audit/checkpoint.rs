@@ -33,13 +33,17 @@ impl Checkpoint {
     /// Returns the signed line, or `None` if the key is not 32 bytes long.
     pub fn sign(&self, key: &Plaintext) -> Option<String> {
         let heads = Log::ALL.map(|log| {
-            let Head { number, digest } = log.of(&self.heads);
+            let Head { number, digest } = log.select(&self.heads);
             format!("{}:{number}:{}", log.name(), HEXLOWER.encode(digest))
         });
         let heads = heads.join(" ");
-        let public = HEXLOWER.encode(&ed25519::public_key(key.expose())?);
-        let text =
-            format!("{PREFIX} {} {} {} {heads} {public}", self.cluster, self.node, self.at.secs());
+        let public_key = HEXLOWER.encode(&ed25519::public_key(key.expose())?);
+        let text = format!(
+            "{PREFIX} {} {} {} {heads} {public_key}",
+            self.cluster,
+            self.node,
+            self.at.secs()
+        );
         Some(format!("{text} {}", HEXLOWER.encode(&ed25519::sign(key.expose(), text.as_bytes())?)))
     }
 
@@ -48,8 +52,8 @@ impl Checkpoint {
         let (text, signature) = line.trim().rsplit_once(' ').ok_or(CheckpointError::Form)?;
         let parsed = Self::read(text).zip(unhex::<64>(signature));
         let (checkpoint, signature) = parsed.ok_or(CheckpointError::Form)?;
-        let public = ed25519::public_key(key.expose()).ok_or(CheckpointError::Signature)?;
-        let is_signed = ed25519::is_signed(&public, text.as_bytes(), &signature);
+        let public_key = ed25519::public_key(key.expose()).ok_or(CheckpointError::Signature)?;
+        let is_signed = ed25519::is_signed(&public_key, text.as_bytes(), &signature);
         is_signed.then_some(checkpoint).ok_or(CheckpointError::Signature)
     }
 

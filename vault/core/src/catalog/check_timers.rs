@@ -117,7 +117,7 @@ impl CheckTimers {
             // Coffer may have started to use the port since the check was registered.
             if probe.require_allowed(instance.agent, reserved_ports).is_err() {
                 self.timer(key, check, now_ms).observe(Health::Critical);
-            } else if self.has_room(instance.owner.id) {
+            } else if self.has_probe_capacity(instance.owner.id) {
                 let interval_ms = check.period_ms.max(INTERVAL_MS_MIN);
                 self.timer(key, check, now_ms).due_ms = now_ms.saturating_add(interval_ms);
                 self.running.insert(key, instance.owner.id);
@@ -138,7 +138,7 @@ impl CheckTimers {
         }
     }
 
-    fn has_room(&self, owner: ObjectId) -> bool {
+    fn has_probe_capacity(&self, owner: ObjectId) -> bool {
         self.running.len() < PROBES_MAX
             && self.running.values().filter(|id| **id == owner).count() < PROBES_PER_IDENTITY_MAX
     }

@@ -14,7 +14,8 @@ const TAG_BYTES_MAX: usize = 8 << 20;
 /// Keeps the instances that have all of these tags.
 pub fn retain_tagged(instances: &mut Vec<Instance>, tags: &[String]) {
     let tags: BTreeSet<_> = tags.iter().map(|tag| tag.to_ascii_lowercase()).collect();
-    let matches = per_tag_list(instances, |instance| tags.iter().all(|tag| instance.has_tag(tag)));
+    let matches =
+        map_cached_by_tags(instances, |instance| tags.iter().all(|tag| instance.has_tag(tag)));
     let mut matches = matches.into_iter();
     instances.retain(|_| matches.next() == Some(true));
 }
@@ -45,14 +46,17 @@ pub fn shrink(instances: &mut [Instance]) {
 
 /// Returns how many of the first instances have tags and metadata that fit in `bytes`.
 fn count_within(instances: &[Instance], bytes: usize) -> usize {
-    let sizes = per_tag_list(instances, tag_bytes).into_iter();
+    let sizes = map_cached_by_tags(instances, tag_bytes).into_iter();
     let fitting = sizes.scan(bytes, |left, size| left.checked_sub(size).map(|rest| *left = rest));
     fitting.count()
 }
 
 /// Returns a result for each instance, but computes it only once for the tasks of a service, which
 /// share their tags. There may be thousands of both.
-fn per_tag_list<T: Clone>(instances: &[Instance], compute: impl Fn(&Instance) -> T) -> Vec<T> {
+fn map_cached_by_tags<T: Clone>(
+    instances: &[Instance],
+    compute: impl Fn(&Instance) -> T,
+) -> Vec<T> {
     let runs = instances.chunk_by(|a, b| !a.tags.is_empty() && Arc::ptr_eq(&a.tags, &b.tags));
     runs.filter_map(|run| Some(repeat_n(compute(run.first()?), run.len()))).flatten().collect()
 }

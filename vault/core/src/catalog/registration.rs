@@ -155,13 +155,13 @@ impl Registrations {
 
     pub(crate) fn remove(&mut self, serial: ObjectId) -> Option<Arc<Registration>> {
         let old = self.all.remove(&serial)?;
-        unlist(&mut self.by_owner, &old.owner.id, serial);
-        unlist(&mut self.by_name, &old.folded(), serial);
+        remove_from_index(&mut self.by_owner, &old.owner.id, serial);
+        remove_from_index(&mut self.by_name, &old.folded(), serial);
         Some(old)
     }
 }
 
-fn unlist<K: Ord + Clone>(index: &mut OrdMap<K, BySerial>, key: &K, serial: ObjectId) {
+fn remove_from_index<K: Ord + Clone>(index: &mut OrdMap<K, BySerial>, key: &K, serial: ObjectId) {
     let Some(instances) = index.get_mut(key) else { return };
     instances.remove(&serial);
     if instances.is_empty() {

@@ -153,7 +153,7 @@ pub enum BackupChange {
 impl Backups {
     /// Applies a change, and returns whether it had any effect. A report about a backup that is no
     /// longer pending is ignored.
-    pub(crate) fn step(&mut self, now: Timestamp, change: BackupChange) -> bool {
+    pub(crate) fn apply(&mut self, now: Timestamp, change: BackupChange) -> bool {
         match change {
             BackupChange::Set(schedule) => {
                 *self =
@@ -170,12 +170,14 @@ impl Backups {
                 (self.pending, self.failed) = (None, None);
                 self.completed = Some(CompletedBackup { node, at: now, index, bytes });
             }
-            BackupChange::Report(pending, Err(reason)) => self.fail(pending.node, now, reason),
+            BackupChange::Report(pending, Err(reason)) => {
+                self.record_failure(pending.node, now, reason)
+            }
         }
         true
     }
 
-    fn fail(&mut self, node: NodeId, now: Timestamp, mut reason: String) {
+    fn record_failure(&mut self, node: NodeId, now: Timestamp, mut reason: String) {
         while reason.len() > BACKUP_FAILURE_BYTES_MAX {
             reason.pop();
         }
@@ -210,7 +212,7 @@ impl Backups {
 
     /// Returns the manager that should take a backup now, if any. Followers are preferred because
     /// the leader is busier, and the manager that failed most recently is tried last.
-    pub fn next(&self, now: Timestamp, ready: &[Candidate]) -> Option<NodeId> {
+    pub fn choose_manager(&self, now: Timestamp, ready: &[Candidate]) -> Option<NodeId> {
         if self.due_at()? > now {
             return None;
         }
@@ -318,26 +320,29 @@ mod tests {
     #[test]
     fn backups_start_immediately_and_repeat_at_the_interval() {
         let mut backups = Backups::default();
-        assert_eq!((backups.due_at(), backups.next(at(9), &ready())), (None, None));
-        assert!(!backups.step(at(9), BackupChange::Request(node(2))), "there is no schedule");
-        assert!(backups.step(at(10), BackupChange::Set(Some(schedule(100)))));
-        let manager = backups.next(at(10), &ready()).unwrap();
+        assert_eq!((backups.due_at(), backups.choose_manager(at(9), &ready())), (None, None));
+        assert!(!backups.apply(at(9), BackupChange::Request(node(2))), "there is no schedule");
+        assert!(backups.apply(at(10), BackupChange::Set(Some(schedule(100)))));
+        let manager = backups.choose_manager(at(10), &ready()).unwrap();
         assert_eq!(manager, node(2), "a follower is preferred");
-        backups.step(at(11), BackupChange::Request(manager));
+        backups.apply(at(11), BackupChange::Request(manager));
         let pending = PendingBackup { node: manager, at: at(11) };
-        assert_eq!((backups.pending, backups.next(at(12), &ready())), (Some(pending), None));
+        assert_eq!(
+            (backups.pending, backups.choose_manager(at(12), &ready())),
+            (Some(pending), None)
+        );
         let stale = PendingBackup { node: manager, at: at(5) };
         assert!(
-            !backups.step(at(12), BackupChange::Report(stale, Ok((1, 1)))),
+            !backups.apply(at(12), BackupChange::Report(stale, Ok((1, 1)))),
             "a stale report is ignored"
         );
-        assert!(backups.step(at(13), BackupChange::Report(pending, Ok((40, 900)))));
+        assert!(backups.apply(at(13), BackupChange::Report(pending, Ok((40, 900)))));
         let completed = CompletedBackup { node: manager, at: at(13), index: 40, bytes: 900 };
         assert_eq!((backups.completed, backups.pending), (Some(completed), None));
-        assert!(!backups.step(at(14), BackupChange::Report(pending, Ok((40, 900)))), "duplicate");
-        assert_eq!(backups.next(at(112), &ready()), None);
-        assert_eq!(backups.next(at(113), &ready()), Some(node(2)));
-        backups.step(at(114), BackupChange::Set(None));
+        assert!(!backups.apply(at(14), BackupChange::Report(pending, Ok((40, 900)))), "duplicate");
+        assert_eq!(backups.choose_manager(at(112), &ready()), None);
+        assert_eq!(backups.choose_manager(at(113), &ready()), Some(node(2)));
+        backups.apply(at(114), BackupChange::Set(None));
         assert_eq!(
             (backups.completed, backups.due_at()),
             (Some(completed), None),
@@ -348,29 +353,37 @@ mod tests {
     #[test]
     fn failed_or_lost_backup_is_retried_on_another_manager() {
         let mut backups = Backups::default();
-        backups.step(at(0), BackupChange::Set(Some(schedule(3_600))));
-        backups.step(at(0), BackupChange::Request(node(2)));
+        backups.apply(at(0), BackupChange::Set(Some(schedule(3_600))));
+        backups.apply(at(0), BackupChange::Request(node(2)));
         let alive = [ready()[0], ready()[2]];
-        assert_eq!(backups.next(at(1), &alive), Some(node(3)), "the chosen manager is unreachable");
         assert_eq!(
-            backups.next(at(1), &alive[..1]),
+            backups.choose_manager(at(1), &alive),
+            Some(node(3)),
+            "the chosen manager is unreachable"
+        );
+        assert_eq!(
+            backups.choose_manager(at(1), &alive[..1]),
             Some(node(1)),
             "the leader is chosen if no follower is available"
         );
         let timeout = at(BACKUP_TIMEOUT_SECS);
-        assert_eq!(backups.next(timeout, &ready()), Some(node(3)), "the backup timed out");
+        assert_eq!(
+            backups.choose_manager(timeout, &ready()),
+            Some(node(3)),
+            "the backup timed out"
+        );
         let mut waits = Vec::new();
         let mut now = 0;
         for _ in 0..9 {
             let pending = backups.pending.unwrap();
-            backups.step(at(now), BackupChange::Report(pending, Err("no room".into())));
+            backups.apply(at(now), BackupChange::Report(pending, Err("no room".into())));
             let due = backups.due_at().unwrap().secs();
             waits.push(due - now);
-            assert_eq!(backups.next(at(due - 1), &ready()), None);
+            assert_eq!(backups.choose_manager(at(due - 1), &ready()), None);
             now = due;
-            let next = backups.next(at(now), &ready()).unwrap();
+            let next = backups.choose_manager(at(now), &ready()).unwrap();
             assert_ne!(next, pending.node);
-            backups.step(at(now), BackupChange::Request(next));
+            backups.apply(at(now), BackupChange::Request(next));
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600]);
         assert_eq!(backups.failed.as_ref().unwrap().consecutive, 9);
@@ -379,24 +392,24 @@ mod tests {
     #[test]
     fn long_overdue_backup_is_reported_late() {
         let mut backups = Backups::default();
-        backups.step(at(0), BackupChange::Set(Some(schedule(1_000))));
+        backups.apply(at(0), BackupChange::Set(Some(schedule(1_000))));
         assert_eq!(backups.late_secs(at(2_000)), None);
         assert_eq!(backups.late_secs(at(2_100)), Some(1_100));
-        backups.step(at(2_100), BackupChange::Request(node(1)));
+        backups.apply(at(2_100), BackupChange::Request(node(1)));
         let pending = backups.pending.unwrap();
-        backups.step(at(2_101), BackupChange::Report(pending, Ok((1, 1))));
+        backups.apply(at(2_101), BackupChange::Report(pending, Ok((1, 1))));
         assert_eq!(backups.late_secs(at(2_102)), None);
         let long_reason = "\u{e9}".repeat(BACKUP_FAILURE_BYTES_MAX);
-        backups.step(at(3_200), BackupChange::Request(node(1)));
+        backups.apply(at(3_200), BackupChange::Request(node(1)));
         let pending = backups.pending.unwrap();
-        backups.step(at(3_200), BackupChange::Report(pending, Err(long_reason)));
+        backups.apply(at(3_200), BackupChange::Report(pending, Err(long_reason)));
         assert_eq!(backups.failed.unwrap().reason.len(), BACKUP_FAILURE_BYTES_MAX);
     }
 
     #[test]
     fn first_backup_deadline_starts_when_schedule_is_set() {
         let mut backups = Backups::default();
-        backups.step(at(50_000), BackupChange::Set(Some(schedule(1_000))));
+        backups.apply(at(50_000), BackupChange::Set(Some(schedule(1_000))));
         assert_eq!(backups.due_at(), Some(at(50_000)));
         assert_eq!(backups.late_secs(at(52_000)), None);
         assert_eq!(backups.late_secs(at(52_001)), Some(1_001));
@@ -405,7 +418,7 @@ mod tests {
     #[test]
     fn short_interval_has_a_minimum_grace_period() {
         let mut backups = Backups::default();
-        backups.step(at(0), BackupChange::Set(Some(schedule(2))));
+        backups.apply(at(0), BackupChange::Set(Some(schedule(2))));
         assert_eq!(backups.late_secs(at(602)), None);
         assert_eq!(backups.late_secs(at(603)), Some(601));
     }

@@ -28,7 +28,7 @@ impl<'a> CertificateLog<'a> {
     /// Builds the log from the state plus the records found in the audit log.
     pub fn with_audit(issued: &'a IssuedCertificates, mut records: Records) -> Self {
         let recent: Records =
-            issued.kept().map(|record| (record.number, Arc::clone(record))).collect();
+            issued.records().map(|record| (record.number, Arc::clone(record))).collect();
         let changed = recent
             .iter()
             .find(|(number, record)| records.get(number).is_some_and(|other| other != *record));
@@ -69,14 +69,16 @@ impl<'a> CertificateLog<'a> {
         let count = self.issued.count();
         match self.changed {
             Some(number) => Err(ChainError::Changed { number }),
-            None => issued::verify(unbroken(&self.records, count), count, self.issued.head()),
+            None => {
+                issued::verify(contiguous_records(&self.records, count), count, self.issued.head())
+            }
         }
     }
 }
 
 /// Returns the newest records, back to the most recent gap. Earlier records may be missing because
 /// they predate this manager or were dropped from its audit log.
-fn unbroken(records: &Records, count: u64) -> impl Iterator<Item = &Record> {
+fn contiguous_records(records: &Records, count: u64) -> impl Iterator<Item = &Record> {
     let expected = (1..=count).rev();
     let run =
         records.values().rev().zip(expected).take_while(|(record, next)| record.number == *next);
@@ -93,8 +95,8 @@ mod tests {
     #[test]
     fn verification_starts_after_the_last_gap() {
         let record = |number| {
-            let facts = CertificateSummary::of("no certificate");
-            (number, Arc::new(Record::after(number - 1, CHAIN_START, 1, facts)))
+            let facts = CertificateSummary::from_pem("no certificate");
+            (number, Arc::new(Record::new_after(number - 1, CHAIN_START, 1, facts)))
         };
         for (numbers, count, expected) in [
             (&[1, 2, 3][..], 3, &[1, 2, 3][..]),
@@ -103,7 +105,8 @@ mod tests {
             (&[], 0, &[]),
         ] {
             let records: Records = numbers.iter().copied().map(record).collect();
-            let actual: Vec<_> = unbroken(&records, count).map(|record| record.number).collect();
+            let actual: Vec<_> =
+                contiguous_records(&records, count).map(|record| record.number).collect();
             assert_eq!(actual, expected, "{numbers:?}");
         }
     }

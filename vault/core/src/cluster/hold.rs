@@ -129,7 +129,7 @@ impl TimeHistory {
 impl Rewind {
     /// Moves an expiry. One that was set before the gap keeps its date. Any other keeps the time
     /// that it has left, so that no credential lives longer than was requested.
-    pub(crate) fn expiry(&self, until: Timestamp) -> Timestamp {
+    pub(crate) fn adjust_expiry(&self, until: Timestamp) -> Timestamp {
         match &self.gap {
             _ if until == FOREVER => until,
             // It had ended before the gap, perhaps by a logout, and must not come back.
@@ -144,12 +144,12 @@ impl Rewind {
     }
 
     /// Moves the time of an event that would otherwise lie in the future.
-    pub(crate) fn event(&self, time: Timestamp) -> Timestamp {
+    pub(crate) fn adjust_event_time(&self, time: Timestamp) -> Timestamp {
         if time > self.to { time.minus(self.from.since(self.to)).min(self.to) } else { time }
     }
 
-    /// Like `event`, for Unix seconds.
-    pub(crate) fn event_secs(&self, secs: u64) -> u64 {
-        self.event(Timestamp::from_secs(secs)).secs()
+    /// Like `adjust_event_time`, for Unix seconds.
+    pub(crate) fn adjust_event_secs(&self, secs: u64) -> u64 {
+        self.adjust_event_time(Timestamp::from_secs(secs)).secs()
     }
 }

@@ -20,7 +20,7 @@ pub struct PendingActions {
 
 impl PendingActions {
     /// Schedules the rotations needed after a manager is removed or demoted.
-    pub(crate) fn after_loss(&mut self, index: u64, next_rotation: u64) {
+    pub(crate) fn schedule_after_manager_removal(&mut self, index: u64, next_rotation: u64) {
         self.key_after_loss = Some(index);
         self.manager_token = Some(index);
         self.root_rotation = Some(next_rotation);
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn action_stays_pending_until_its_own_rotation_completes() {
         let mut actions = PendingActions::default();
-        actions.after_loss(5, 1);
+        actions.schedule_after_manager_removal(5, 1);
         assert!(!actions.is_token_due(), "the former manager still has the data key");
         actions.token_changed();
         assert_eq!(
@@ -78,7 +78,7 @@ mod tests {
         );
         // Another manager leaves while the key is being generated.
         let fulfilled = actions.due_keys(false);
-        actions.after_loss(7, 2);
+        actions.schedule_after_manager_removal(7, 2);
         actions.key_changed(&fulfilled);
         assert_eq!(actions.key_after_loss, Some(7));
         actions.key_changed(&actions.due_keys(false));
@@ -98,7 +98,7 @@ mod tests {
     fn autolock_key_rotation_waits_for_locked_disks() {
         let mut actions = PendingActions { key_after_lock: Some(4), ..PendingActions::default() };
         assert!(actions.due_keys(false).is_empty());
-        actions.after_loss(5, 1);
+        actions.schedule_after_manager_removal(5, 1);
         actions.key_changed(&actions.due_keys(false));
         assert_eq!(actions.due_keys(true), [4]);
         actions.key_changed(&[4]);

@@ -94,7 +94,10 @@ impl SettingsChange {
     }
 
     /// Adds the retention period of deleted secrets, checking that it is in range.
-    pub fn keeping_deleted(self, keep_deleted_secs: Option<u64>) -> Result<Self, SettingsError> {
+    pub fn with_deleted_retention(
+        self,
+        keep_deleted_secs: Option<u64>,
+    ) -> Result<Self, SettingsError> {
         if keep_deleted_secs.is_some_and(|secs| secs > KEEP_DELETED_SECS_MAX) {
             return Err(SettingsError::KeepDeleted);
         }

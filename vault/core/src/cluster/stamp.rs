@@ -69,7 +69,7 @@ impl Times {
 impl Stamper {
     /// Records the era and the timestamp of the newest applied entry.
     pub fn observe(&mut self, era: u32, applied: ClockReading) {
-        if (era, applied.wall) > (self.era, self.course(applied.steady_ns))
+        if (era, applied.wall) > (self.era, self.extrapolated_time(applied.steady_ns))
             || self.last.wall == Timestamp::default()
         {
             self.era = era;
@@ -104,7 +104,7 @@ impl Stamper {
 
     /// Returns the current times, given the local clocks.
     pub fn times(&mut self, local: ClockReading) -> Times {
-        let course = self.course(local.steady_ns);
+        let course = self.extrapolated_time(local.steady_ns);
         let mut clocks = self.voters_clocks(local);
         let voters = self.other_voters.len().saturating_add(self.is_voter.into());
         let behind_count = clocks.partition_point(|clock| *clock < course);
@@ -114,7 +114,7 @@ impl Stamper {
             // No cluster has been created yet, or this manager has not received its state.
             _ if self.last.wall == Timestamp::default() => Some(local.wall),
             Some(_) if !self.has_resumed => resumed_at(&clocks, self.last.wall),
-            Some(_) if self.is_voter && voters == 1 => self.follow_alone(local, course),
+            Some(_) if self.is_voter && voters == 1 => self.single_voter_time(local, course),
             reached => reached,
         };
         // Prefer the local clock when it agrees, because the others are known only approximately.
@@ -140,7 +140,7 @@ impl Stamper {
 
     /// Advances the newest timestamp by the steady clock. While slowed, it loses 0.1 %, so that
     /// clocks that were set back by a few seconds catch up with it.
-    fn course(&self, steady_ns: u64) -> Timestamp {
+    fn extrapolated_time(&self, steady_ns: u64) -> Timestamp {
         let elapsed_ns = steady_ns.saturating_sub(self.last.steady_ns);
         let lost_ns = if self.is_slowed { elapsed_ns / 1_000 } else { 0 };
         self.last.wall.plus(elapsed_ns.saturating_sub(lost_ns))
@@ -165,7 +165,7 @@ impl Stamper {
 
     /// Returns the local time, unless it has just jumped forward. A lone voter has no one to ask,
     /// so it waits to see whether the jump is corrected.
-    fn follow_alone(&mut self, local: ClockReading, course: Timestamp) -> Option<Timestamp> {
+    fn single_voter_time(&mut self, local: ClockReading, course: Timestamp) -> Option<Timestamp> {
         if local.wall.since(course) > STAMP_AHEAD_NS {
             let same_jump = self.jump.filter(|jump| is_near(jump.at(local.steady_ns), local.wall));
             let jump = self.jump.insert(same_jump.unwrap_or(local));

@@ -2,7 +2,7 @@
 
 use super::{CERTIFICATES_SHOWN, SERVICES_SHOWN, Topic, Warning, truncated_list, warning};
 use crate::state::CertificateProblems;
-use crate::time::approximate;
+use crate::time::format_approximate_duration;
 
 /// Returns a worker's warning about the services and volumes whose certificates have expired on it.
 pub fn local_expiry_warning(holders: &[String]) -> Option<Warning> {
@@ -12,7 +12,7 @@ pub fn local_expiry_warning(holders: &[String]) -> Option<Warning> {
             false,
             format!("these services or volumes hold an expired certificate on this node: {list}"),
             "certificates are renewed once this node reaches the managers; check its connection and its clock",
-            Topic::listing("certificates-expired", holders),
+            Topic::for_objects("certificates-expired", holders),
         )
     })
 }
@@ -25,7 +25,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             format!("certificates for these services are not being renewed or reloaded: {list}"),
             format!("see why, and when they expire: coffer cert ps {first}"),
-            Topic::listing("certificates-failing", &problems.failing),
+            Topic::for_objects("certificates-failing", &problems.failing),
         ));
     }
     if !problems.unloaded.is_empty() {
@@ -34,7 +34,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             format!("these services or volumes may still be using an expiring or revoked certificate: {list}"),
             "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
-            Topic::listing("certificates-not-loaded", &problems.unloaded),
+            Topic::for_objects("certificates-not-loaded", &problems.unloaded),
         ));
     }
     if !problems.cut_off.is_empty() {
@@ -45,7 +45,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             format!("these may still be running with an expired certificate, on nodes that are down: {list}"),
             "reconnect those nodes so that they can renew. If one is gone for good, remove it with coffer node rm",
-            Topic::listing("certificates-cut-off", &holders),
+            Topic::for_objects("certificates-cut-off", &holders),
         ));
     }
     if !problems.overdue.is_empty() {
@@ -55,20 +55,20 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             format!("certificates for these names expire soon and have not been renewed: {list}"),
             "find their holders with coffer cert ls; then renew them, or revoke those that are no longer needed",
-            Topic::listing("certificates-overdue", &names),
+            Topic::for_objects("certificates-overdue", &names),
         ));
     }
     if let Some(left_secs) = problems.ca_left_secs {
         let status = if left_secs == 0 {
             "has expired".to_owned()
         } else {
-            format!("expires in {}", approximate(left_secs))
+            format!("expires in {}", format_approximate_duration(left_secs))
         };
         warnings.push(warning(
             false,
             format!("the signing CA for workloads {status}"),
             "install a new one with coffer cert ca import, or run: coffer cert ca rotate --root",
-            Topic::of("workload-ca-expiry"),
+            Topic::for_cluster("workload-ca-expiry"),
         ));
     }
     if problems.is_ca_exposed {
@@ -76,7 +76,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             "anyone with a former manager's disk can sign certificates for workloads",
             "complete a rotation (coffer cert ca rotate --root), or import a new CA and have the old one revoked",
-            Topic::of("workload-ca-exposed"),
+            Topic::for_cluster("workload-ca-exposed"),
         ));
     }
     if problems.is_rotation_stalled {
@@ -84,7 +84,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             false,
             "a new root for workloads has been waiting for over a day",
             "see what it is waiting for: coffer cert ca",
-            Topic::of("workload-ca-stalled"),
+            Topic::for_cluster("workload-ca-stalled"),
         ));
     }
 }

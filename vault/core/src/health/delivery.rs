@@ -18,23 +18,23 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             false,
             format!("these workers are down and cannot receive rotations: {list}"),
             "start cofferd on those nodes; if a node is gone for good, run: coffer node rm NODE",
-            Topic::listing("workers-down", &problems.down_workers),
+            Topic::for_objects("workers-down", &problems.down_workers),
         ));
     }
     if let Some((class, first)) = problems.lagging.first() {
         warnings.push(warning(
             false,
-            format!("old versions are still in use: {}", objects(&problems.lagging)),
+            format!("old versions are still in use: {}", format_object_list(&problems.lagging)),
             format!("see what still uses them, and why: coffer {class} versions {}", quoted(first)),
-            Topic::listing("old-versions", names(&problems.lagging)),
+            Topic::for_objects("old-versions", names(&problems.lagging)),
         ));
     }
     if let Some((class, first)) = problems.failed_canaries.first() {
         warnings.push(warning(
             false,
-            format!("the last canary failed: {}", objects(&problems.failed_canaries)),
+            format!("the last canary failed: {}", format_object_list(&problems.failed_canaries)),
             format!("see why: coffer {class} inspect --pretty {}; then rotate again, or destroy that version", quoted(first)),
-            Topic::listing("canaries-failed", names(&problems.failed_canaries)),
+            Topic::for_objects("canaries-failed", names(&problems.failed_canaries)),
         ));
     }
     if let Some(first) = problems.slow_to_stop.first() {
@@ -47,7 +47,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             format!(
                 "wait for their stop grace period, or kill them now: coffer service kill {first}"
             ),
-            Topic::listing("tasks-not-stopping", &problems.slow_to_stop),
+            Topic::for_objects("tasks-not-stopping", &problems.slow_to_stop),
         ));
     }
     if let Some(first) = problems.failed_restarts.first() {
@@ -58,12 +58,12 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             format!(
                 "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
             ),
-            Topic::listing("restarts-paused", &problems.failed_restarts),
+            Topic::for_objects("restarts-paused", &problems.failed_restarts),
         ));
     }
 }
 
-fn objects(objects: &[(Class, String)]) -> String {
+fn format_object_list(objects: &[(Class, String)]) -> String {
     truncated_list(&names(objects), NAMES_SHOWN)
 }
 

@@ -16,7 +16,7 @@ pub struct StateDigest {
 }
 
 /// Warns if the reporting manager has stopped because its log conflicts with the leader's.
-pub(super) fn conflict(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_log_conflict(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let Some(index) = facts.conflict_index else { return };
     let name = &facts.hostname;
     warnings.push(warning(
@@ -24,14 +24,14 @@ pub(super) fn conflict(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
             "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer cluster init --force-new-cluster",
-            repair(name)
+            repair_hint(name)
         ),
-        Topic::on("log-conflict", name),
+        Topic::for_manager("log-conflict", name),
     ));
 }
 
 /// Warns if the managers' states differ at the log index for which most of them have a digest.
-pub(super) fn states(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let mut rounds = BTreeMap::<_, BTreeMap<&[u8], Vec<&ManagerFacts>>>::new();
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
         for StateDigest { index, version, digest } in &manager.digests {
@@ -52,8 +52,8 @@ pub(super) fn states(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             warning(
                 true,
                 format!("the data of manager {name} differs from the other managers' at log index {index}"),
-                repair(name),
-                Topic::on("state-differs", name),
+                repair_hint(name),
+                Topic::for_manager("state-differs", name),
             )
         }));
     } else {
@@ -61,12 +61,12 @@ pub(super) fn states(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             true,
             format!("managers {} have different data at log index {index}, and no majority agrees", names.join(", ")),
             "run coffer backup save --stale -r RECIPIENT FILE on each, and compare their secrets. Then demote and promote each manager whose data is wrong",
-            Topic::of("states-differ"),
+            Topic::for_cluster("states-differ"),
         ));
     }
 }
 
-fn repair(name: &str) -> String {
+fn repair_hint(name: &str) -> String {
     format!(
         "first save its data: on {name}, run coffer backup save --stale -r RECIPIENT FILE. On another manager, recover lost values from that file with coffer backup restore --only NAME. Then replace its data: coffer node demote {name}, and coffer node promote {name}"
     )

@@ -5,7 +5,7 @@ use crate::limits::{CAUGHT_UP_ENTRIES, STUCK_MS};
 use crate::node::membership::{Blocker, MembershipView};
 use crate::node::peer_set::Exclusion;
 
-pub(super) fn consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.conflict_index.is_some() && facts.exclusion.is_none() {
         // The conflict has its own warning, and explains why this manager sees no leader.
         return;
@@ -15,7 +15,7 @@ pub(super) fn consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             true,
             format!("the managers at {first} and {second} each report that the other was removed, so this one ignores both"),
             "someone is using a removed manager's disk. Stop or block the machine that you removed, then restart cofferd here",
-            Topic::on("managers-disagree", &facts.hostname),
+            Topic::for_manager("managers-disagree", &facts.hostname),
         ));
     }
     match &facts.exclusion {
@@ -23,19 +23,19 @@ pub(super) fn consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             true,
             format!("there are two clusters with this ID: a manager at {addr} continued without this one"),
             "keep one cluster; on each manager of the other, run coffer cluster leave --force, then join again",
-            Topic::of("two-clusters"),
+            Topic::for_cluster("two-clusters"),
         )),
         Some(Exclusion::Superseded(addr)) => warnings.push(warning(
             true,
             format!("the other managers continued without this one: {addr} now belongs to a newer cluster"),
             "run coffer cluster leave --force on this node, then rejoin with the command that coffer cluster join-token manager prints on the new cluster",
-            Topic::on("manager-superseded", &facts.hostname),
+            Topic::for_manager("manager-superseded", &facts.hostname),
         )),
         None if facts.has_leader && facts.has_failed_read => warnings.push(warning(
             true,
             "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
             "use another manager or --stale; if this persists, check this manager's disk and network",
-            Topic::on("reads-failing", &facts.hostname),
+            Topic::for_manager("reads-failing", &facts.hostname),
         )),
         Some(Exclusion::Removed(_) | Exclusion::OldKey(_)) | None if facts.has_leader => {}
         Some(Exclusion::OldKey(addr)) => warnings.push(warning(
@@ -45,31 +45,31 @@ pub(super) fn consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 "on a working manager, run coffer node demote {0} and coffer node rm {0}; then run coffer cluster leave --force on this node, and join again",
                 facts.hostname
             ),
-            Topic::on("manager-outdated", &facts.hostname),
+            Topic::for_manager("manager-outdated", &facts.hostname),
         )),
         Some(Exclusion::Removed(addr)) => warnings.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
             "confirm this with coffer node ls on a working manager; then run coffer cluster leave --force on this node, and join again",
-            Topic::on("manager-removed", &facts.hostname),
+            Topic::for_manager("manager-removed", &facts.hostname),
         )),
         None => warnings.push(warning(
             true,
             format!(
                 "{NO_LEADER}{}: changes fail, and so do reads without --stale",
-                missing(&facts.missing)
+                describe_missing_managers(&facts.missing)
             ),
             format!(
                 "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer cluster init --force-new-cluster",
                 unlock_hint(facts, "each manager that restarted")
             ),
-            Topic::on("no-leader", &facts.hostname),
+            Topic::for_manager("no-leader", &facts.hostname),
         )),
     }
 }
 
 /// Describes the unreachable managers that are needed to elect a leader.
-fn missing(hostnames: &[String]) -> String {
+fn describe_missing_managers(hostnames: &[String]) -> String {
     match hostnames {
         [] => String::new(),
         [hostname] => format!(", and {hostname} is unreachable"),
@@ -77,7 +77,7 @@ fn missing(hostnames: &[String]) -> String {
     }
 }
 
-pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     // A manager with a conflict reports that itself. Demoting it at once would erase its data.
     for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
@@ -93,14 +93,14 @@ pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                     "{}check cofferd on {name}; if it is gone for good: coffer node demote {id}, then coffer node rm {id}",
                     unlock_hint(facts, name)
                 ),
-                Topic::on("manager-unreachable", name),
+                Topic::for_manager("manager-unreachable", name),
             ));
         } else if manager.is_voter && manager.stuck_ms >= Some(STUCK_MS) {
             warnings.push(warning(
                 true,
                 format!("manager {name} responds, but is not catching up with the leader"),
                 format!("check the cofferd log on {name} and on the leader, and the disk and network of both"),
-                Topic::on("manager-stuck", name),
+                Topic::for_manager("manager-stuck", name),
             ));
         } else if manager
             .matched
@@ -111,7 +111,7 @@ pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 false,
                 format!("manager {name} is {lag} entries behind"),
                 format!("wait for it to catch up; if this persists, check the disk and network on {name}"),
-                Topic::on("manager-behind", name),
+                Topic::for_manager("manager-behind", name),
             ));
         }
     }
@@ -120,7 +120,7 @@ pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             "two managers are no safer than one: if either is lost, the cluster cannot accept changes",
             "add a third manager: coffer cluster join-token manager",
-            Topic::of("two-managers"),
+            Topic::for_cluster("two-managers"),
         ));
     }
     if facts.is_rotating {
@@ -128,12 +128,12 @@ pub(super) fn managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             "values are being re-encrypted under a new data key",
             "no action is needed",
-            Topic::of("re-encrypting"),
+            Topic::for_cluster("re-encrypting"),
         ));
     }
 }
 
-pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_membership(membership_view: &MembershipView, warnings: &mut Vec<Warning>) {
     for record in &membership_view.records {
         let name = &record.name;
         let id = record.id;
@@ -146,7 +146,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
                 false,
                 format!("the {change} of {name} has not finished: {blocker}"),
                 format!("it will continue automatically; to cancel it: coffer node {undo} {id}"),
-                Topic::on("role-change", name),
+                Topic::for_manager("role-change", name),
             ));
         }
         if let Some(blocker @ Blocker::Voters(_)) = membership_view.key_blocker(record) {
@@ -154,7 +154,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
                 false,
                 format!("manager {name} still uses its old peer key: {blocker}"),
                 "until the key is replaced, an old copy of its disk can impersonate that manager",
-                Topic::on("old-peer-key", name),
+                Topic::for_manager("old-peer-key", name),
             ));
         }
         if membership_view.has_missed_removal(record) {
@@ -162,7 +162,7 @@ pub(super) fn membership(membership_view: &MembershipView, warnings: &mut Vec<Wa
                 false,
                 format!("manager {name} has not seen the removal of another manager yet"),
                 format!("start {name} while the other managers are running, or demote it"),
-                Topic::on("removal-unseen", name),
+                Topic::for_manager("removal-unseen", name),
             ));
         }
     }
@@ -178,13 +178,13 @@ fn unlock_hint(facts: &HealthFacts, managers: &str) -> String {
     }
 }
 
-pub(super) fn unlock_key(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_unlock_key(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if facts.is_unlock_key_pending {
         warnings.push(warning(
             false,
             "a new unlock key is pending: the command that created it did not finish",
             "run coffer cluster unlock-key, which shows the key and activates it, and store the key",
-            Topic::of("unlock-key-pending"),
+            Topic::for_cluster("unlock-key-pending"),
         ));
     }
 }

@@ -12,7 +12,7 @@ const SCHEDULES_SHOWN: usize = 10;
 impl State {
     /// Returns each secret whose schedule is stuck or has failed, with the reason.
     pub fn rotation_failures(&self) -> Vec<(SecretName, Failure)> {
-        let failures = self.scheduled().filter_map(|secret| {
+        let failures = self.scheduled_secrets().filter_map(|secret| {
             let failure = secret.rotation()?.failure.clone()?;
             Some((secret.name.clone(), failure))
         });
@@ -27,7 +27,7 @@ pub(super) fn warn(failures: &[(SecretName, Failure)], warnings: &mut Vec<Warnin
             false,
             format!("the scheduled rotation of {name} needs attention: {reason}"),
             format!("see its progress: coffer secret inspect --pretty {}", quoted(name.as_str())),
-            Topic::listing("rotations-stuck", [name]),
+            Topic::for_objects("rotations-stuck", [name]),
         ));
     }
     if failures.len() > SCHEDULES_SHOWN {
@@ -35,7 +35,7 @@ pub(super) fn warn(failures: &[(SecretName, Failure)], warnings: &mut Vec<Warnin
             false,
             format!("more scheduled rotations need attention, {} in total", failures.len()),
             "see the NEXT ROTATION column of: coffer secret ls",
-            Topic::listing("rotations-stuck", failures.iter().map(|(name, _)| name)),
+            Topic::for_objects("rotations-stuck", failures.iter().map(|(name, _)| name)),
         ));
     }
 }

@@ -63,32 +63,32 @@ fn offset_ms(ms: i64) -> ClockOffset {
     ClockOffset { ahead_ns: ms * 1_000_000, within_ns: 500 }
 }
 
-fn all_but_first_ahead(facts: &mut HealthFacts) {
+fn skew_all_clocks_but_first(facts: &mut HealthFacts) {
     facts.managers.iter_mut().skip(1).for_each(|manager| manager.clock = Some(offset_ms(20_000)));
 }
 
-fn never_made() -> Backups {
+fn scheduled_backups() -> Backups {
     let schedule = Schedule { every_secs: 600, keep: 1, recipients: vec![], dir: String::new() };
     Backups { schedule: Some(schedule), ..Backups::default() }
 }
 
-fn just_failed() -> Backups {
+fn failed_backups() -> Backups {
     let node = NodeId::from_entropy([1; 17]);
     let at = Timestamp::default();
     let failed = FailedBackup { node, at, reason: "no room".into(), consecutive: 1 };
     Backups { failed: Some(failed), ..Backups::default() }
 }
 
-fn without_two(facts: &mut HealthFacts) {
+fn lose_two_managers(facts: &mut HealthFacts) {
     (facts.has_leader, facts.missing) = (false, vec!["b".into(), "c".into()]);
 }
 
-fn left_behind(facts: &mut HealthFacts) {
+fn mark_superseded(facts: &mut HealthFacts) {
     facts.has_leader = false;
     facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into()));
 }
 
-fn one_other_ahead(facts: &mut HealthFacts) {
+fn skew_one_peer_clock(facts: &mut HealthFacts) {
     (facts.managers[1].clock, facts.managers[2].clock) = (Some(offset_ms(20_000)), None);
 }
 
@@ -112,8 +112,8 @@ fn each_problem_has_a_warning_and_a_hint() {
     let rows: [(Change, bool, &str); 28] = [
         (|facts| facts.has_failed_read = true, true, "cannot serve reads"),
         (|facts| facts.has_leader = false, true, "no leader: "),
-        (without_two, true, "no leader, and b, c are unreachable: "),
-        (left_behind, true, "managers continued without this one: 10.0.0.1:2377"),
+        (lose_two_managers, true, "no leader, and b, c are unreachable: "),
+        (mark_superseded, true, "managers continued without this one: 10.0.0.1:2377"),
         (
             |facts| facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into())),
             true,
@@ -149,10 +149,10 @@ fn each_problem_has_a_warning_and_a_hint() {
             "c is 11.0 s behind the others'",
         ),
         // The other two clocks agree, so the local one is wrong.
-        (all_but_first_ahead, true, "a is 20.0 s behind the others'"),
-        (|facts| facts.backups = never_made(), true, "is 50 minutes late"),
-        (|facts| facts.backups = just_failed(), false, "(1 in a row): no room"),
-        (one_other_ahead, true, "managers a and b are 20.0 s apart"),
+        (skew_all_clocks_but_first, true, "a is 20.0 s behind the others'"),
+        (|facts| facts.backups = scheduled_backups(), true, "is 50 minutes late"),
+        (|facts| facts.backups = failed_backups(), false, "(1 in a row): no room"),
+        (skew_one_peer_clock, true, "managers a and b are 20.0 s apart"),
         (|facts| facts.api.tls_problem = Some("no PEM".into()), false, "--tls-key files: no PEM"),
         (
             |facts| facts.api.without_purpose = ["w", "x", "y", "z"].map(str::to_owned).into(),
@@ -246,7 +246,7 @@ fn stored_certificate_triggers_a_warning_shortly_before_expiry() {
         let mut facts = HealthFacts { now_secs: today * 86_400, ..healthy() };
         facts.stored_certificates = vec![stored("secret web-tls", days)];
         let mut actual = Vec::new();
-        stored_certificates(&facts, &mut actual);
+        warn_about_stored_certificates(&facts, &mut actual);
         assert_eq!(!actual.is_empty(), is_warned, "{days:?} on day {today}");
         assert!(actual.iter().all(|warning| !warning.is_urgent));
     }
@@ -261,12 +261,12 @@ fn stored_certificates_are_listed_by_expiry() {
         stored("secret c", [0, 999]),
     ];
     let mut actual = Vec::new();
-    stored_certificates(&facts, &mut actual);
+    warn_about_stored_certificates(&facts, &mut actual);
     let text = "certificates in secrets or configs expire soon or have expired: config a on 1970-04-10, secret b on 1970-04-12";
     assert_eq!(actual.iter().map(|warning| warning.text.as_str()).collect::<Vec<_>>(), [text]);
     facts.stored_certificates = vec![stored("secret b", [0, 101]); 12];
     actual.clear();
-    stored_certificates(&facts, &mut actual);
+    warn_about_stored_certificates(&facts, &mut actual);
     assert!(actual[0].text.ends_with(" and 2 more"), "{actual:?}");
 }
 
@@ -295,7 +295,7 @@ fn urgent_warnings_come_first() {
 #[test]
 fn failed_backup_warning_names_the_host() {
     let mut facts = healthy();
-    facts.backups = just_failed();
+    facts.backups = failed_backups();
     let failed = facts.backups.failed.as_ref().unwrap().node;
     assert!(
         warnings(&facts)[0].text.contains(failed.as_str()),
@@ -319,7 +319,7 @@ fn missing_backup_schedule_warns_after_a_day() {
         facts.time.now = Timestamp::from_secs(facts.now_secs);
         facts.founded_secs = facts.now_secs - age_secs;
         if is_scheduled {
-            facts.backups = never_made();
+            facts.backups = scheduled_backups();
         }
         let warnings = warnings(&facts);
         let backup_warning =

@@ -3,7 +3,7 @@
 use super::{Topic, Warning, warning};
 use crate::cluster::hold::Hold;
 use crate::limits::CLOCK_WRONG_NS;
-use crate::time::{Timestamp, approximate};
+use crate::time::{Timestamp, format_approximate_duration};
 
 /// Facts about the cluster's time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
     let is_wrong = offset_ns > CLOCK_WRONG_NS;
     let is_ahead = is_wrong && facts.median < Some(facts.now);
     if is_wrong {
-        let offset = approximate(offset_ns / 1_000_000_000);
+        let offset = format_approximate_duration(offset_ns / 1_000_000_000);
         let (direction, hint) = if is_ahead {
             (
                 "ahead of",
@@ -35,7 +35,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
             true,
             format!("the cluster's time is {offset} {direction} the managers' clocks"),
             hint,
-            Topic::of("cluster-time"),
+            Topic::for_cluster("cluster-time"),
         ));
     }
     if let Some(hold) = facts.hold {
@@ -43,7 +43,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
         let hint = if is_ahead {
             "the hold lasts while the cluster's time is ahead; see: coffer cluster time".to_owned()
         } else {
-            let remaining = approximate(hold.left_ns / 1_000_000_000);
+            let remaining = format_approximate_duration(hold.left_ns / 1_000_000_000);
             format!(
                 "the hold ends in {remaining}. If the date {:.10} is right, you can end it now, as root on a manager: coffer cluster time --end-hold",
                 facts.now.to_second()
@@ -53,7 +53,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("the cluster was off or its time jumped after {since}, so scheduled rotations and deletions by age are on hold"),
             hint,
-            Topic::of("hold"),
+            Topic::for_cluster("hold"),
         ));
     }
 }

@@ -93,8 +93,8 @@ impl Timeline {
         let roots = bundle.split_inclusive("-----END CERTIFICATE-----");
         let api = cluster.api_root.iter().map(|root| ("API root", "API", &*root.certificate));
         for (name, holder, pem) in roots.map(|pem| ("Cluster root", "cluster", pem)).chain(api) {
-            let Some(validity) = Validity::of_first(pem.as_bytes()) else { continue };
-            let needs_attention = self.left_secs(validity) < ROOT_WARN_SECS;
+            let Some(validity) = Validity::from_first_certificate(pem.as_bytes()) else { continue };
+            let needs_attention = self.remaining_secs(validity) < ROOT_WARN_SECS;
             let root = entry("authority", name, holder, validity);
             self.entries.push(TimelineEntry { needs_attention, ..root });
         }
@@ -102,7 +102,10 @@ impl Timeline {
 
     fn add_nodes(&mut self, state: &State) {
         for node in state.nodes() {
-            let Some(validity) = Validity::of_first(node.certificate.as_bytes()) else { continue };
+            let Some(validity) = Validity::from_first_certificate(node.certificate.as_bytes())
+            else {
+                continue;
+            };
             let lifetime_secs = validity.not_after_secs.saturating_sub(validity.not_before_secs);
             let late_secs = ManagerFacts::late_secs(validity.not_after_secs, lifetime_secs);
             self.entries.push(TimelineEntry {
@@ -126,7 +129,7 @@ impl Timeline {
                 Validity { not_before_secs: ca.start_secs, not_after_secs: ca.expiry_secs };
             self.entries.push(TimelineEntry {
                 is_automatic: !ca.is_root() && state.workload().keys.contains_key(&ca.root),
-                needs_attention: self.left_secs(validity) < SIGNER_WARN_SECS,
+                needs_attention: self.remaining_secs(validity) < SIGNER_WARN_SECS,
                 ..entry("authority", &name, "workloads", validity)
             });
         }
@@ -140,7 +143,7 @@ impl Timeline {
                 .task_certificates(service)
                 .filter_map(|certificate| Some((certificate.record?, certificate)));
             for (record, certificate) in
-                certificates.filter(|(record, _)| rights.sees_certificate(record))
+                certificates.filter(|(record, _)| rights.can_see_certificate(record))
             {
                 let (records, is_failing) = grants.entry(&certificate.grant.target).or_default();
                 records.insert(record.position(), record);
@@ -171,7 +174,7 @@ impl Timeline {
                 Holder::Service { .. } | Holder::Task { .. } => continue,
             };
             let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
-            if !is_in_use || !rights.sees_certificate(record) {
+            if !is_in_use || !rights.can_see_certificate(record) {
                 continue;
             }
             let key = (record.request.scope(), &record.request.names);
@@ -189,7 +192,7 @@ impl Timeline {
         }
     }
 
-    fn left_secs(&self, validity: Validity) -> u64 {
+    fn remaining_secs(&self, validity: Validity) -> u64 {
         validity.not_after_secs.saturating_sub(self.now_secs)
     }
 }

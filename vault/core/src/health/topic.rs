@@ -13,17 +13,20 @@ pub struct Topic {
 
 impl Topic {
     /// Identifies a warning about the whole cluster.
-    pub fn of(kind: &str) -> Self {
+    pub fn for_cluster(kind: &str) -> Self {
         Self { id: kind.to_owned(), names: Vec::new() }
     }
 
     /// Identifies a warning about one manager.
-    pub fn on(kind: &str, manager: &str) -> Self {
-        Self::of(&format!("{kind}/{manager}"))
+    pub fn for_manager(kind: &str, manager: &str) -> Self {
+        Self::for_cluster(&format!("{kind}/{manager}"))
     }
 
     /// Identifies a warning that lists objects.
-    pub fn listing(kind: &str, names: impl IntoIterator<Item = impl Display>) -> Self {
-        Self { names: names.into_iter().map(|name| name.to_string()).collect(), ..Self::of(kind) }
+    pub fn for_objects(kind: &str, names: impl IntoIterator<Item = impl Display>) -> Self {
+        Self {
+            names: names.into_iter().map(|name| name.to_string()).collect(),
+            ..Self::for_cluster(kind)
+        }
     }
 }

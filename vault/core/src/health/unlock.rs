@@ -35,25 +35,25 @@ pub fn locked_warnings(failure: Option<&str>) -> Vec<Warning> {
             true,
             format!("the unlock command has not unlocked this manager: {failure}"),
             "if the cause cannot be fixed, enter the key: coffer cluster unlock",
-            Topic::of("unlock-failed"),
+            Topic::for_cluster("unlock-failed"),
         ));
     }
     warnings
 }
 
-pub(super) fn local_command(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_local_command(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if let Some(problem) = &facts.unlock.problem {
         let name = &facts.hostname;
         warnings.push(warning(
             false,
             format!("manager {name} would stay locked after a restart: {problem}"),
             format!("check --unlock-command on {name}, which is retried automatically; until it works, keep the unlock key at hand"),
-            Topic::on("would-stay-locked", name),
+            Topic::for_manager("would-stay-locked", name),
         ));
     }
 }
 
-pub(super) fn missing_commands(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+pub(super) fn warn_about_missing_commands(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     if !facts.expects_commands() {
         return;
     }
@@ -65,7 +65,7 @@ pub(super) fn missing_commands(facts: &HealthFacts, warnings: &mut Vec<Warning>)
             false,
             format!("manager {name} has no unlock command, so it would stay locked after a restart"),
             format!("set COFFERD_UNLOCK_COMMAND on {name} as on the other managers, restart cofferd, and enter the key once: coffer cluster unlock"),
-            Topic::on("no-unlock-command", name),
+            Topic::for_manager("no-unlock-command", name),
         ));
     }
 }

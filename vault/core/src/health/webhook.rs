@@ -12,7 +12,7 @@ pub(super) fn warn(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("the webhook is failing: {failure}"),
             "notifications are retried automatically; for details, run coffer webhook test on the leader",
-            Topic::of("webhook-failing"),
+            Topic::for_cluster("webhook-failing"),
         ));
     }
     let age_secs = status.dropped_at.map(|time| facts.now_secs.saturating_sub(time.secs()));
@@ -21,7 +21,7 @@ pub(super) fn warn(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             false,
             format!("webhook notifications were dropped ({} so far): the queue was full, or the receiver rejected them", status.dropped),
             "see what you missed: coffer audit --since 24h; this warning ends after a day, or with coffer webhook set",
-            Topic::of("webhook-dropped"),
+            Topic::for_cluster("webhook-dropped"),
         ));
     }
 }
@@ -30,7 +30,7 @@ pub(super) fn warn(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
 pub(crate) fn leaderless_warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if !facts.has_leader {
-        raft::consensus(facts, &mut warnings);
+        raft::warn_about_consensus(facts, &mut warnings);
     }
     warnings
 }

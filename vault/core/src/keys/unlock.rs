@@ -40,7 +40,7 @@ impl UnlockKey {
         let mut bits = 0_u32;
         let mut out = key.iter_mut();
         for digit in digits {
-            pending = (pending << 6) | value_of(*digit).ok_or(KeyTextError)?;
+            pending = (pending << 6) | decode_digit(*digit).ok_or(KeyTextError)?;
             bits = bits.saturating_add(6);
             if bits >= 8 {
                 bits = bits.saturating_sub(8);
@@ -68,10 +68,10 @@ impl UnlockKey {
             bits = bits.saturating_add(8);
             while bits >= 6 {
                 bits = bits.saturating_sub(6);
-                text.push(digit_of(pending >> bits));
+                text.push(encode_digit(pending >> bits));
             }
         }
-        text.push(digit_of(pending << 6_u32.saturating_sub(bits)));
+        text.push(encode_digit(pending << 6_u32.saturating_sub(bits)));
         pending.zeroize();
         text
     }
@@ -92,7 +92,7 @@ impl UnlockKey {
 }
 
 /// Decodes a base64 digit in constant time by always scanning the whole alphabet.
-fn value_of(digit: u8) -> Option<u32> {
+fn decode_digit(digit: u8) -> Option<u32> {
     let mut value = 0;
     let mut is_known = 0;
     for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
@@ -104,7 +104,7 @@ fn value_of(digit: u8) -> Option<u32> {
 }
 
 /// Returns the base64 digit for the low six bits.
-fn digit_of(value: u32) -> char {
+fn encode_digit(value: u32) -> char {
     let mut digit = 0;
     for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
         let same = u8::from(black_box(number == value & 0x3f));

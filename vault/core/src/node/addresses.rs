@@ -46,14 +46,14 @@ pub struct KnownAddresses {
 
 impl KnownAddresses {
     /// Sets the managers' addresses ("IP:PORT") from their records.
-    pub fn record<'a>(&mut self, managers: impl Iterator<Item = &'a str>) {
+    pub fn set_managers<'a>(&mut self, managers: impl Iterator<Item = &'a str>) {
         let addresses = managers.filter_map(|addr| addr.parse::<SocketAddr>().ok());
         self.managers = addresses.map(|addr| addr.ip().to_canonical()).collect();
     }
 
     /// Records that a node authenticated from this address, evicting the oldest address if
     /// necessary.
-    pub fn prove(&mut self, address: IpAddr) {
+    pub fn record_authenticated(&mut self, address: IpAddr) {
         let address = address.to_canonical();
         if self.nodes.insert(address) {
             self.proven.push_back(address);
@@ -116,9 +116,10 @@ mod tests {
     /// Addresses 1 and 2 are managers, 3 is a worker, and 9 is unknown.
     fn known() -> KnownAddresses {
         let mut addresses = KnownAddresses::default();
-        addresses
-            .record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
-        addresses.prove(address(3));
+        addresses.set_managers(
+            ["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter(),
+        );
+        addresses.record_authenticated(address(3));
         addresses
     }
 
@@ -150,8 +151,8 @@ mod tests {
     fn number_of_node_addresses_is_bounded() {
         let mut addresses = known();
         let last = u32::try_from(NODES_MAX).unwrap() + 99;
-        (100..=last).for_each(|n| addresses.prove(address(n)));
-        (100..=last).for_each(|n| addresses.prove(address(n)));
+        (100..=last).for_each(|n| addresses.record_authenticated(address(n)));
+        (100..=last).for_each(|n| addresses.record_authenticated(address(n)));
         let rank = |n| addresses.origin(address(n), Route::Direct).rank;
         assert_eq!((rank(3), rank(100), rank(last)), (Rank::Stranger, Rank::Node, Rank::Node));
         assert_eq!(addresses.nodes.len(), NODES_MAX);

@@ -46,7 +46,7 @@ impl From<IpAddr> for LimitKey {
 
 /// Returns the user ID to count `uid` against, given the contents of `/etc/subuid`. The owner of a
 /// range can act as any ID in it, so all of them map to the range's first ID.
-pub fn counted_as(subuid: &str, uid: u32) -> u32 {
+pub fn accounting_uid(subuid: &str, uid: u32) -> u32 {
     let range_start = |line: &str| {
         let (rest, count) = line.rsplit_once(':')?;
         let (_, first) = rest.rsplit_once(':')?;
@@ -59,7 +59,7 @@ pub fn counted_as(subuid: &str, uid: u32) -> u32 {
 
 /// Limits on the number of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Share {
+pub struct ConnectionLimits {
     /// The limit across all keys.
     pub total: usize,
     /// The limit for each key.
@@ -68,7 +68,7 @@ pub struct Share {
 
 /// The occupied slots, each with a handle for closing its connection.
 pub struct SlotTable<T> {
-    share: Share,
+    share: ConnectionLimits,
     taken: usize,
     next: u64,
     /// Each key's connections, oldest first.
@@ -76,19 +76,19 @@ pub struct SlotTable<T> {
 }
 
 impl<T> SlotTable<T> {
-    pub fn new(share: Share) -> Self {
+    pub fn new(share: ConnectionLimits) -> Self {
         Self { share, taken: 0, next: 0, by_key: BTreeMap::new() }
     }
 
     /// Returns the number of occupied slots.
-    pub fn taken(&self) -> usize {
+    pub fn occupied(&self) -> usize {
         self.taken
     }
 
     /// Assigns a uniquely numbered slot to a new connection. If that exceeds a limit, the key with
     /// the most connections has its oldest connection evicted. The evicted connection is returned
     /// for the caller to close.
-    pub fn take(&mut self, key: LimitKey, connection: T) -> (u64, Option<T>) {
+    pub fn acquire(&mut self, key: LimitKey, connection: T) -> (u64, Option<T>) {
         let number = self.next;
         self.next = self.next.wrapping_add(1);
         let connections = self.by_key.entry(key).or_default();
@@ -144,11 +144,11 @@ mod tests {
 
     /// Opens a connection from each address in turn, and returns the indexes of the evicted ones in
     /// order.
-    fn closed(total: usize, per_key: usize, sources: &[u8]) -> Vec<usize> {
-        let mut slots = SlotTable::new(Share { total, per_key });
-        let connect = |(number, n): (usize, &u8)| slots.take(address(*n), number).1;
+    fn evicted_indexes(total: usize, per_key: usize, sources: &[u8]) -> Vec<usize> {
+        let mut slots = SlotTable::new(ConnectionLimits { total, per_key });
+        let connect = |(number, n): (usize, &u8)| slots.acquire(address(*n), number).1;
         let closed = sources.iter().enumerate().filter_map(connect).collect();
-        assert!(slots.taken() <= total, "{sources:?}");
+        assert!(slots.occupied() <= total, "{sources:?}");
         closed
     }
 
@@ -165,7 +165,7 @@ mod tests {
             (231_071, 165_536),
             (231_072, 231_072),
         ] {
-            assert_eq!(counted_as(subuid, uid), expected, "{uid}");
+            assert_eq!(accounting_uid(subuid, uid), expected, "{uid}");
         }
     }
 
@@ -184,26 +184,30 @@ mod tests {
             // There are free slots, but one address has reached its own limit.
             (9, 2, &[1, 1, 2, 1, 1], &[0, 1]),
         ] {
-            assert_eq!(closed(total, per_key, sources), expected, "{total} {per_key} {sources:?}");
+            assert_eq!(
+                evicted_indexes(total, per_key, sources),
+                expected,
+                "{total} {per_key} {sources:?}"
+            );
         }
     }
 
     #[test]
     fn released_slot_is_freed_exactly_once() {
-        let mut slots = SlotTable::new(Share { total: 2, per_key: 2 });
-        let (first, _) = slots.take(address(1), 'a');
-        let (second, _) = slots.take(address(1), 'b');
+        let mut slots = SlotTable::new(ConnectionLimits { total: 2, per_key: 2 });
+        let (first, _) = slots.acquire(address(1), 'a');
+        let (second, _) = slots.acquire(address(1), 'b');
         slots.release(address(1), second);
-        assert_eq!(slots.take(address(2), 'c').1, None);
+        assert_eq!(slots.acquire(address(2), 'c').1, None);
         assert_eq!(
-            slots.take(address(2), 'd').1,
+            slots.acquire(address(2), 'd').1,
             Some('c'),
             "the first address has fewer connections"
         );
-        assert_eq!(slots.take(address(2), 'e').1, Some('d'));
+        assert_eq!(slots.acquire(address(2), 'e').1, Some('d'));
         slots.release(address(1), first);
         slots.release(address(1), first);
-        assert_eq!(slots.taken(), 1);
+        assert_eq!(slots.occupied(), 1);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub fn conflicting_inodes(table: &str, addr: SocketAddr) -> Vec<&str> {
         let local = fields.nth(1)?;
         let state = fields.nth(1)?;
         let inode = fields.nth(5)?;
-        let local = address(local).filter(|_| state == LISTEN_STATE)?;
+        let local = parse_kernel_address(local).filter(|_| state == LISTEN_STATE)?;
         let is_wildcard = local.ip().is_unspecified() || addr.ip().is_unspecified();
         let conflicts = local.port() == addr.port() && (is_wildcard || local.ip() == addr.ip());
         conflicts.then_some(inode)
@@ -27,7 +27,7 @@ pub fn conflicting_inodes(table: &str, addr: SocketAddr) -> Vec<&str> {
 }
 
 /// Parses an address in the kernel's format: hex words in native byte order, followed by the port.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_kernel_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let words = ip.as_bytes().chunks(WORD_DIGITS).map(|digits| {
         let digits = std::str::from_utf8(digits).ok()?;

@@ -38,7 +38,7 @@ impl ListedManager {
 }
 
 /// Returns how many other managers list a node as a manager, and how many do not.
-fn votes(subject: NodeId, statements: &[Statement]) -> (usize, usize) {
+fn count_votes(subject: NodeId, statements: &[Statement]) -> (usize, usize) {
     let others = statements.iter().filter(|statement| statement.from != subject);
     let lists_subject =
         |statement: &&Statement| statement.managers.iter().any(|manager| manager.id == subject);
@@ -50,14 +50,14 @@ fn votes(subject: NodeId, statements: &[Statement]) -> (usize, usize) {
 /// confirmations, while a new one needs more confirmations than denials. A manager cannot vote for
 /// itself.
 fn is_confirmed(subject: NodeId, known_ids: &BTreeSet<NodeId>, statements: &[Statement]) -> bool {
-    let (confirmations, denials) = votes(subject, statements);
+    let (confirmations, denials) = count_votes(subject, statements);
     confirmations > denials || (confirmations == denials && known_ids.contains(&subject))
 }
 
 /// Returns a manager's entry, taken from its own authenticated statement if possible, and otherwise
 /// from the first confirmed manager that lists it. A removed manager's statement is ignored,
 /// because it could substitute its own keys for those of other managers.
-fn entry<'a>(
+fn find_entry<'a>(
     subject: NodeId,
     known_ids: &BTreeSet<NodeId>,
     statements: &'a [Statement],
@@ -73,11 +73,14 @@ fn entry<'a>(
 
 /// Returns the managers that the responses confirm. The responses must all come from known
 /// managers.
-pub fn confirmed(known_ids: &BTreeSet<NodeId>, statements: &[Statement]) -> Vec<ListedManager> {
+pub fn confirmed_managers(
+    known_ids: &BTreeSet<NodeId>,
+    statements: &[Statement],
+) -> Vec<ListedManager> {
     let ids = statements.iter().flat_map(|statement| &statement.managers).map(|manager| manager.id);
     let ids: BTreeSet<NodeId> = ids.collect();
     let confirmed = ids.into_iter().filter(|id| is_confirmed(*id, known_ids, statements));
-    confirmed.filter_map(|id| entry(id, known_ids, statements).cloned()).collect()
+    confirmed.filter_map(|id| find_entry(id, known_ids, statements).cloned()).collect()
 }
 
 /// The lists of managers that a worker stores on disk.
@@ -104,7 +107,7 @@ impl TrustedManagers {
     /// Updates the lists from the managers' responses. If they contradict each other, no manager is
     /// trusted until the next refresh.
     #[must_use]
-    pub fn after(self, statements: &[Statement]) -> Self {
+    pub fn updated_from(self, statements: &[Statement]) -> Self {
         if let ([], Some(first)) = (self.electors.as_slice(), statements.first()) {
             // No managers are known yet, so accept the first list.
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
@@ -119,7 +122,7 @@ impl TrustedManagers {
             _ => from_electors.iter().copied().cloned().collect(),
         };
         let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
-        let managers = confirmed(&known_ids, &counted);
+        let managers = confirmed_managers(&known_ids, &counted);
         if counted.is_empty() {
             return self;
         }

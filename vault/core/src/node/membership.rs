@@ -97,7 +97,7 @@ impl MembershipView {
         // is removed.
         let promotions = staying.iter().filter_map(|record| self.promotion_step(record));
         let demotions = leaving.iter().filter_map(|record| self.demotion_step(record));
-        let upkeep = self.records.iter().filter_map(|record| self.upkeep_step(record));
+        let upkeep = self.records.iter().filter_map(|record| self.maintenance_step(record));
         let mut steps: Vec<_> = promotions.chain(demotions).chain(upkeep).collect();
         // Adding a learner waits for a connection, so do it last to avoid delaying the other steps.
         steps.sort_by_key(|step| matches!(step, MembershipStep::AddLearner(_)));
@@ -160,7 +160,7 @@ impl MembershipView {
         })
     }
 
-    fn upkeep_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
+    fn maintenance_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
         let member = self.member(record.raft_id)?;
         let seat = &record.seat;
@@ -183,7 +183,7 @@ impl MembershipView {
         if !learner.is_responsive {
             return Some(Blocker::Unreachable(learner.addr.clone()));
         }
-        if !self.is_current(learner) || !self.is_useful(learner) {
+        if !self.is_current(learner) || !self.can_ack_promptly(learner) {
             let lag = self.last_index.saturating_sub(learner.matched.unwrap_or(0));
             return Some(Blocker::Behind(lag));
         }
@@ -203,7 +203,7 @@ impl MembershipView {
         // The leader needs a successor that is not being demoted. Otherwise, two demoted managers
         // would pass leadership back and forth.
         let has_successor =
-            others.iter().any(|member| is_staying(member) && self.is_useful(member));
+            others.iter().any(|member| is_staying(member) && self.can_ack_promptly(member));
         if voter.raft_id == self.leader && !has_successor {
             return self
                 .blocked_by(others.into_iter().filter(is_staying))
@@ -216,7 +216,7 @@ impl MembershipView {
     /// could.
     fn quorum_blocker(&self, voters: &[&Member]) -> Option<Blocker> {
         let (useful, missing): (Vec<&Member>, Vec<_>) =
-            voters.iter().partition(|voter| self.is_useful(voter));
+            voters.iter().partition(|voter| self.can_ack_promptly(voter));
         self.blocked_by(missing.into_iter()).filter(|_| !has_majority(useful.len(), voters.len()))
     }
 
@@ -234,7 +234,7 @@ impl MembershipView {
     }
 
     /// Returns whether a member can acknowledge a new entry promptly.
-    fn is_useful(&self, member: &Member) -> bool {
+    fn can_ack_promptly(&self, member: &Member) -> bool {
         let min_index = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);
         member.is_responsive && member.matched >= Some(min_index)
     }

@@ -27,7 +27,7 @@ pub struct PeerSet {
     /// The memberships that peers sent to this manager while it was a learner, keyed by the
     /// sender's Raft ID.
     offers: BTreeMap<u64, MemberList>,
-    /// The known members, plus any members and keys that trusted peers added through `offer`.
+    /// The known members, plus any members and keys that trusted peers added through `record_offer`.
     members: Vec<ListedManager>,
     /// For each peer, the Raft IDs whose removal it reported.
     removals: BTreeMap<u64, BTreeSet<u64>>,
@@ -55,7 +55,7 @@ impl PeerSet {
     /// not know yet. Voters do not need this, because they always know each other. The sender may
     /// be a removed manager, so its list can only add members and keys, and counts only while the
     /// sender is a known member that no peer reports as removed.
-    pub fn offer(&mut self, author: u64, list: MemberList) {
+    pub fn record_offer(&mut self, author: u64, list: MemberList) {
         self.offers.insert(author, list);
         self.merge_offers();
     }
@@ -72,7 +72,7 @@ impl PeerSet {
     }
 
     /// Returns the membership from the log or the join response, without anything added through
-    /// `offer`. Only reports from these members are trusted.
+    /// `record_offer`. Only reports from these members are trusted.
     pub fn known(&self) -> &MemberList {
         let is_ahead = self.logged.members.is_empty() || self.joined.index > self.logged.index;
         if is_ahead { &self.joined } else { &self.logged }
@@ -98,7 +98,7 @@ impl PeerSet {
     }
 
     /// Returns the member that may use this key.
-    pub fn accepted(&self, key: KeyPin) -> Option<&ListedManager> {
+    pub fn member_for_key(&self, key: KeyPin) -> Option<&ListedManager> {
         let member = self.members().iter().find(|member| member.keys.contains(&key))?;
         (!self.is_reported_removed(member.raft_id)).then_some(member)
     }

@@ -39,12 +39,12 @@ pub struct Presence {
 
 impl Presence {
     /// Creates an empty tracker for a new leader.
-    pub fn from(leads_since: Duration) -> Self {
+    pub fn new(leads_since: Duration) -> Self {
         Self { leads_since, sessions: BTreeMap::new(), members: BTreeMap::new() }
     }
 
     /// Records a node's new session, which invalidates its previous one.
-    pub fn begin(
+    pub fn begin_session(
         &mut self,
         id: NodeId,
         session: ObjectId,
@@ -64,7 +64,7 @@ impl Presence {
     }
 
     /// Records a heartbeat. Returns false if this is not the node's current session.
-    pub fn beat(&mut self, id: NodeId, session: ObjectId, now: Duration) -> bool {
+    pub fn record_heartbeat(&mut self, id: NodeId, session: ObjectId, now: Duration) -> bool {
         let activity = self.sessions.get_mut(&id).filter(|activity| activity.session == session);
         activity.is_some_and(|activity| {
             activity.at = now;
@@ -74,13 +74,13 @@ impl Presence {
 
     /// Records that a node is a Raft member, which means that it has no worker session. If the node
     /// is later demoted, it gets the usual time to open a session before it counts as down.
-    pub fn see_member(&mut self, id: NodeId, now: Duration) {
+    pub fn record_member(&mut self, id: NodeId, now: Duration) {
         self.sessions.remove(&id);
         self.members.insert(id, now);
     }
 
     /// Forgets the nodes for which `is_kept` returns false.
-    pub fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
+    pub fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.sessions.retain(|id, _| is_kept(*id));
         self.members.retain(|id, _| is_kept(*id));
     }
@@ -146,8 +146,8 @@ mod tests {
     #[test]
     fn worker_is_down_after_three_missed_heartbeats_and_recovers() {
         use NodeStatus::{Down, Ready, Unknown};
-        let mut presence = Presence::from(secs(0));
-        presence.begin(id(1), session(1), secs(10)).unwrap();
+        let mut presence = Presence::new(secs(0));
+        presence.begin_session(id(1), session(1), secs(10)).unwrap();
         let changes = |presence: &Presence, status, now| {
             presence.changes([(id(1), status)].into_iter(), secs(now))
         };
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(changes(&presence, Ready, 26), []);
         assert_eq!(changes(&presence, Ready, 27), [(id(1), Down)]);
         assert_eq!(changes(&presence, Down, 27), []);
-        assert!(presence.beat(id(1), session(1), secs(40)));
+        assert!(presence.record_heartbeat(id(1), session(1), secs(40)));
         assert_eq!(changes(&presence, Down, 41), [(id(1), Ready)]);
         // Three heartbeat intervals, each with maximum jitter.
         let last = secs(40) + Duration::from_millis(16_500);
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn new_leader_doubles_the_timeout_for_unseen_workers() {
-        let presence = Presence::from(secs(100));
+        let presence = Presence::new(secs(100));
         let changes = |now| presence.changes([(id(1), NodeStatus::Ready)].into_iter(), secs(now));
         assert_eq!(changes(133), []);
         assert_eq!(changes(134), [(id(1), NodeStatus::Down)]);
@@ -178,24 +178,27 @@ mod tests {
 
     #[test]
     fn only_the_latest_session_of_a_node_counts() {
-        let mut presence = Presence::from(secs(0));
-        presence.begin(id(1), session(1), secs(0)).unwrap();
-        presence.begin(id(1), session(2), secs(1)).unwrap();
-        assert!(!presence.beat(id(1), session(1), secs(2)));
-        assert!(!presence.beat(id(2), session(2), secs(2)));
-        assert!(presence.beat(id(1), session(2), secs(2)));
-        presence.keep(|node| node != id(1));
-        assert!(!presence.beat(id(1), session(2), secs(3)), "it was removed");
+        let mut presence = Presence::new(secs(0));
+        presence.begin_session(id(1), session(1), secs(0)).unwrap();
+        presence.begin_session(id(1), session(2), secs(1)).unwrap();
+        assert!(!presence.record_heartbeat(id(1), session(1), secs(2)));
+        assert!(!presence.record_heartbeat(id(2), session(2), secs(2)));
+        assert!(presence.record_heartbeat(id(1), session(2), secs(2)));
+        presence.retain(|node| node != id(1));
+        assert!(!presence.record_heartbeat(id(1), session(2), secs(3)), "it was removed");
     }
 
     #[test]
     fn new_sessions_are_rate_limited_per_node() {
-        let mut presence = Presence::from(secs(0));
+        let mut presence = Presence::new(secs(0));
         for (now, is_allowed) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)]
         {
-            let result = presence.begin(id(1), session(1), secs(now));
+            let result = presence.begin_session(id(1), session(1), secs(now));
             assert_eq!(result.is_ok(), is_allowed, "at {now}");
         }
-        assert!(presence.begin(id(2), session(1), secs(7)).is_ok(), "each node has its own limit");
+        assert!(
+            presence.begin_session(id(2), session(1), secs(7)).is_ok(),
+            "each node has its own limit"
+        );
     }
 }

@@ -23,7 +23,7 @@ pub struct ServingStatus {
 
 /// Returns the problems that the node cannot recover from without a restart. Empty if it is
 /// healthy.
-pub fn unhealthy(state: ProbeState) -> Vec<String> {
+pub fn liveness_problems(state: ProbeState) -> Vec<String> {
     match state {
         ProbeState::NoCluster | ProbeState::Locked => Vec::new(),
         ProbeState::Manager(serving) => {
@@ -34,8 +34,8 @@ pub fn unhealthy(state: ProbeState) -> Vec<String> {
 }
 
 /// Returns the reasons that the node should not receive requests. Empty if it is ready.
-pub fn unready(state: ProbeState) -> Vec<String> {
-    let mut reasons = unhealthy(state);
+pub fn readiness_problems(state: ProbeState) -> Vec<String> {
+    let mut reasons = liveness_problems(state);
     match state {
         ProbeState::NoCluster => {
             reasons.push(
@@ -84,8 +84,8 @@ mod tests {
                 Some("1200 ms"),
             ),
         ] {
-            assert_eq!(unhealthy(state).is_empty(), is_healthy, "{state:?}");
-            let reasons = unready(state);
+            assert_eq!(liveness_problems(state).is_empty(), is_healthy, "{state:?}");
+            let reasons = readiness_problems(state);
             match expected_reason {
                 None => assert_eq!(reasons, Vec::<String>::new()),
                 Some(text) => {

@@ -74,7 +74,7 @@ impl Seat {
 
     /// Returns the seat after a change, or `None` if the change does not fit its current state.
     #[must_use]
-    pub fn after(self, change: SeatChange) -> Option<Self> {
+    pub fn with_change(self, change: SeatChange) -> Option<Self> {
         match change {
             SeatChange::Admit { replaces, key } => {
                 let is_valid = self.peer_key == replaces && self.demotion.is_none();
@@ -132,9 +132,13 @@ mod tests {
         ];
         let mut seat = Seat::default();
         for (step, change) in history.iter().enumerate() {
-            seat = seat.after(*change).unwrap();
+            seat = seat.with_change(*change).unwrap();
             for earlier in &history[..=step] {
-                assert_eq!(seat.after(*earlier).unwrap_or(seat), seat, "{earlier:?} after {step}");
+                assert_eq!(
+                    seat.with_change(*earlier).unwrap_or(seat),
+                    seat,
+                    "{earlier:?} after {step}"
+                );
             }
         }
         assert_eq!(seat.keys(), [B, KeyPin([4; 32])]);
@@ -143,11 +147,11 @@ mod tests {
     #[test]
     fn a_demotion_is_requested_started_and_finished_in_order() {
         let seat = Seat::with_key(A);
-        assert_eq!(seat.after(SeatChange::StartDemotion), None);
+        assert_eq!(seat.with_change(SeatChange::StartDemotion), None);
         let requested = Seat { demotion: Some(Demotion::Requested), ..seat };
-        assert_eq!(requested.after(SeatChange::FinishDemotion), None);
-        assert_eq!(requested.after(SeatChange::Admit { replaces: Some(A), key: B }), None);
-        let started = requested.after(SeatChange::StartDemotion).unwrap();
-        assert_eq!(started.after(SeatChange::FinishDemotion), Some(Seat::default()));
+        assert_eq!(requested.with_change(SeatChange::FinishDemotion), None);
+        assert_eq!(requested.with_change(SeatChange::Admit { replaces: Some(A), key: B }), None);
+        let started = requested.with_change(SeatChange::StartDemotion).unwrap();
+        assert_eq!(started.with_change(SeatChange::FinishDemotion), Some(Seat::default()));
     }
 }

@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 /// The history is used to count failures for update outcomes, rejection backoff and crash loop
 /// warnings. A low limit therefore applies only once the update has finished and the slot is
 /// healthy.
-pub(super) fn kept(
+pub(super) fn retention_limit(
     state: &State,
     service: &Service,
     tasks: &[&Arc<Task>],

@@ -27,7 +27,7 @@ enum Stage {
 /// Returns a slot's stage, given its tasks from oldest to newest.
 fn stage(job: &Service, tasks: &[&Arc<Task>]) -> Stage {
     let current = || tasks.iter().filter(|task| task.spec_index == job.spec_index);
-    let is_last = |task: &Task| restart::after(task, &job.spec.restart_rules(), 0).is_none();
+    let is_last = |task: &Task| restart::next_attempt(task, &job.spec.restart_rules(), 0).is_none();
     // Check every task, because a node that was considered lost may later report that its task
     // completed.
     if current().any(|task| task.status.state == TaskState::Complete) {
@@ -84,7 +84,7 @@ impl JobProgress {
     }
 
     /// Returns how many tasks should be running now.
-    pub(super) fn to_run(self, spec: &ServiceSpec) -> u64 {
+    pub(super) fn desired_running(self, spec: &ServiceSpec) -> u64 {
         let remaining = self.desired.saturating_sub(self.completed).saturating_sub(self.failed);
         if spec.is_global() { remaining } else { remaining.min(spec.concurrency()) }
     }
@@ -93,7 +93,7 @@ impl JobProgress {
 impl<'a> Planner<'a> {
     /// Plans a job, starting its slots in order. Tasks from an earlier run are stopped, and count
     /// as running until they exit.
-    pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], service_load: &mut Load) {
+    pub(super) fn plan_job(&mut self, job: &Service, slots: &[Slot<'a>], service_load: &mut Load) {
         let is_busy = |slot: &&Slot<'_>| {
             stage(job, &slot.tasks) == Stage::Active
                 || slot.live().any(|task| {
@@ -108,7 +108,7 @@ impl<'a> Planner<'a> {
         let mut capacity = max.saturating_sub(busy);
         let is_paused = self.state.is_run_paused(job);
         for slot in slots {
-            self.trim(job, &slot.tasks);
+            self.trim_history(job, &slot.tasks);
             let (staying, is_ending) = self.classify_tasks(job, slot);
             for task in &staying {
                 self.stop_if_old(job, task);
@@ -117,9 +117,10 @@ impl<'a> Planner<'a> {
                 continue;
             }
             match stage(job, &slot.tasks) {
-                Stage::Active => drop(self.fill(job, slot, service_load)),
+                Stage::Active => drop(self.fill_slot(job, slot, service_load)),
                 Stage::Open if capacity > 0 => {
-                    capacity = capacity.saturating_sub(self.fill(job, slot, service_load).into());
+                    capacity =
+                        capacity.saturating_sub(self.fill_slot(job, slot, service_load).into());
                 }
                 Stage::Open | Stage::Completed | Stage::Failed => {}
             }
@@ -130,13 +131,13 @@ impl<'a> Planner<'a> {
         if task.spec_index != job.spec_index
             || self.eligibility_for(job, task.node) == NodeEligibility::Unsuitable
         {
-            self.desire(task, TaskState::Shutdown);
+            self.set_desired_state(task, TaskState::Shutdown);
         }
     }
 }
 
 /// Returns whether this task must be kept to record that a job's slot has completed.
-pub(super) fn is_record(service: &Service, task: &Task) -> bool {
+pub(super) fn is_completion_record(service: &Service, task: &Task) -> bool {
     service.spec.is_job()
         && task.spec_index == service.spec_index
         && task.status.state == TaskState::Complete

@@ -243,10 +243,10 @@ impl Load {
 
     /// Returns whether a node has at least `max` tasks. 0 means no limit.
     fn is_full(&self, node: NodeId, max: u64) -> bool {
-        max > 0 && u64::try_from(self.on(node)).unwrap_or(u64::MAX) >= max
+        max > 0 && u64::try_from(self.tasks_on(node)).unwrap_or(u64::MAX) >= max
     }
 
-    fn on(&self, node: NodeId) -> usize {
+    fn tasks_on(&self, node: NodeId) -> usize {
         self.0.get(&node).copied().unwrap_or(0)
     }
 }
@@ -279,13 +279,15 @@ pub(super) fn choose(
         let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
         for node in candidates.iter().filter(|node| has_group(node)) {
             let count = groups.entry(preference.group(node)).or_default();
-            *count = count.saturating_add(service_load.on(node.id));
+            *count = count.saturating_add(service_load.tasks_on(node.id));
         }
         let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
         let Some((least_loaded, _)) = least_loaded else { continue };
         candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
     }
-    let rank = |node: &&&&Arc<Node>| (service_load.on(node.id), total_load.on(node.id), node.id);
+    let rank = |node: &&&&Arc<Node>| {
+        (service_load.tasks_on(node.id), total_load.tasks_on(node.id), node.id)
+    };
     candidates.iter().min_by_key(rank).map(|node| node.id)
 }
 

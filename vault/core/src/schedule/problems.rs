@@ -32,7 +32,7 @@ pub fn service_problems(state: &State, now: Timestamp) -> ServiceProblems {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
             problems.crashing.push(service.spec.name.to_string());
-        } else if slots.iter().any(|slot| slot.is_empty_for_long(state, now))
+        } else if slots.iter().any(|slot| slot.has_been_empty_too_long(state, now))
             && !is_job_with_queued_slots(state, service)
         {
             problems.short.push(service.spec.name.to_string());
@@ -91,7 +91,7 @@ impl DesiredSlot<'_> {
     /// Returns whether the slot's last task has exited and is not supposed to be replaced.
     fn is_finished(&self) -> bool {
         let condition = self.service.spec.restart_rules().condition;
-        self.tasks.last().is_some_and(|last| condition.ends_with(last.status.state))
+        self.tasks.last().is_some_and(|last| condition.is_final_state(last.status.state))
     }
 
     fn is_crashing(&self, now: Timestamp) -> bool {
@@ -110,7 +110,7 @@ impl DesiredSlot<'_> {
             && !self.is_finished()
     }
 
-    fn is_empty_for_long(&self, state: &State, now: Timestamp) -> bool {
+    fn has_been_empty_too_long(&self, state: &State, now: Timestamp) -> bool {
         let mut since = self.since;
         let mut timeout_ns = TASK_MISSING_NS;
         for task in &self.tasks {

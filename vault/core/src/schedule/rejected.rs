@@ -23,13 +23,13 @@ impl RejectingNodes {
         let is_recent = |task: &&Arc<Task>| task.status.at.plus(NODE_AVOIDED_NS) > now;
         let rejected = state.tasks().iter().filter(|task| is_rejected(task)).filter(is_recent);
         let mut nodes: BTreeSet<NodeId> = rejected.map(|task| task.node).collect();
-        nodes.retain(|node| rejected_last(state, *node) >= REJECTED_IN_A_ROW);
+        nodes.retain(|node| count_recent_rejections(state, *node) >= REJECTED_IN_A_ROW);
         Self(nodes)
     }
 }
 
 /// Returns how many containers a node has rejected since it last started one.
-fn rejected_last(state: &State, node: NodeId) -> usize {
+fn count_recent_rejections(state: &State, node: NodeId) -> usize {
     let has_image =
         |task: &&Arc<Task>| state.task_spec(task).is_some_and(|spec| spec.image.is_some());
     let is_decided = |task: &&Arc<Task>| is_rejected(task) || task.started.is_some();

@@ -11,10 +11,10 @@ use crate::state::State;
 
 /// The resources reserved on each node by running or pending tasks.
 #[derive(Default)]
-pub(super) struct Reservations(BTreeMap<NodeId, Share>);
+pub(super) struct Reservations(BTreeMap<NodeId, NodeReservation>);
 
 #[derive(Default)]
-struct Share {
+struct NodeReservation {
     nano_cpus: u64,
     memory_bytes: u64,
     ports: BTreeSet<(Protocol, u16)>,
@@ -66,7 +66,7 @@ impl Reservations {
             return Some(Shortage::Engine);
         }
         let claim = task.claim()?;
-        let empty = Share::default();
+        let empty = NodeReservation::default();
         let share = self.0.get(&node.id).unwrap_or(&empty);
         let is_short = |capacity: u64, used: u64, requested: u64| {
             capacity > 0 && requested > 0 && used.saturating_add(requested) > capacity

@@ -27,7 +27,11 @@ fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
 
 /// Returns the next attempt for an exited task, or `None` if it should not be restarted. `rejected`
 /// is the number of consecutive rejections, including this task.
-pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<NextAttempt> {
+pub(super) fn next_attempt(
+    task: &Task,
+    policy: &RestartPolicy,
+    rejected: usize,
+) -> Option<NextAttempt> {
     let ended_at = task.status.at;
     let should_restart = match (task.status.state, policy.condition) {
         // The task was stopped along with its node or daemon rather than exiting on its own, so the
@@ -111,7 +115,7 @@ mod tests {
         ] {
             let window_ns = window * SECOND;
             let policy = RestartPolicy { condition, delay_ns: 2 * SECOND, attempts_max, window_ns };
-            let actual = after(&ended(state, attempt), &policy, 0);
+            let actual = next_attempt(&ended(state, attempt), &policy, 0);
             assert_eq!(
                 actual, expected,
                 "{condition:?} {attempts_max} {window} {state:?} {attempt}"

@@ -109,7 +109,7 @@ impl<'a> Rollout<'a> {
             if monitor_end <= now {
                 self.transition = Some(UpdateTransition::Finish);
             } else {
-                self.wake(monitor_end);
+                self.schedule_wakeup(monitor_end);
             }
         }
         self.capacity = match self.rules.parallelism {
@@ -118,7 +118,7 @@ impl<'a> Rollout<'a> {
         };
     }
 
-    fn wake(&mut self, time: Timestamp) {
+    fn schedule_wakeup(&mut self, time: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(time, |before| before.min(time)));
     }
 
@@ -133,9 +133,9 @@ impl<'a> Rollout<'a> {
             }
             // Judge the slot by its newest task that should keep running. Use an exited or stopping
             // task only if there is no such task.
-            let newest = slot.staying().last().or_else(|| slot.tasks.last().copied());
+            let newest = slot.retained_tasks().last().or_else(|| slot.tasks.last().copied());
             let Some(newest) = newest else { continue };
-            if slot.staying().any(|task| self.is_old(task)) {
+            if slot.retained_tasks().any(|task| self.is_old(task)) {
                 summary.old = summary.old.saturating_add(1);
             }
             if self.is_changing(newest, since, now) {
@@ -165,7 +165,7 @@ impl<'a> Rollout<'a> {
         }
         let next = newest.status.at.plus(self.rules.delay_ns);
         if next > now {
-            self.wake(next);
+            self.schedule_wakeup(next);
         }
         next > now
     }

@@ -9,7 +9,7 @@ use crate::limits::TASK_HISTORY;
 use crate::name::ServiceName;
 use crate::node::{KeyPin, Machine, Role};
 use crate::service::task::{ContainerStatus, TaskStatus};
-use crate::service::tests::{grant, granting, image, spec, with};
+use crate::service::tests::{grant, image, spec, spec_with_grants, with};
 use crate::service::{
     Attachment, CertificateGrant, Mode, Placement, Platform, Port, Protocol, Service, ServiceSpec,
 };
@@ -217,7 +217,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         bench.apply(0, Action::Node(NodeAction::Update(update)));
         let grants = Some(secret.clone()).filter(|_| reads_secrets).into_iter().collect();
         let placement = Placement::parse(&[constraint.to_owned()], &[]).unwrap();
-        let service = ServiceSpec { placement, ..granting("web", grants) };
+        let service = ServiceSpec { placement, ..spec_with_grants("web", grants) };
         let web = ServiceId::from_entropy([7; 17]);
         bench.apply(0, Action::Service(ServiceAction::Create(web, Box::new(service))));
         let reason = |bench: &Bench| {
@@ -498,7 +498,7 @@ fn network_permission_is_needed_to_join_or_change_aliases() {
         ),
     ] {
         assert_eq!(
-            bench.state.needs(&action, Timestamp::default()).len(),
+            bench.state.required_rights(&action, Timestamp::default()).len(),
             right_count,
             "{action:?}"
         );

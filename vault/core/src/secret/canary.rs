@@ -45,7 +45,7 @@ pub enum CanaryResult {
 
 impl CanaryResult {
     /// Returns the result's display name.
-    pub fn word(&self) -> &'static str {
+    pub fn display_name(&self) -> &'static str {
         match self {
             Self::Passed => "passed",
             Self::Failed(_) => "failed",

@@ -91,7 +91,7 @@ fn aborted_sibling() -> Verdict {
 
 /// Returns the secrets and configs whose new versions are delivered to running tasks with this
 /// spec.
-fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
+fn followed_objects(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
     let current = VersionRef::Label(VersionLabel::current());
     let grants = task.grants.iter().filter(|_| matches!(task.follow, Follow::Live(_)));
     grants
@@ -100,9 +100,9 @@ fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
 }
 
 /// Returns whether any service would take part in a canary of this object.
-pub(crate) fn can_be_tried(state: &State, object: ObjectId) -> bool {
+pub(crate) fn has_canary_services(state: &State, object: ObjectId) -> bool {
     let services = state.readers_of(object).filter(|service| !service.spec.is_job());
-    services.flat_map(|service| followed(&service.spec.task)).any(|id| id == object)
+    services.flat_map(|service| followed_objects(&service.spec.task)).any(|id| id == object)
 }
 
 /// Returns the services that take part in each object's canary. Each service comes with the indexes
@@ -115,7 +115,7 @@ fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
         for (index, task) in
             service.earlier_specs.iter().chain([(&service.spec_index, &service.spec.task)])
         {
-            let canaries = followed(task)
+            let canaries = followed_objects(task)
                 .filter(|id| state.any_value(*id).is_some_and(|object| object.canary > 0));
             canaries.for_each(|id| _ = specs_by_object.entry(id).or_default().insert(*index));
         }
@@ -165,7 +165,10 @@ impl Trial<'_> {
         let count = self.object.canary;
         let is_following = specs.contains(&service.spec_index);
         let (nodes, slots) = canary_targets.entry((service.id, count)).or_insert_with(|| {
-            (self.state.first_nodes(service.id, count), self.state.first_slots(service.id, count))
+            (
+                self.state.first_canary_nodes(service.id, count),
+                self.state.first_canary_slots(service.id, count),
+            )
         });
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
             let is_canary =

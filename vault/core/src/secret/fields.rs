@@ -88,17 +88,17 @@ pub fn parse_object(json: &[u8]) -> Result<Plaintext, FieldsError> {
     let compacted = compact(json)?;
     // Removing whitespace can make invalid text valid, so the original must parse too.
     if compacted.len() != json.len() {
-        members(json)?;
+        parse_members(json)?;
     }
-    let fields = members(&compacted)?;
+    let fields = parse_members(&compacted)?;
     if fields.len() > FIELDS_MAX {
         return Err(FieldsError::TooManyFields);
     }
     // A field that cannot be decoded would break the file of a task that is granted it.
     for value in fields.values().filter(|value| value.get().contains("\\u")) {
-        contents(value)?;
+        decode_value(value)?;
     }
-    Ok(object_of(fields.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()))))
+    Ok(build_object(fields.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()))))
 }
 
 /// Returns a field's value: the contents of a string, or the JSON text of any other type.
@@ -108,13 +108,16 @@ pub fn select(object: &Plaintext, field: &FieldName) -> Result<Plaintext, Fields
 
 /// Like `select`, for an object that is held in another kind of buffer.
 pub fn select_in(object: &[u8], field: &FieldName) -> Result<Plaintext, FieldsError> {
-    let value = members(object)?.remove(field.as_str());
-    contents(value.ok_or_else(|| FieldsError::Missing(field.clone()))?)
+    let value = parse_members(object)?.remove(field.as_str());
+    decode_value(value.ok_or_else(|| FieldsError::Missing(field.clone()))?)
 }
 
 /// Returns the name and value of every field, with values as `select` returns them.
 pub fn split(object: &[u8]) -> Result<Vec<(String, Plaintext)>, FieldsError> {
-    members(object)?.into_iter().map(|(name, value)| Ok((name, contents(value)?))).collect()
+    parse_members(object)?
+        .into_iter()
+        .map(|(name, value)| Ok((name, decode_value(value)?)))
+        .collect()
 }
 
 /// Applies a JSON merge patch (RFC 7386), in which `null` removes a field.
@@ -125,15 +128,15 @@ pub fn merge(object: &Plaintext, patch: &Plaintext) -> Result<Plaintext, FieldsE
 }
 
 /// Builds a merge patch that sets one field to a string, if given, and removes others.
-pub fn patch_of(set: Option<(&FieldName, &str)>, removed: &[FieldName]) -> Plaintext {
+pub fn build_patch(set: Option<(&FieldName, &str)>, removed: &[FieldName]) -> Plaintext {
     let set = set.map(|(name, text)| (name.as_str(), quote(text)));
     let removed = removed.iter().map(|name| (name.as_str(), b"null".as_slice()));
-    object_of(removed.chain(set.iter().map(|(name, json)| (*name, json.as_slice()))))
+    build_object(removed.chain(set.iter().map(|(name, json)| (*name, json.as_slice()))))
 }
 
 /// Formats an object for editing, with one field per line.
 pub fn pretty(object: &[u8]) -> Result<Plaintext, FieldsError> {
-    let text = serde_json::to_vec_pretty(&members(object)?);
+    let text = serde_json::to_vec_pretty(&parse_members(object)?);
     Ok(Plaintext::new(text.expect("names and JSON text can be written as JSON")))
 }
 
@@ -143,25 +146,26 @@ pub fn wrap_raw(raw: &Plaintext) -> Plaintext {
         Ok(text) => (RAW_TEXT, quote(text)),
         Err(_) => (RAW_BINARY, quote(&Zeroizing::new(BASE64.encode(raw.expose())))),
     };
-    object_of([(name, value.as_slice())].into_iter())
+    build_object([(name, value.as_slice())].into_iter())
 }
 
 /// Reverses `wrap_raw`. Returns `None` for any other shape, and for an empty value.
 pub fn unwrap_raw(object: &Plaintext) -> Option<Plaintext> {
-    let mut fields = members(object.expose()).ok().filter(|fields| fields.len() == 1)?;
+    let mut fields = parse_members(object.expose()).ok().filter(|fields| fields.len() == 1)?;
     let (name, value) = fields.pop_first().filter(|(_, value)| value.get().starts_with('"'))?;
     let raw = match name.as_str() {
-        RAW_TEXT => contents(value).ok()?,
-        RAW_BINARY => Plaintext::new(BASE64.decode(contents(value).ok()?.expose()).ok()?),
+        RAW_TEXT => decode_value(value).ok()?,
+        RAW_BINARY => Plaintext::new(BASE64.decode(decode_value(value).ok()?.expose()).ok()?),
         _ => return None,
     };
     Some(raw).filter(|raw| !raw.expose().is_empty())
 }
 
 fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
-    let mut unchanged = if object.starts_with(b"{") { members(object)? } else { Members::new() };
+    let mut unchanged =
+        if object.starts_with(b"{") { parse_members(object)? } else { Members::new() };
     let mut changed = Vec::new();
-    for (name, value) in members(patch)? {
+    for (name, value) in parse_members(patch)? {
         let before = unchanged.remove(&name).map_or("", RawValue::get).as_bytes();
         match value.get().as_bytes() {
             b"null" => {}
@@ -170,7 +174,7 @@ fn merge_level(object: &[u8], patch: &[u8]) -> Result<Plaintext, FieldsError> {
         }
     }
     let unchanged = unchanged.iter().map(|(name, value)| (name.as_str(), value.get().as_bytes()));
-    Ok(object_of(
+    Ok(build_object(
         unchanged.chain(changed.iter().map(|(name, value)| (name.as_str(), value.expose()))),
     ))
 }
@@ -199,13 +203,13 @@ fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
     Ok(out)
 }
 
-fn members(object: &[u8]) -> Result<Members<'_>, FieldsError> {
+fn parse_members(object: &[u8]) -> Result<Members<'_>, FieldsError> {
     // The parser's own message may quote the input.
     serde_json::from_slice(object)
         .map_err(|error| FieldsError::Syntax { line: error.line(), column: error.column().max(1) })
 }
 
-fn contents(value: &RawValue) -> Result<Plaintext, FieldsError> {
+fn decode_value(value: &RawValue) -> Result<Plaintext, FieldsError> {
     let text = value.get();
     if !text.starts_with('"') {
         return Ok(Plaintext::new(text.into()));
@@ -219,7 +223,7 @@ fn quote(text: &str) -> Zeroizing<Vec<u8>> {
 }
 
 /// Builds an object, sorted by name, from the JSON text of its fields.
-fn object_of<'a>(fields: impl Iterator<Item = (&'a str, &'a [u8])>) -> Plaintext {
+fn build_object<'a>(fields: impl Iterator<Item = (&'a str, &'a [u8])>) -> Plaintext {
     let fields: BTreeMap<_, _> = fields.map(|(name, value)| (name, (quote(name), value))).collect();
     let parts = fields.values().flat_map(|(name, value)| [b",".as_slice(), name, b":", value]);
     let parts = [b"{".as_slice()].into_iter().chain(parts.skip(1)).chain([b"}".as_slice()]);

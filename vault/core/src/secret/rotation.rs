@@ -150,12 +150,15 @@ impl Schedule {
         password: &Plaintext,
     ) -> Result<Plaintext, FieldsError> {
         let set = |object: &Plaintext, field, text: &str| {
-            fields::merge(object, &fields::patch_of(Some((&FieldName::parse(field)?, text)), &[]))
+            fields::merge(
+                object,
+                &fields::build_patch(Some((&FieldName::parse(field)?, text)), &[]),
+            )
         };
         let mut next = set(current, PASSWORD_FIELD, &String::from_utf8_lossy(password.expose()))?;
         if let Some(users) = &self.users {
             let user = fields::select(current, &FieldName::parse(USERNAME_FIELD)?)?;
-            next = set(&next, USERNAME_FIELD, users.after(user.expose()))?;
+            next = set(&next, USERNAME_FIELD, users.next_user(user.expose()))?;
         }
         Ok(next.checked(Class::Secret)?)
     }
@@ -194,7 +197,7 @@ impl Users {
     }
 
     /// Returns the user to switch to from `current`, or the first user if `current` is neither one.
-    pub fn after(&self, current: &[u8]) -> &str {
+    pub fn next_user(&self, current: &[u8]) -> &str {
         let [first, second] = &self.0;
         if first.as_bytes().eq_ignore_ascii_case(current) { second } else { first }
     }
@@ -213,7 +216,7 @@ impl Rotation {
 
 impl RoundStep {
     /// Returns the step's display name.
-    pub fn word(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::Idle => "idle",
             Self::Waiting => "waiting",

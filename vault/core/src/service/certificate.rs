@@ -211,7 +211,7 @@ impl ServiceSpec {
             if self.is_volume() && (signal.is_some() || exec.is_some()) {
                 return Err(CertificateGrantError::VolumeNotification);
             }
-            if let Some(other) = self.other_user_of(target) {
+            if let Some(other) = self.target_conflict(target) {
                 return Err(CertificateGrantError::Conflict { target: target.clone(), other });
             }
         }
@@ -219,7 +219,7 @@ impl ServiceSpec {
     }
 
     /// Describes anything else that is at or below a certificate's directory.
-    fn other_user_of(&self, target: &str) -> Option<String> {
+    fn target_conflict(&self, target: &str) -> Option<String> {
         if self.task.certificates.iter().filter(|grant| grant.target == target).count() > 1 {
             return Some("another certificate".to_owned());
         }
@@ -247,12 +247,15 @@ mod tests {
     use crate::labels::Labels;
     use crate::secret::Class;
     use crate::service::Grant;
-    use crate::service::tests::{grant, granting, spec, with};
+    use crate::service::tests::{grant, spec, spec_with_grants, with};
     use crate::service::volume::VOLUME_LABEL;
 
     type Change = fn(&mut CertificateGrant);
 
-    fn certified(spec: ServiceSpec, change: impl FnOnce(&mut CertificateGrant)) -> ServiceSpec {
+    fn with_certificate(
+        spec: ServiceSpec,
+        change: impl FnOnce(&mut CertificateGrant),
+    ) -> ServiceSpec {
         let mut grant = CertificateGrant::new("tls");
         change(&mut grant);
         with(spec, |task| task.certificates.push(grant))
@@ -291,9 +294,10 @@ mod tests {
             (|grant| grant.exec = Some("a".repeat(EXEC_BYTES_MAX + 1)), "1 to 4096 bytes"),
         ];
         for (change, expected) in rows {
-            assert_error(&certified(spec("web"), change), expected);
+            assert_error(&with_certificate(spec("web"), change), expected);
         }
-        let add = |spec, number: usize| certified(spec, |grant| grant.target = number.to_string());
+        let add =
+            |spec, number: usize| with_certificate(spec, |grant| grant.target = number.to_string());
         assert_error(&(0..CERTIFICATES_MAX).fold(spec("web"), add), "");
         assert_error(&(0..=CERTIFICATES_MAX).fold(spec("web"), add), "too many certificates");
     }
@@ -302,14 +306,17 @@ mod tests {
     fn certificate_directory_cannot_be_shared() {
         let with_file = |class, target| {
             let file = Grant { class, ..grant(ObjectId::from_entropy([1; 17]), "db", target) };
-            certified(granting("web", vec![file]), |_| ())
+            with_certificate(spec_with_grants("web", vec![file]), |_| ())
         };
         assert_error(&with_file(Class::Secret, "tls"), "and secret db both use /run/secrets/tls");
         assert_error(&with_file(Class::Secret, "/run/secrets/tls/dh.pem"), "and secret db");
         assert_error(&with_file(Class::Secret, "tls2"), "");
         assert_error(&with_file(Class::Config, "tls"), "");
         assert_error(&volume(with_file(Class::Config, "tls")), "and config db");
-        assert_error(&certified(with_file(Class::Secret, "db"), |_| ()), "another certificate");
+        assert_error(
+            &with_certificate(with_file(Class::Secret, "db"), |_| ()),
+            "another certificate",
+        );
     }
 
     #[test]
@@ -317,7 +324,7 @@ mod tests {
         let changes: [Change; 2] =
             [|grant| grant.signal = Some(Signal::TERM), |grant| grant.exec = Some("id".into())];
         for change in changes {
-            let service = certified(spec("web"), change);
+            let service = with_certificate(spec("web"), change);
             assert_error(&service, "");
             assert_error(&volume(service), "cannot have signal or exec");
         }
@@ -325,7 +332,7 @@ mod tests {
 
     #[test]
     fn certificates_count_as_secrets_and_toward_memory() {
-        let large = certified(spec("web"), |grant| {
+        let large = with_certificate(spec("web"), |grant| {
             (grant.dns, grant.exec) = (vec!["a".repeat(60); 100], Some("b".repeat(6_000)));
         });
         assert!(large.memory_bytes() > spec("web").memory_bytes() + 12_000);

@@ -36,11 +36,14 @@ pub fn refuse_job_to_service(
 /// Describes the part of a change that requires root, if any. Only root may give tasks
 /// root-equivalent access, such as host files or a host user, whose groups could include `disk` or
 /// `shadow`. `existing` is the existing service and `requested` is the requested spec.
-pub fn needs_root(existing: Option<&Service>, requested: Option<&ServiceSpec>) -> Option<String> {
+pub fn describe_root_only_change(
+    existing: Option<&Service>,
+    requested: Option<&ServiceSpec>,
+) -> Option<String> {
     // Check the previous spec too, because a manual or automatic rollback restores it.
     let rights = |service: &Service| {
-        let previous = || service.previous.as_deref().and_then(rights_of);
-        rights_of(&service.spec).or_else(previous)
+        let previous = || service.previous.as_deref().and_then(describe_root_access);
+        describe_root_access(&service.spec).or_else(previous)
     };
     if let Some((service, rights)) =
         existing.and_then(|existing| Some((existing, rights(existing)?)))
@@ -50,14 +53,14 @@ pub fn needs_root(existing: Option<&Service>, requested: Option<&ServiceSpec>) -
             "change service {name}: its tasks {rights}, or did before its last change. Retry as root, or create a new service without that option"
         ));
     }
-    let rights = requested.and_then(rights_of)?;
+    let rights = requested.and_then(describe_root_access)?;
     Some(format!(
         "let tasks {rights}: this can give them root access to the node. Retry as root, or omit the option"
     ))
 }
 
 /// Describes the root-equivalent access that a service's tasks have, if any.
-fn rights_of(spec: &ServiceSpec) -> Option<&'static str> {
+fn describe_root_access(spec: &ServiceSpec) -> Option<&'static str> {
     let user = spec.task.user.map(|_| "run as a host user");
     user.or_else(|| spec.task.image.as_ref().and_then(|image| image.options.root_only_option()))
 }
@@ -88,7 +91,7 @@ mod tests {
     use super::*;
     use crate::id::{ObjectId, ServiceId};
     use crate::secret::Meta;
-    use crate::service::tests::{grant, granting, image, spec, with};
+    use crate::service::tests::{grant, image, spec, spec_with_grants, with};
     use crate::service::{Grant, Network, RunAs};
     use crate::time::Timestamp;
 
@@ -132,7 +135,7 @@ mod tests {
         .into_iter()
         .enumerate()
         {
-            let reason = needs_root(existing.as_ref(), requested);
+            let reason = describe_root_only_change(existing.as_ref(), requested);
             let is_expected = match (&reason, expected) {
                 (Some(reason), Some(start)) => reason.starts_with(start),
                 (reason, expected) => reason.is_none() && expected.is_none(),
@@ -146,7 +149,7 @@ mod tests {
         let following = grant(ObjectId::from_entropy([5; 17]), "a", "x");
         let pinned = Grant { version: VersionRef::Number(3), ..following.clone() };
         let spec_with = |grant: &Grant, follow| {
-            with(granting("web", vec![grant.clone()]), |task| task.follow = follow)
+            with(spec_with_grants("web", vec![grant.clone()]), |task| task.follow = follow)
         };
         let existing = service(&spec_with(&pinned, Follow::Pinned), None);
         let live = Follow::default();

@@ -180,7 +180,7 @@ pub enum ContainerError {
     #[error("cannot publish ports when the network is 'host' or 'none'")]
     PortWithoutNetwork,
     /// Matches Swarm's message.
-    #[error("invalid cpu value {}: Must be at least 0.001", cpus(*.0))]
+    #[error("invalid cpu value {}: Must be at least 0.001", format_cpus(*.0))]
     Cpus(u64),
     /// Matches Swarm's message.
     #[error("invalid memory value {0}: Must be at least 4MiB")]
@@ -196,7 +196,7 @@ pub enum ContainerError {
 }
 
 /// Formats nano-CPUs as a decimal number, such as `0.5` for half a CPU.
-fn cpus(nanos: u64) -> String {
+fn format_cpus(nanos: u64) -> String {
     let digits = format!("{nanos:010}");
     let (whole, fraction) = digits.split_at(digits.len().saturating_sub(9));
     format!("{whole}.{fraction}").trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -228,18 +228,20 @@ fn is_in(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn pairs(map: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
+fn keys_and_values(map: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
     map.iter().flat_map(|(key, value)| [key, value])
 }
 
 impl Mount {
-    fn texts(&self) -> Vec<&String> {
+    fn strings(&self) -> Vec<&String> {
         let mut texts = vec![&self.target];
         match &self.source {
             Source::Bind { path, propagation } => texts.extend([path, propagation]),
             Source::Volume(volume) => {
                 texts.extend([&volume.name, &volume.driver]);
-                texts.extend(pairs(&volume.options).chain(pairs(volume.labels.as_map())));
+                texts.extend(
+                    keys_and_values(&volume.options).chain(keys_and_values(volume.labels.as_map())),
+                );
             }
             Source::Tmpfs { .. } => {}
         }
@@ -291,7 +293,7 @@ impl ContainerOptions {
     }
 
     /// Returns every string in the options. They count toward the task's size limit.
-    pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn strings(&self) -> impl Iterator<Item = &String> {
         let Self { mounts, privileges, dns, sysctls, ulimits, .. } = self;
         let lists = [
             &privileges.added,
@@ -302,11 +304,15 @@ impl ContainerOptions {
             &dns.search,
             &dns.options,
         ];
-        let log = pairs(&self.log.options).chain([&self.log.name]);
+        let log = keys_and_values(&self.log.options).chain([&self.log.name]);
         let lists = lists.into_iter().flatten().chain(self.network_names()).chain(log);
-        let mounts = mounts.iter().flat_map(Mount::texts);
+        let mounts = mounts.iter().flat_map(Mount::strings);
         let ulimits = ulimits.iter().map(|ulimit| &ulimit.name);
-        lists.chain(mounts).chain(ulimits).chain(pairs(sysctls)).chain(pairs(self.labels.as_map()))
+        lists
+            .chain(mounts)
+            .chain(ulimits)
+            .chain(keys_and_values(sysctls))
+            .chain(keys_and_values(self.labels.as_map()))
     }
 
     /// Describes the first option that gives a task root-equivalent access to its node. Only root

@@ -43,7 +43,7 @@ pub enum ImageError {
 }
 
 impl Image {
-    pub(super) fn words(&self) -> usize {
+    pub(super) fn entrypoint_len(&self) -> usize {
         self.entrypoint.len()
     }
 }

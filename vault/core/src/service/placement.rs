@@ -142,7 +142,7 @@ impl Constraint {
     pub fn is_met_by(&self, node: &Node) -> bool {
         let actual = self.attribute.value_for(node);
         let is_match = if self.attribute == Attribute::Architecture {
-            machine_name(actual) == machine_name(&self.value)
+            normalize_architecture(actual) == normalize_architecture(&self.value)
         } else {
             actual.eq_ignore_ascii_case(&self.value)
         };
@@ -151,7 +151,7 @@ impl Constraint {
 }
 
 /// Normalizes an architecture name, since Docker and the kernel use different ones.
-fn machine_name(text: &str) -> String {
+fn normalize_architecture(text: &str) -> String {
     match text.to_ascii_lowercase().as_str() {
         "amd64" => "x86_64".to_owned(),
         "arm64" => "aarch64".to_owned(),
@@ -221,7 +221,8 @@ impl Platform {
         (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
             && (self.architecture.is_empty()
                 || architecture.is_empty()
-                || machine_name(&self.architecture) == machine_name(architecture))
+                || normalize_architecture(&self.architecture)
+                    == normalize_architecture(architecture))
     }
 
     fn bytes(&self) -> usize {

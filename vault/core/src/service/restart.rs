@@ -15,7 +15,7 @@ pub enum RestartCondition {
 
 impl RestartCondition {
     /// Returns whether a task that exited on its own in this state is left without a replacement.
-    pub fn ends_with(self, state: TaskState) -> bool {
+    pub fn is_final_state(self, state: TaskState) -> bool {
         use TaskState::{Complete, Failed, Rejected};
         match self {
             Self::Never => [Complete, Failed, Rejected].contains(&state),

@@ -16,7 +16,7 @@ pub struct LaunchSettings {
 impl LaunchSettings {
     /// Drops the logging, terminal and stdin options, which a command does not support but can run
     /// without. Returns a warning if any was set.
-    pub fn drop_streams_of_command(&mut self) -> Option<&'static str> {
+    pub fn drop_stream_options(&mut self) -> Option<&'static str> {
         let options = &mut self.options;
         if !self.image.is_empty() || !options.has_streams() {
             return None;
@@ -31,7 +31,7 @@ impl LaunchSettings {
 impl TaskSpec {
     /// Returns the launch settings. They exclude the command or image arguments, which stay in the
     /// spec.
-    pub fn start(&self) -> LaunchSettings {
+    pub fn launch_settings(&self) -> LaunchSettings {
         match &self.image {
             Some(image) => LaunchSettings {
                 image: image.reference.to_string(),
@@ -41,21 +41,21 @@ impl TaskSpec {
             },
             None => LaunchSettings {
                 user: self.user.map_or_else(String::new, |user| user.to_string()),
-                options: ContainerOptions::limited(self.limits),
+                options: ContainerOptions::from_limits(self.limits),
                 ..LaunchSettings::default()
             },
         }
     }
 
     /// Replaces the launch settings.
-    pub fn set_start(&mut self, start: LaunchSettings) -> Result<(), SpecError> {
+    pub fn set_launch_settings(&mut self, start: LaunchSettings) -> Result<(), SpecError> {
         let LaunchSettings { image, entrypoint, user, options } = start;
         self.limits = if image.is_empty() { options.limits } else { Limits::default() };
         (self.image, self.user) = if image.is_empty() {
             if wants_ports(&options) {
                 return Err(SpecError::NodePorts);
             }
-            if !entrypoint.is_empty() || options != ContainerOptions::limited(options.limits) {
+            if !entrypoint.is_empty() || options != ContainerOptions::from_limits(options.limits) {
                 return Err(SpecError::ForImages);
             }
             let user = Some(user).filter(|user| !user.is_empty());
@@ -71,7 +71,7 @@ impl TaskSpec {
 
 impl ContainerOptions {
     /// Creates options that only set limits, which is all that a command supports.
-    pub fn limited(limits: Limits) -> Self {
+    pub fn from_limits(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
     }
 }
@@ -99,7 +99,7 @@ mod tests {
             entrypoint: vec!["sh".to_owned()],
             ..start_with("nginx:1.27", "www-data")
         };
-        let options = ContainerOptions::limited(Limits { pids: 5, ..Limits::default() });
+        let options = ContainerOptions::from_limits(Limits { pids: 5, ..Limits::default() });
         let limited = LaunchSettings { options, ..LaunchSettings::default() };
         for start in [
             limited,
@@ -109,14 +109,15 @@ mod tests {
             with_entrypoint.clone(),
         ] {
             let mut task = TaskSpec::default();
-            task.set_start(start.clone()).unwrap();
-            assert_eq!(task.start(), start);
+            task.set_launch_settings(start.clone()).unwrap();
+            assert_eq!(task.launch_settings(), start);
         }
         let mut task = TaskSpec::default();
-        let refused = task.set_start(LaunchSettings { image: String::new(), ..with_entrypoint });
+        let refused =
+            task.set_launch_settings(LaunchSettings { image: String::new(), ..with_entrypoint });
         assert_eq!(refused, Err(SpecError::ForImages));
         assert!(
-            task.set_start(start_with("", "www-data")).is_err(),
+            task.set_launch_settings(start_with("", "www-data")).is_err(),
             "a user name requires an image"
         );
     }
@@ -138,7 +139,7 @@ mod tests {
         ] {
             let start = LaunchSettings { options, ..LaunchSettings::default() };
             let context = format!("{start:?}");
-            assert_eq!(TaskSpec::default().set_start(start), Err(expected), "{context}");
+            assert_eq!(TaskSpec::default().set_launch_settings(start), Err(expected), "{context}");
         }
     }
 }

@@ -84,7 +84,7 @@ mod tests {
     use crate::service::{Mount, ServiceSpec, Source};
 
     /// Grants a secret for each target, or a config if the target starts with `config:`.
-    fn targeting(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
+    fn with_targets(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
         let to_grant = |target: &&str| {
             let config = target.strip_prefix("config:");
             let class = if config.is_some() { Class::Config } else { Class::Secret };
@@ -107,7 +107,7 @@ mod tests {
             (true, &["config:etc/a", "/etc/a"], "secret references 'a' and 'a' have a conf"),
             (true, &["config:etc/a/b", "/etc/a"], "/etc/a cannot be both the file"),
         ] {
-            let spec = targeting(if has_image { image() } else { spec("web") }, targets);
+            let spec = with_targets(if has_image { image() } else { spec("web") }, targets);
             let message = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
             let is_expected =
                 message.starts_with(expected) && message.is_empty() == expected.is_empty();
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn link_at_parent_directory_of_mount_is_rejected() {
-        let spec = with(targeting(image(), &["config:/app"]), |task| {
+        let spec = with(with_targets(image(), &["config:/app"]), |task| {
             let source = Source::Bind { path: "/data".into(), propagation: String::new() };
             let mount = Mount { target: "/app/data".into(), is_read_only: false, source };
             task.image.as_mut().unwrap().options.mounts = vec![mount];

@@ -34,7 +34,7 @@ pub(crate) fn image() -> ServiceSpec {
 }
 
 /// Returns a spec whose tasks have these grants.
-pub(crate) fn granting(name: &str, grants: Vec<Grant>) -> ServiceSpec {
+pub(crate) fn spec_with_grants(name: &str, grants: Vec<Grant>) -> ServiceSpec {
     with(spec(name), |task| task.grants = grants)
 }
 
@@ -70,7 +70,7 @@ fn invalid_file_owner_or_mode_is_rejected() {
         (Grant { gid: Some(u32::MAX), ..good.clone() }, Err(GrantError::Owner { field: "gid" })),
         (Grant { mode: 0o4755, ..good }, Err(GrantError::Mode)),
     ] {
-        let checked = granting("web", vec![grant]).checked().map(drop);
+        let checked = spec_with_grants("web", vec![grant]).checked().map(drop);
         assert_eq!(checked, expected.map_err(SpecError::from));
     }
 }
@@ -137,7 +137,7 @@ fn specs_over_the_limits_are_rejected() {
         (command(&[]), SpecError::CommandMissing),
         (command(&[""]), SpecError::CommandMissing),
         (
-            granting("web", vec![grant(id, "a", "/etc/a")]),
+            spec_with_grants("web", vec![grant(id, "a", "/etc/a")]),
             TargetPathError::from(TargetError::Absolute).into(),
         ),
         (with(image(), |task| task.delivery = Delivery::Strict), SpecError::StrictImage),
@@ -175,7 +175,7 @@ fn specs_over_the_limits_are_rejected() {
             SpecError::FailureRatio,
         ),
         (
-            granting("web", conflicting),
+            spec_with_grants("web", conflicting),
             SpecError::Place(TargetPathError::Twice {
                 class: Class::Secret,
                 first: SecretName::parse("a").unwrap(),
@@ -188,7 +188,7 @@ fn specs_over_the_limits_are_rejected() {
     }
     assert_eq!(good().checked(), Ok(good()));
     let config = Grant { class: Class::Config, ..grant(id, "b", "x") };
-    let both = granting("web", vec![grant(id, "a", "x"), config]);
+    let both = spec_with_grants("web", vec![grant(id, "a", "x"), config]);
     assert_eq!(
         both.clone().checked(),
         Ok(both),
@@ -200,7 +200,7 @@ fn specs_over_the_limits_are_rejected() {
 fn specs_at_the_limits_are_accepted() {
     let id = ObjectId::from_entropy([1; 17]);
     let grants = (0..GRANTS_MAX).map(|n| grant(id, "a", &format!("x{n}"))).collect();
-    let largest = with(granting("web", grants), |task| {
+    let largest = with(spec_with_grants("web", grants), |task| {
         task.command = vec!["a".repeat(COMMAND_BYTES_MAX - 8), String::new()];
         task.env = vec!["A=b=c".into(), "AB=".into()];
         task.stop.grace_ns = SERVICE_TIME_NS_MAX;

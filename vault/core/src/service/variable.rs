@@ -46,7 +46,7 @@ impl TaskSpec {
 
     /// Replaces the default update mode with `follow` if any secret is passed in the environment.
     /// Files can change while a command runs, but variables cannot.
-    pub fn settle_follow(&mut self, follow: Follow) {
+    pub fn set_default_follow(&mut self, follow: Follow) {
         if self.has_secret_variables() && self.follow == Follow::default() {
             self.follow = follow;
         }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
     use crate::id::ObjectId;
     use crate::secret::Class;
-    use crate::service::tests::{grant, granting, image, with};
+    use crate::service::tests::{grant, image, spec_with_grants, with};
     use crate::service::{Purpose, ServiceSpec, Signal, SpecError};
 
     fn name(text: &str) -> VariableName {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     fn restarted(grants: Vec<Grant>) -> ServiceSpec {
-        with(granting("web", grants), |task| task.follow = Follow::Restart)
+        with(spec_with_grants("web", grants), |task| task.follow = Follow::Restart)
     }
 
     #[test]
@@ -108,7 +108,8 @@ mod tests {
         let image_error =
             |path: &str| Err(VariableError::Image { path: path.to_owned(), variable: name("DB") });
         let no_secret = || Err(VariableError::NoSecret { name: db().name });
-        let follow = |follow| with(granting("web", vec![db()]), |task| task.follow = follow);
+        let follow =
+            |follow| with(spec_with_grants("web", vec![db()]), |task| task.follow = follow);
         let env = |entry: &str| with(restarted(vec![db()]), |task| task.env = vec![entry.into()]);
         for (spec, expected) in [
             (restarted(vec![db(), in_variable("y", "DB_2")]), Ok(())),
@@ -141,7 +142,7 @@ mod tests {
         ] {
             let grants = vec![grant.clone()];
             let mut task = TaskSpec { grants, follow, ..TaskSpec::default() };
-            task.settle_follow(Follow::Restart);
+            task.set_default_follow(Follow::Restart);
             assert_eq!(task.follow, expected, "{grant:?}, {follow:?}");
         }
     }

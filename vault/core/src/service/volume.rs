@@ -152,7 +152,7 @@ impl VolumeReport {
 
     /// Returns the reason that the report may be incomplete, if this could affect a volume for
     /// which `is_relevant` returns true.
-    pub fn blind_spot_for(&self, is_relevant: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
+    pub fn incomplete_reason(&self, is_relevant: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
         // Every volume that is mounted or loaded is listed, unless the report was truncated.
         let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(is_relevant);
         Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())

@@ -22,7 +22,7 @@ impl State {
     }
 
     pub(super) fn change_access(&mut self, step: &PolicyChange) -> Result<Outcome, Refusal> {
-        let mut next = self.policy.after(step, self.clock)?;
+        let mut next = self.policy.with_change(step, self.clock)?;
         if step.invalidates_plans() {
             next.set_index(self.index);
             // Advance the catalog index, because rights affect its listings and clients ignore a
@@ -44,7 +44,7 @@ impl State {
         self.refuse_old_keys([&root.key].into_iter())?;
         let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
         if replaces {
-            Arc::make_mut(&mut self.policy).log_all_out();
+            Arc::make_mut(&mut self.policy).revoke_all_sessions();
         }
         if replaces || cluster.api_root.is_none() {
             cluster.api_root = Some(root);

@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    pub(super) fn needs_of_acme(&self, action: &AcmeAction) -> Vec<RequiredRight> {
+    pub(super) fn rights_for_acme_action(&self, action: &AcmeAction) -> Vec<RequiredRight> {
         match action {
             AcmeAction::CreateKey { key, .. } => key.spec.required_rights().collect(),
             AcmeAction::RemoveKey(id) => {
@@ -55,12 +55,12 @@ impl State {
             }
             // Only a manager that has verified the client's signature proposes this.
             AcmeAction::Client(_) | AcmeAction::Revoke(..) => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
             }
         }
     }
 
-    pub(super) fn act_on_acme(
+    pub(super) fn apply_acme_action(
         &mut self,
         stamp: &mut Stamp,
         action: AcmeAction,
@@ -70,7 +70,8 @@ impl State {
                 self.create_acme_key(stamp, *key, secret, salt)?;
             }
             AcmeAction::RemoveKey(id) => {
-                let missing = || RefusalKind::NotFound.because(format!("ACME key {id} not found"));
+                let missing =
+                    || RefusalKind::NotFound.with_message(format!("ACME key {id} not found"));
                 self.acme.key(id).ok_or_else(missing)?;
                 Arc::make_mut(&mut self.acme).remove_key(id);
                 self.workload_mut().keys.remove(&id);
@@ -103,12 +104,12 @@ impl State {
         let id = key.id;
         let profile = &key.spec.profile;
         if let Some(pattern) = key.spec.useless_pattern(&*self.workload.profile(profile)?) {
-            return Err(RefusalKind::Invalid.because(format!(
+            return Err(RefusalKind::Invalid.with_message(format!(
                 "profile {profile} allows no name that matches {pattern}. Choose another --profile, or pass --service if its patterns need one; see: coffer cert profile ls"
             )).into());
         }
         if !key.is_authorized(&self.policy, stamp.at) {
-            return Err(RefusalKind::Denied.because(
+            return Err(RefusalKind::Denied.with_message(
                 "an ACME key outlasts your login, so it cannot rely on a group that is assigned at login. Ask an admin to grant the role to your identity",
             ).into());
         }
@@ -117,7 +118,8 @@ impl State {
         let mut next = Acme::clone(&self.acme);
         next.salt.get_or_insert(salt);
         next.put_key(key);
-        next.require_room(id).map_err(|problem| RefusalKind::Full.because(problem.detail))?;
+        next.require_within_quotas(id)
+            .map_err(|problem| RefusalKind::Full.with_message(problem.detail))?;
         self.put_workload_key(id, secret)?;
         self.acme = Arc::new(next);
         stamp.audit(detail);

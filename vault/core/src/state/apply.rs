@@ -8,26 +8,26 @@ use super::{Stamp, State};
 type ActionResult = Result<Outcome, Refusal>;
 
 impl State {
-    pub(super) fn act(&mut self, stamp: &mut Stamp, action: Action) -> ActionResult {
+    pub(super) fn apply_action(&mut self, stamp: &mut Stamp, action: Action) -> ActionResult {
         if self.cluster.is_none() && !matches!(action, Action::Cluster(ClusterAction::Create(_))) {
             return Err(Refusal::NoCluster);
         }
         match action {
-            Action::Secret(action) => self.act_on_secret(stamp, action),
-            Action::Service(action) => self.act_on_service(stamp, action),
-            Action::Node(action) => self.act_on_node(stamp, action),
-            Action::Keys(action) => self.act_on_keys(stamp, action),
-            Action::Cluster(action) => self.act_on_cluster(stamp, action),
-            Action::Cert(action) => self.act_on_cert(stamp, action),
-            Action::Acme(action) => self.act_on_acme(stamp, action),
-            Action::Audit(step) => self.audit_step(step),
+            Action::Secret(action) => self.apply_secret_action(stamp, action),
+            Action::Service(action) => self.apply_service_action(stamp, action),
+            Action::Node(action) => self.apply_node_action(stamp, action),
+            Action::Keys(action) => self.apply_keys_action(stamp, action),
+            Action::Cluster(action) => self.apply_cluster_action(stamp, action),
+            Action::Cert(action) => self.apply_cert_action(stamp, action),
+            Action::Acme(action) => self.apply_acme_action(stamp, action),
+            Action::Audit(step) => self.apply_audit_change(step),
             Action::Access(step) => {
                 self.change_access(&step).inspect(|_| self.notify_access_request(&step))
             }
         }
     }
 
-    fn act_on_secret(&mut self, stamp: &mut Stamp, action: SecretAction) -> ActionResult {
+    fn apply_secret_action(&mut self, stamp: &mut Stamp, action: SecretAction) -> ActionResult {
         match action {
             SecretAction::Create(class, objects) => self.create_secrets(stamp, class, objects),
             SecretAction::Remove(class, id) => self.remove_secret(stamp, class, id),
@@ -41,8 +41,8 @@ impl State {
             }
             SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
             SecretAction::Rotation(action) => self.act_on_rotation(stamp, *action),
-            SecretAction::Consul(action) => self.act_on_consul_keys(stamp, action),
-            SecretAction::Kv(action) => self.act_on_kv(stamp, action),
+            SecretAction::Consul(action) => self.apply_key_action(stamp, action),
+            SecretAction::Kv(action) => self.apply_kv_action(stamp, action),
             SecretAction::EndCanary(decision) => Ok(self.end_canary(stamp, *decision)),
             SecretAction::DestroyVersion(class, version) => {
                 self.destroy_version(stamp, class, version)
@@ -55,7 +55,7 @@ impl State {
         }
     }
 
-    fn act_on_service(&mut self, stamp: &mut Stamp, action: ServiceAction) -> ActionResult {
+    fn apply_service_action(&mut self, stamp: &mut Stamp, action: ServiceAction) -> ActionResult {
         match action {
             ServiceAction::Create(id, spec) => self.create_service(stamp, id, *spec),
             ServiceAction::Update(update) => self.update_service(stamp, update),
@@ -72,15 +72,17 @@ impl State {
         }
     }
 
-    fn act_on_node(&mut self, stamp: &mut Stamp, action: NodeAction) -> ActionResult {
+    fn apply_node_action(&mut self, stamp: &mut Stamp, action: NodeAction) -> ActionResult {
         match action {
             NodeAction::Admit(node) => self.admit_node(stamp, *node),
             NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
             NodeAction::RetireOldKeys(id, pin) => self.retire_old_keys(stamp, id, pin),
             NodeAction::DescribeManager(id, description) => {
-                self.describe_manager(stamp, id, description)
+                self.set_manager_description(stamp, id, description)
             }
-            NodeAction::Describe(id, description) => self.describe_node(stamp, id, *description),
+            NodeAction::Describe(id, description) => {
+                self.set_worker_description(stamp, id, *description)
+            }
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
             NodeAction::ChangeSeat(id, raft_id, change) => {
@@ -93,7 +95,7 @@ impl State {
         }
     }
 
-    fn act_on_keys(&mut self, stamp: &mut Stamp, action: KeysAction) -> ActionResult {
+    fn apply_keys_action(&mut self, stamp: &mut Stamp, action: KeysAction) -> ActionResult {
         match action {
             KeysAction::WantEpochAfter(epoch) => Ok(self.request_epoch_after(epoch)),
             KeysAction::UseEpoch(next) => {
@@ -111,7 +113,7 @@ impl State {
         }
     }
 
-    fn act_on_cluster(&mut self, stamp: &mut Stamp, action: ClusterAction) -> ActionResult {
+    fn apply_cluster_action(&mut self, stamp: &mut Stamp, action: ClusterAction) -> ActionResult {
         match action {
             ClusterAction::Create(create_args) => self.create_cluster(stamp, *create_args),
             ClusterAction::RaiseLevel(raise) => {

@@ -8,7 +8,7 @@ use crate::audit::AuditChange;
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    pub(super) fn audit_step(&mut self, step: AuditChange) -> Result<Outcome, Refusal> {
+    pub(super) fn apply_audit_change(&mut self, step: AuditChange) -> Result<Outcome, Refusal> {
         if let AuditChange::SetKey(key) = &step {
             self.refuse_old_keys([key].into_iter())?;
         }

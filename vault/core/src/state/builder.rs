@@ -137,22 +137,22 @@ impl StateBuilder {
     }
 
     /// Restores the record of an issued certificate. Records must be added oldest first.
-    pub fn issued(&mut self, record: Record) {
+    pub fn add_issued_certificate(&mut self, record: Record) {
         self.0.issued.insert(record);
     }
 
     /// Restores a certificate revocation.
-    pub fn revoked(&mut self, serial: Vec<u8>, revoked: Revoked) {
+    pub fn add_revocation(&mut self, serial: Vec<u8>, revoked: Revoked) {
         self.0.issued.insert_revoked(serial, revoked);
     }
 
     /// Restores a secret or config.
-    pub fn versioned(&mut self, class: Class, object: Secret) {
+    pub fn add_object(&mut self, class: Class, object: Secret) {
         self.0.values_mut(class).insert(object);
     }
 
     /// Restores a secret to the trash.
-    pub fn deleted(&mut self, deleted: DeletedSecret) {
+    pub fn add_deleted_secret(&mut self, deleted: DeletedSecret) {
         self.0.trash.insert(deleted);
     }
 
@@ -188,7 +188,7 @@ impl StateBuilder {
     pub fn request(&mut self, id: RequestId, outcome: Outcome) {
         // Pass no size limit, because the snapshot contains only outcomes that already fit in the
         // cache.
-        self.0.requests.remember(id, outcome, usize::MAX);
+        self.0.requests.insert(id, outcome, usize::MAX);
     }
 
     /// Returns the restored state.

@@ -64,7 +64,7 @@ impl State {
         let services = rights.list(Kind::Service, &self.services, None);
         services
             .flat_map(|service| self.task_instances(service))
-            .chain(self.visible_registered(rights))
+            .chain(self.visible_registered_instances(rights))
     }
 
     /// Returns the tags of each service that has an instance and that the caller may see.
@@ -72,7 +72,8 @@ impl State {
         let services = rights.list(Kind::Service, &self.services, None);
         // All tasks of a service have the same tags.
         let tasks = services.filter_map(|service| self.task_instances(service).next());
-        let mut instances: Vec<_> = tasks.chain(self.visible_registered(rights)).collect();
+        let mut instances: Vec<_> =
+            tasks.chain(self.visible_registered_instances(rights)).collect();
         listing::shrink(&mut instances);
         let mut tags_by_service = BTreeMap::<_, BTreeSet<_>>::new();
         for instance in instances {
@@ -109,7 +110,7 @@ impl State {
         }
     }
 
-    fn visible_registered(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
+    fn visible_registered_instances(&self, rights: &Rights) -> impl Iterator<Item = Instance> {
         let names = self.registrations().names().filter(|name| {
             self.services.by_name(name).is_none()
                 && rights.may(Verb::See, Kind::Service, name.as_str())

@@ -103,7 +103,7 @@ impl State {
         )
     }
 
-    pub(super) fn act_on_consul_keys(
+    pub(super) fn apply_key_action(
         &mut self,
         stamp: &mut Stamp,
         action: KeyAction,
@@ -130,10 +130,10 @@ impl State {
         let before = match existing {
             Some(before) if before.id == id && number >= before.next => before,
             None if number == 1 && self.configs().get(id).is_none() => {
-                stamp.event(Class::Config.into(), EventAction::Create, id, name.shared());
+                stamp.record_event(Class::Config.into(), EventAction::Create, id, name.shared());
                 let mut config = Secret::first(id, stamp.meta(), name, sealed, form);
                 config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
-                self.note_key_written(stamp, Class::Config, &mut config);
+                self.prepare_key_write(stamp, Class::Config, &mut config);
                 self.configs.insert(config);
                 return Ok(());
             }
@@ -152,7 +152,7 @@ impl State {
             NewVersion { id, number, sealed, form, activate, canary, label, expires, expected };
         let mut config = self.with_version(stamp, Class::Config, before, version)?;
         config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
-        self.put(stamp, Class::Config, vec![config]);
+        self.store_objects(stamp, Class::Config, vec![config]);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl State {
 
     /// Sets the creation index and drops the replaced version if an object that is about to be
     /// stored is a key. Every API's writes pass through here.
-    pub(super) fn note_key_written(&self, stamp: &Stamp, class: Class, object: &mut Secret) {
+    pub(super) fn prepare_key_write(&self, stamp: &Stamp, class: Class, object: &mut Secret) {
         if !is_key(class, &object.name) {
             return;
         }

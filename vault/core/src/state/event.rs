@@ -66,7 +66,7 @@ fn changes<const COUNT: usize>(
     Some(changed).filter(|changed| !changed.is_empty())
 }
 
-pub(crate) fn changes_of_node(before: &Node, after: &Node) -> Option<Arc<[Change]>> {
+pub(crate) fn diff_node(before: &Node, after: &Node) -> Option<Arc<[Change]>> {
     let role = |node: &Node| match node.role {
         Role::Worker => "worker",
         Role::Manager => "manager",
@@ -86,15 +86,15 @@ pub(crate) fn changes_of_node(before: &Node, after: &Node) -> Option<Arc<[Change
     };
     let (old_role, new_role) = old_and_new(&role);
     let (old_state, new_state) = old_and_new(&state);
-    let (old, new) = old_and_new(&availability);
+    let (old_availability, new_availability) = old_and_new(&availability);
     changes([
         ("role", old_role, new_role),
-        ("availability", old, new),
+        ("availability", old_availability, new_availability),
         ("state", old_state, new_state),
     ])
 }
 
-pub(crate) fn changes_of_service(before: &Service, after: &Service) -> Option<Arc<[Change]>> {
+pub(crate) fn diff_service(before: &Service, after: &Service) -> Option<Arc<[Change]>> {
     let image = |service: &Service| {
         let image = service.spec.task.image.as_ref();
         image.map_or_else(String::new, |image| image.reference.to_string())

@@ -95,13 +95,13 @@ impl Filters {
     }
 
     /// Returns whether a secret matches one of the `expires` filters, if there are any.
-    pub fn admit_expiry(&self, secret: &Secret, now: Timestamp) -> bool {
+    pub fn matches_expiry(&self, secret: &Secret, now: Timestamp) -> bool {
         self.expires.is_empty()
             || self.expires.iter().any(|filter| filter.admits(secret.deadline(), now))
     }
 
     /// Returns whether an object matches the ID, name, label and search filters.
-    pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
+    pub fn matches(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
         let is_unfiltered =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();
         let by_id = self.id_prefixes.iter().any(|prefix| id.as_str().starts_with(prefix));
@@ -139,11 +139,11 @@ fn lowercase(mut text: String) -> String {
 
 /// Key-value filters that are applied to a list just before it is displayed. As in Docker, an item
 /// must match at least one of the values given for every key.
-pub struct Pairs(Vec<(String, String)>);
+pub struct KeyValueFilters(Vec<(String, String)>);
 
-impl Pairs {
+impl KeyValueFilters {
     /// Creates the filters. Returns the first key that is not listed in `allowed` as an error.
-    pub fn of(pairs: Vec<(String, String)>, allowed: &[&str]) -> Result<Self, String> {
+    pub fn new(pairs: Vec<(String, String)>, allowed: &[&str]) -> Result<Self, String> {
         match pairs.iter().find(|(key, _)| !allowed.contains(&key.as_str())) {
             Some((key, _)) => Err(key.clone()),
             None => Ok(Self(pairs)),
@@ -152,13 +152,13 @@ impl Pairs {
 
     /// Returns whether `matches` accepts any of the values given for a key. Also returns true if no
     /// value was given for that key.
-    pub fn admits(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
+    pub fn matches(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
         let mut values = self.0.iter().filter(|(filter_key, _)| filter_key == key).peekable();
         values.peek().is_none() || values.any(|(_, value)| matches(value))
     }
 
     /// Returns whether every label filter, written as `KEY` or `KEY=VALUE`, matches.
-    pub fn admits_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
+    pub fn matches_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         let mut filters = self.0.iter().filter(|(filter_key, _)| filter_key == key);
         filters.all(|(_, label)| match label.split_once('=') {
             Some((key, value)) => labels.get(key).is_some_and(|actual| actual == value),
@@ -171,11 +171,11 @@ impl Pairs {
 mod tests {
     use super::*;
 
-    fn admits(pairs: &[(&str, &str)]) -> bool {
+    fn filters_match(pairs: &[(&str, &str)]) -> bool {
         let filters = Filters::parse(Class::Secret, pairs.iter().copied()).unwrap();
         let id = ObjectId::parse("abc0000000000000000000000").unwrap();
         let labels = BTreeMap::from([("env".to_owned(), "prod".to_owned())]);
-        filters.admit(id, &Folded::of("Db-password"), &Labels::parse(labels).unwrap())
+        filters.matches(id, &Folded::of("Db-password"), &Labels::parse(labels).unwrap())
     }
 
     #[test]
@@ -191,9 +191,10 @@ mod tests {
             (&[("label", "env=prod"), ("label", "new")], false),
             (&[("label", "env=test")], false),
         ] {
-            let pairs = Pairs::of(input.iter().map(pair).collect(), &["name", "label"]).unwrap();
-            let is_match = pairs.admits("name", |name| "web".starts_with(name))
-                && pairs.admits_labels("label", &labels);
+            let pairs =
+                KeyValueFilters::new(input.iter().map(pair).collect(), &["name", "label"]).unwrap();
+            let is_match = pairs.matches("name", |name| "web".starts_with(name))
+                && pairs.matches_labels("label", &labels);
             assert_eq!(is_match, expected, "{input:?}");
         }
     }
@@ -222,7 +223,7 @@ mod tests {
             (&[("search", "passwordenv")], false),
             (&[("search", "pass"), ("name", "x")], false),
         ] {
-            assert_eq!(admits(pairs), expected, "{pairs:?}");
+            assert_eq!(filters_match(pairs), expected, "{pairs:?}");
         }
     }
 

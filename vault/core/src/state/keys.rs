@@ -75,7 +75,12 @@ impl State {
         cluster.lock_version = version;
         // Do not bump the version index in `meta`. The Docker client has already exited by the time
         // its key is activated, so its next update would be rejected as out of sequence.
-        stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+        stamp.record_event(
+            ObjectKind::Cluster,
+            EventAction::Update,
+            cluster.id.object(),
+            "default",
+        );
         Ok(Outcome::Done)
     }
 }
@@ -93,7 +98,7 @@ fn set_pending(cluster: &mut Cluster, stamp: &mut Stamp, key: Sealed) {
 fn mark_updated(cluster: &mut Cluster, stamp: &mut Stamp) {
     cluster.meta.version_index = stamp.index;
     cluster.meta.updated_at = stamp.at;
-    stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
+    stamp.record_event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
 }
 
 #[cfg(test)]
@@ -200,10 +205,10 @@ mod tests {
         {
             assert_eq!(run(&mut state, action), Outcome::Refused(Refusal::OldKey));
         }
-        let remaining = state.sealed_before(Epoch(2));
+        let remaining = state.count_sealed_before(Epoch(2));
         run(&mut state, reseal(Kind::PendingUnlockKey, key(20, 2)));
         assert_eq!(keys(&state), [Some((1, 1)), Some((2, 20))]);
-        assert_eq!(state.sealed_before(Epoch(2)).saturating_add(1), remaining);
+        assert_eq!(state.count_sealed_before(Epoch(2)).saturating_add(1), remaining);
         run(&mut state, activate(2, key(21, 2)));
         // This reseal was prepared before the activation, so it must not overwrite the new key.
         run(&mut state, reseal(Kind::UnlockKey, key(10, 2)));

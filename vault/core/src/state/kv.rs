@@ -14,7 +14,7 @@ use crate::secret::{Class, Secret, VersionLimit, object_bytes, version_bytes};
 use crate::state::command::{NewVersion, Outcome, Refusal};
 
 impl State {
-    pub(super) fn act_on_kv(
+    pub(super) fn apply_kv_action(
         &mut self,
         stamp: &mut Stamp,
         action: KvAction,
@@ -37,7 +37,7 @@ impl State {
     /// Returns the rights that an action requires. They are the same as for the equivalent
     /// `SecretAction`, but the first one identifies the secret by name, so that a denial is never
     /// reported as "not found".
-    pub(super) fn needs_of_kv(&self, action: &KvAction) -> Vec<RequiredRight> {
+    pub(super) fn required_rights_for_kv(&self, action: &KvAction) -> Vec<RequiredRight> {
         let (verb, key, extra) = match action {
             KvAction::Put(put) => {
                 let ids = [put.key.id].into_iter();
@@ -106,9 +106,9 @@ impl State {
 
     fn store(&mut self, stamp: &mut Stamp, key: &Key, secret: Secret) {
         if key.seen.is_some() {
-            return self.put(stamp, Class::Secret, vec![secret]);
+            return self.store_objects(stamp, Class::Secret, vec![secret]);
         }
-        stamp.event(Class::Secret.into(), EventAction::Create, key.id, key.name.shared());
+        stamp.record_event(Class::Secret.into(), EventAction::Create, key.id, key.name.shared());
         self.secrets.insert(secret);
     }
 

@@ -18,7 +18,7 @@ use crate::node::{
 };
 use crate::service::volume::VolumeReport;
 use crate::state::command::{Issued, ManagerDescription, NodeUpdate, ObjectKind, Outcome, Refusal};
-use crate::state::event::{EventAction, changes_of_node};
+use crate::state::event::{EventAction, diff_node};
 use crate::time::Timestamp;
 
 impl State {
@@ -67,7 +67,12 @@ impl State {
         // joining.
         let trust = NodeTrust { last_seen_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
-        stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
+        stamp.record_event(
+            ObjectKind::Node,
+            EventAction::Create,
+            id.object(),
+            joined.hostname.as_str(),
+        );
         self.record_issued(stamp.at, &joined.certificate);
         self.nodes.insert(joined);
         self.workload_index = stamp.index;
@@ -92,7 +97,7 @@ impl State {
         id: NodeId,
         node: Node,
     ) -> Result<Outcome, Refusal> {
-        let before = self.node_or_refuse(id)?;
+        let before = self.require_node(id)?;
         if before.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
@@ -132,7 +137,7 @@ impl State {
         id: NodeId,
         until_secs: u64,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         let trust = NodeTrust { rejoin_deadline_secs: until_secs, ..node.trust };
         self.change_node(stamp, Node { trust, ..node });
         self.workload_index = stamp.index;
@@ -164,7 +169,7 @@ impl State {
         issued: Issued,
         proven_key: Option<KeyPin>,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         if node.role != issued.role {
             return Err(Refusal::RoleChanged { id });
         }
@@ -211,7 +216,7 @@ impl State {
         id: NodeId,
         proven_key: KeyPin,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         // Check that the key is still the newest, because another renewal may have been applied
         // first.
         if node.pins.last() == Some(&proven_key) {
@@ -223,17 +228,17 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn describe_manager(
+    pub(super) fn set_manager_description(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
         description: ManagerDescription,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         let ManagerDescription { addr, hostname, engine_version, level, machine } = description;
         let is_complete = machine.is_some();
         let machine = machine.unwrap_or_else(|| node.machine.clone());
-        let confirmed = confirmed_before(&node, &hostname, &machine);
+        let confirmed = retained_confirmation(&node, &hostname, &machine);
         let updated = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
         if is_complete {
             // Keep the version index, so that a manager's restart does not make an operator's
@@ -248,19 +253,19 @@ impl State {
 
     /// Records a worker's description. Managers use a different action, and Raft tracks their
     /// reachability.
-    pub(super) fn describe_node(
+    pub(super) fn set_worker_description(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
         description: WorkerDescription,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         let is_unchanged = node.status == NodeStatus::Ready && description.matches_record(&node);
         if node.role == Role::Manager || is_unchanged {
             return Ok(Outcome::Done);
         }
         let WorkerDescription { hostname, engine_version, level, machine } = description;
-        let confirmed = confirmed_before(&node, &hostname, &machine);
+        let confirmed = retained_confirmation(&node, &hostname, &machine);
         let status = NodeStatus::Ready;
         // Keep the version index, so that a node connecting does not make an operator's update
         // fail.
@@ -278,7 +283,7 @@ impl State {
         id: NodeId,
         attributes: ConfirmedAttributes,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         self.change_node(stamp, Node { confirmed: Some(attributes), ..node });
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
@@ -289,7 +294,7 @@ impl State {
         stamp: &mut Stamp,
         update: NodeUpdate,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(update.id)?;
+        let node = self.require_node(update.id)?;
         if update.expected.is_some_and(|expected| expected != node.meta.version_index) {
             return Err(Refusal::OutOfSequence);
         }
@@ -309,7 +314,7 @@ impl State {
         id: NodeId,
         is_forced: bool,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
+        let node = self.require_node(id)?;
         if node.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
@@ -319,16 +324,21 @@ impl State {
         self.revoke_certificates(stamp.at, id, None);
         self.nodes.remove(&id);
         self.volume_reports.set(id, VolumeReport::default());
-        self.forget_removed(self.trusted_time(stamp.at).secs());
+        self.prune_removed_nodes(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);
-        stamp.event(ObjectKind::Node, EventAction::Remove, id.object(), node.hostname.as_str());
+        stamp.record_event(
+            ObjectKind::Node,
+            EventAction::Remove,
+            id.object(),
+            node.hostname.as_str(),
+        );
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
     /// Deletes the records of removed nodes whose certificates expired long ago. Most calls find
     /// nothing to delete.
-    fn forget_removed(&mut self, now_secs: u64) {
+    fn prune_removed_nodes(&mut self, now_secs: u64) {
         let is_stale = |expiry_secs: u64| expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
         let stale = self.removed.iter().filter(|(_, expiry_secs)| is_stale(**expiry_secs));
         for id in stale.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -351,7 +361,7 @@ impl State {
             };
             self.change_node(stamp, fenced);
         }
-        if let Ok(survivor) = self.node_or_refuse(survivor_id) {
+        if let Ok(survivor) = self.require_node(survivor_id) {
             // Reset the node's Raft membership state, which cancels any pending demotion. The
             // caller then registers a new peer key.
             self.nodes.insert(Node { seat: Seat::default(), ..survivor });
@@ -400,7 +410,7 @@ impl State {
         cluster.meta.version_index = stamp.index;
         cluster.meta.updated_at = stamp.at;
         let id = cluster.id.object();
-        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
+        stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "default");
         Ok(Outcome::Done)
     }
 
@@ -444,7 +454,7 @@ impl State {
         }
     }
 
-    pub(super) fn node_or_refuse(&self, id: NodeId) -> Result<Node, Refusal> {
+    pub(super) fn require_node(&self, id: NodeId) -> Result<Node, Refusal> {
         let node = self.nodes.get(&id).map(|node| Node::clone(node));
         node.ok_or_else(|| not_found(ObjectKind::Node, id.object()))
     }
@@ -458,8 +468,8 @@ impl State {
     /// Replaces a node's record and emits an event that lists the changes.
     fn put_node(&mut self, stamp: &mut Stamp, node: Node) {
         let before = self.nodes.get(&node.id);
-        let changes = before.and_then(|before| changes_of_node(before, &node));
-        stamp.event_with_changes(
+        let changes = before.and_then(|before| diff_node(before, &node));
+        stamp.record_event_with_changes(
             ObjectKind::Node,
             EventAction::Update,
             node.id.object(),
@@ -473,7 +483,11 @@ impl State {
 /// Returns the confirmed attributes to store for a node that now reports this hostname and machine.
 /// A node that needed no confirmation, such as a manager, is trusted only as long as it keeps
 /// reporting the same hostname and labels.
-fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<ConfirmedAttributes> {
+fn retained_confirmation(
+    node: &Node,
+    hostname: &str,
+    machine: &Machine,
+) -> Option<ConfirmedAttributes> {
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
     let is_trusted = is_same || node.hostname.is_empty();
     node.confirmed.clone().or_else(|| (!is_trusted).then(|| node.reported()))

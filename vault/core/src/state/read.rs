@@ -75,7 +75,7 @@ impl State {
     /// Returns the epochs whose data keys must be kept, given the epochs for which keys exist
     /// (`available`). Epochs newer than the current one are left out, except for the target epoch
     /// of a key rotation that is in progress.
-    pub fn epochs_kept(&self, available: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
+    pub fn epochs_to_keep(&self, available: impl Iterator<Item = Epoch>) -> BTreeSet<Epoch> {
         let is_rotating = self.requested_epoch != self.oldest_epoch;
         let next = is_rotating.then_some(self.requested_epoch);
         available.filter(|epoch| *epoch <= self.epoch).chain(next).collect()
@@ -160,11 +160,13 @@ impl State {
     }
 
     /// Counts the values sealed under older epochs, which a rotation still has to re-encrypt.
-    pub fn sealed_before(&self, epoch: Epoch) -> u64 {
+    pub fn count_sealed_before(&self, epoch: Epoch) -> u64 {
         let internal = self.internal_sealed().filter(|(_, _, sealed)| sealed.epoch < epoch).count();
         let internal = u64::try_from(internal).unwrap_or(u64::MAX);
-        let values =
-            self.secrets.sealed_before(epoch).saturating_add(self.configs.sealed_before(epoch));
+        let values = self
+            .secrets
+            .count_sealed_before(epoch)
+            .saturating_add(self.configs.count_sealed_before(epoch));
         internal.saturating_add(values).saturating_add(self.trash.sealed_before(epoch))
     }
 

@@ -54,7 +54,7 @@ pub struct SecretTable {
 }
 
 impl SecretTable {
-    pub(super) fn of(class: Class) -> Self {
+    pub(super) fn new(class: Class) -> Self {
         let by_epoch = imbl::OrdMap::new();
         let canaries = imbl::OrdSet::new();
         Self {
@@ -80,7 +80,7 @@ impl SecretTable {
         self.memory_bytes
     }
 
-    pub(super) fn sealed_before(&self, epoch: Epoch) -> u64 {
+    pub(super) fn count_sealed_before(&self, epoch: Epoch) -> u64 {
         self.by_epoch.range(..epoch.0).map(|(_, count)| *count).fold(0, u64::saturating_add)
     }
 
@@ -102,7 +102,7 @@ impl SecretTable {
         }
         let object = Arc::new(object);
         if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
-            self.forget(&before);
+            self.subtract_from_totals(&before);
         }
         self.expiring.insert(&object);
     }
@@ -111,12 +111,12 @@ impl SecretTable {
         self.scheduled.remove(&id);
         self.canaries.remove(&id);
         if let Some(before) = self.table.remove(id) {
-            self.forget(&before);
+            self.subtract_from_totals(&before);
         }
     }
 
     /// Subtracts a removed or replaced object from the totals.
-    fn forget(&mut self, before: &Secret) {
+    fn subtract_from_totals(&mut self, before: &Secret) {
         self.expiring.remove(before);
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
         for version in &before.versions {
@@ -140,7 +140,10 @@ impl SecretTable {
 }
 
 /// Rejects a request that names an object twice, since it is unclear which entry should win.
-fn named_once(values: &SecretTable, ids: impl Iterator<Item = ObjectId>) -> Result<(), Refusal> {
+fn reject_duplicate_ids(
+    values: &SecretTable,
+    ids: impl Iterator<Item = ObjectId>,
+) -> Result<(), Refusal> {
     let mut seen = BTreeSet::new();
     for id in ids {
         if !seen.insert(id) {
@@ -153,7 +156,7 @@ fn named_once(values: &SecretTable, ids: impl Iterator<Item = ObjectId>) -> Resu
 
 impl State {
     /// Returns the secrets that have a rotation schedule.
-    pub fn scheduled(&self) -> impl Iterator<Item = &Arc<Secret>> {
+    pub fn scheduled_secrets(&self) -> impl Iterator<Item = &Arc<Secret>> {
         self.secrets.scheduled.iter().filter_map(|id| self.secrets.table.get(*id))
     }
 
@@ -205,11 +208,11 @@ impl State {
             let NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form } =
                 new;
             self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
-            stamp.event(class.into(), EventAction::Create, id, name.shared());
+            stamp.record_event(class.into(), EventAction::Create, id, name.shared());
             let mut object = Secret::first(id, stamp.meta(), name, sealed, form);
             self.schedule_deletion(class, &mut object, 1);
             object.change_expiry(1, expiry);
-            self.note_key_written(stamp, class, &mut object);
+            self.prepare_key_write(stamp, class, &mut object);
             self.values_mut(class).insert(Secret { labels, limit, is_template, ..object });
         }
         Ok(Outcome::Created(ids))
@@ -230,7 +233,7 @@ impl State {
             return Err(Refusal::InUse { kind: class.into(), name, services });
         }
         self.refuse_api_secret(&object)?;
-        stamp.event(class.into(), EventAction::Remove, id, object.name.shared());
+        stamp.record_event(class.into(), EventAction::Remove, id, object.name.shared());
         if class.is_secret() {
             self.keep_deleted(stamp, &object);
         }
@@ -255,7 +258,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         self.refuse_old_keys(versions.iter().map(|version| &version.sealed))?;
         let values = self.values(class);
-        named_once(values, versions.iter().map(|version| version.id))?;
+        reject_duplicate_ids(values, versions.iter().map(|version| version.id))?;
         stamp.audit_expiry(versions.iter().map(|version| ExpiryChange::of_date(version.expires)));
         let rotated = versions.iter().map(|version| (version.id, version.number)).collect();
         let mut changed = Vec::new();
@@ -268,13 +271,13 @@ impl State {
                 Some(_) | None if version.number != object.next => {
                     return Err(Refusal::NumberTaken);
                 }
-                None => self.allow_unconditional(class, object)?,
+                None => self.check_unconditional_write(class, object)?,
                 Some(_) => {}
             }
             changed.push(self.with_version(stamp, class, object, version)?);
         }
         self.require_canary_service(&changed)?;
-        self.put(stamp, class, changed);
+        self.store_objects(stamp, class, changed);
         Ok(Outcome::Rotated(rotated))
     }
 
@@ -341,7 +344,7 @@ impl State {
         canary: u8,
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
-        named_once(values, targets.iter().map(|(id, _)| *id))?;
+        reject_duplicate_ids(values, targets.iter().map(|(id, _)| *id))?;
         let mut changed = Vec::new();
         for (id, reference) in targets {
             let mut object = Secret::clone(values.get(id)?);
@@ -360,7 +363,7 @@ impl State {
             changed.push(object);
         }
         self.require_canary_service(&changed)?;
-        self.put(stamp, class, changed);
+        self.store_objects(stamp, class, changed);
         Ok(Outcome::Done)
     }
 
@@ -371,7 +374,7 @@ impl State {
         ids: Vec<ObjectId>,
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
-        named_once(values, ids.iter().copied())?;
+        reject_duplicate_ids(values, ids.iter().copied())?;
         let mut changed = Vec::new();
         let mut steps = Vec::new();
         for id in ids {
@@ -390,7 +393,7 @@ impl State {
             changed.push(object);
             steps.push(step);
         }
-        self.put(stamp, class, changed);
+        self.store_objects(stamp, class, changed);
         Ok(Outcome::RolledBack(steps))
     }
 
@@ -435,7 +438,7 @@ impl State {
             self.refuse_deleted(before, object.standby(), stamp.at)?;
             self.protect_grants(class, before, &object)?;
         }
-        self.put(stamp, class, vec![object]);
+        self.store_objects(stamp, class, vec![object]);
         Ok(Outcome::Done)
     }
 
@@ -462,18 +465,18 @@ impl State {
             object.limit = limit;
             self.drop_old(class, &mut object);
         }
-        self.put(stamp, class, vec![object]);
+        self.store_objects(stamp, class, vec![object]);
         Ok(Outcome::Done)
     }
 
     /// Stores changed objects, replacing their old records.
-    pub(super) fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Secret>) {
-        self.put_with(stamp, class, changed, &CanaryResult::Aborted);
+    pub(super) fn store_objects(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Secret>) {
+        self.store_with_canary_result(stamp, class, changed, &CanaryResult::Aborted);
     }
 
     /// Stores changed objects. If a change ends a canary without activating the canary's version,
     /// `canary` is recorded as the result.
-    pub(super) fn put_with(
+    pub(super) fn store_with_canary_result(
         &mut self,
         stamp: &mut Stamp,
         class: Class,
@@ -489,10 +492,10 @@ impl State {
                 object.record_moves(&before, stamp.index);
                 self.note_canary_end(stamp, &before, &object, canary)
             });
-            self.note_key_written(stamp, class, &mut object);
+            self.prepare_key_write(stamp, class, &mut object);
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
-            stamp.event_with_changes(
+            stamp.record_event_with_changes(
                 class.into(),
                 EventAction::Update,
                 object.id,

@@ -20,7 +20,7 @@ use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
 use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
-use crate::state::event::{EventAction, changes_of_service};
+use crate::state::event::{EventAction, diff_service};
 use crate::time::Timestamp;
 
 impl State {
@@ -216,9 +216,9 @@ impl State {
             Service { team: self.team_of(service.spec.name.as_str()).cloned(), ..service };
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
-        let changes = before.as_ref().and_then(|before| changes_of_service(before, &service));
+        let changes = before.as_ref().and_then(|before| diff_service(before, &service));
         if let Some(before) = before {
-            self.forget_grants(&before);
+            self.unindex_grants(&before);
             // A task whose spec is dropped has no known port.
             let drops_spec =
                 before.earlier_specs.keys().any(|index| service.task_spec(*index).is_none());
@@ -232,7 +232,7 @@ impl State {
         for grant in &service.spec.task.grants {
             self.granted.insert((grant.object, id));
         }
-        stamp.event_with_changes(
+        stamp.record_event_with_changes(
             ObjectKind::Service,
             action,
             id.object(),
@@ -244,7 +244,7 @@ impl State {
         self.workload_index = stamp.index;
     }
 
-    fn forget_grants(&mut self, service: &Service) {
+    fn unindex_grants(&mut self, service: &Service) {
         for grant in &service.spec.task.grants {
             self.granted.remove(&(grant.object, service.id));
         }
@@ -258,11 +258,11 @@ impl State {
         let Some(service) = self.services.remove(id.object()) else {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
-        self.forget_grants(&service);
+        self.unindex_grants(&service);
         self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);
         let name = service.spec.name.as_str();
-        stamp.event(ObjectKind::Service, EventAction::Remove, id.object(), name);
+        stamp.record_event(ObjectKind::Service, EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
         // Remove the registry credentials that a client supplied with the service, unless another
         // service now uses them.
@@ -336,7 +336,7 @@ impl State {
 
     /// Returns the subject that last changed a service, if that subject is not allowed to use a
     /// secret or config that a rollback would grant again.
-    fn author_without_right(
+    fn unauthorized_author(
         &self,
         service: &Service,
         previous_spec: &ServiceSpec,
@@ -371,7 +371,7 @@ impl State {
             let reason = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
             return pause_update(stamp, service, update, task, reason);
         }
-        if let Some(author) = self.author_without_right(&service, &previous_spec, stamp.at) {
+        if let Some(author) = self.unauthorized_author(&service, &previous_spec, stamp.at) {
             let reason = format!(
                 "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );

@@ -15,7 +15,7 @@ use crate::secret::trash::{TrashChange, TrashStep};
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
 use crate::service::task::HeldVersion;
-use crate::service::tests::{grant, granting};
+use crate::service::tests::{grant, spec_with_grants};
 use crate::state::command::{
     Action, DestroyVersion, KeysAction, NewObject, NewTask, NewVersion, Resealed, SealedAt,
     SecretAction, ServiceAction, UpdateObject,
@@ -220,7 +220,7 @@ fn action(state: &State, step: &SimCommand) -> Action {
                 VersionRef::Number(number.into())
             });
             let grants = vec![Grant { version, ..grant(id(*secret), secret_name.as_str(), "x") }];
-            let spec = granting(&format!("service-{n}"), grants);
+            let spec = spec_with_grants(&format!("service-{n}"), grants);
             Action::Service(ServiceAction::Create(
                 ServiceId::from_entropy(entropy(100 + n)),
                 Box::new(spec),
@@ -268,12 +268,14 @@ fn invariant_names_are_found_whatever_their_case(state: &State) {
 }
 
 fn invariant_cached_totals_are_correct(state: &State) {
-    let memory: u64 = state.with_deleted(Class::Secret).map(Secret::memory_bytes).sum();
+    let memory: u64 =
+        state.objects_including_deleted(Class::Secret).map(Secret::memory_bytes).sum();
     assert_eq!(state.memory_bytes(), memory);
-    let versions = state.with_deleted(Class::Secret).flat_map(|secret| &secret.versions);
+    let versions =
+        state.objects_including_deleted(Class::Secret).flat_map(|secret| &secret.versions);
     let old = versions.filter(|version| version.sealed.epoch < Epoch(3)).count();
     // The cluster's root key and two join tokens stay sealed under the first epoch throughout.
-    assert_eq!(state.sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
+    assert_eq!(state.count_sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
 }
 
 fn invariant_holder_counts_match_tasks(state: &State) {
@@ -315,12 +317,15 @@ fn restored(state: &State) -> State {
     builder.clock(state.index(), state.clock(), state.epoch());
     state.cluster().into_iter().for_each(|cluster| builder.cluster(Cluster::clone(cluster)));
     state.nodes().for_each(|node| builder.node(Node::clone(node)));
-    state.issued().kept().for_each(|record| builder.issued(record.as_ref().clone()));
+    state
+        .issued()
+        .records()
+        .for_each(|record| builder.add_issued_certificate(record.as_ref().clone()));
     state
         .secrets()
         .iter()
-        .for_each(|secret| builder.versioned(Class::Secret, Secret::clone(secret)));
-    state.trash().oldest_first().for_each(|deleted| builder.deleted(deleted.clone()));
+        .for_each(|secret| builder.add_object(Class::Secret, Secret::clone(secret)));
+    state.trash().oldest_first().for_each(|deleted| builder.add_deleted_secret(deleted.clone()));
     state.services().iter().for_each(|service| builder.service(Service::clone(service)));
     state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));
     builder.finish()

@@ -12,7 +12,7 @@ use crate::node::{Availability, KeyPin, Machine, NodeStatus, Role};
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
-use crate::service::tests::{grant, granting, spec};
+use crate::service::tests::{grant, spec, spec_with_grants};
 use crate::service::{Grant, ServiceSpec};
 use crate::state::command::outcome_cache::RequestId;
 use crate::state::command::{
@@ -213,7 +213,7 @@ fn secret_in_use_cannot_be_removed() {
     let mut service_ids = vec![];
     for (n, name) in [(7, "web"), (8, "api")] {
         let id = ServiceId::from_entropy(entropy(n));
-        let spec = granting(name, vec![grant(secret, "a", "x")]);
+        let spec = spec_with_grants(name, vec![grant(secret, "a", "x")]);
         state.run(u64::from(n), at(21, Action::Service(ServiceAction::Create(id, Box::new(spec)))));
         service_ids.push(id);
     }
@@ -249,7 +249,7 @@ fn grant_must_match_secret_id_and_name() {
         (vec![grant(other, "a", "x")], vec!["a"]),
         (vec![grant(secret, "b", "x"), grant(other, "c", "y")], vec!["b", "c"]),
     ] {
-        let spec = granting("web", grants);
+        let spec = spec_with_grants("web", grants);
         let outcome =
             state.run(3, at(21, Action::Service(ServiceAction::Create(id, Box::new(spec)))));
         let names = names.into_iter().map(ToString::to_string).collect();
@@ -447,7 +447,7 @@ fn pruning_keeps_labeled_and_pinned_versions() {
     let mut state = with_secret();
     let pin = Grant { version: VersionRef::Number(2), ..grant(id(5), "a", "x") };
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
-    let service = granting("web", vec![pin]);
+    let service = spec_with_grants("web", vec![pin]);
     let service_id = ServiceId::from_entropy(entropy(9));
     state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let blue = VersionLabel::parse("blue").unwrap();
@@ -466,7 +466,7 @@ fn version_granted_by_label_cannot_be_destroyed() {
     let labeled = NewVersion { label: Some(blue.clone()), activate: false, ..new_version(5, 2) };
     state.run(3, at(30, rotate(vec![labeled])));
     let label_grant = Grant { version: VersionRef::Label(blue), ..grant(id(5), "a", "x") };
-    let service = granting("web", vec![label_grant]);
+    let service = spec_with_grants("web", vec![label_grant]);
     let service_id = ServiceId::from_entropy(entropy(9));
     state.run(4, at(30, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let destroy = destroy(2);
@@ -539,7 +539,7 @@ fn memory_usage_tracks_additions_and_removals() {
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
     assert!(state.memory_bytes() > before);
     state.run(4, at(30, Action::Secret(SecretAction::Purge(id(5)))));
-    assert_eq!((state.memory_bytes(), state.sealed_before(Epoch(9))), (0, 3));
+    assert_eq!((state.memory_bytes(), state.count_sealed_before(Epoch(9))), (0, 3));
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl State {
         Arc::make_mut(&mut self.workload)
     }
 
-    pub(super) fn needs_of_cert(&self, action: &CertAction) -> Vec<RequiredRight> {
+    pub(super) fn required_rights_for_cert(&self, action: &CertAction) -> Vec<RequiredRight> {
         match action {
             CertAction::Record(record, None) if record.request.holder == Holder::User => {
                 let CertificateRequest { profile, variables, .. } = &record.request;
@@ -68,7 +68,7 @@ impl State {
             }
             CertAction::Revoke(serial, _) => {
                 let scope = self.workload.certificate(*serial).map(|record| record.request.scope());
-                let unlisted = || RequiredRight::of_all(Verb::Write, Kind::Cert);
+                let unlisted = || RequiredRight::on_all(Verb::Write, Kind::Cert);
                 vec![scope.map_or_else(unlisted, |name| {
                     RequiredRight::new(Verb::Remove, Kind::Cert, name)
                 })]
@@ -78,7 +78,7 @@ impl State {
             }
             CertAction::PutProfile(..) | CertAction::RemoveProfile(_) => {
                 let purpose = "change certificate profiles: a profile can allow any name, so that needs the admin role over '*'";
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cert).with_action(purpose)]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Cert).with_action(purpose)]
             }
             CertAction::Record(..)
             | CertAction::Report(..)
@@ -86,11 +86,11 @@ impl State {
             | CertAction::Advance(_)
             | CertAction::Abort(_)
             | CertAction::RequestCa(..)
-            | CertAction::Sweep(_) => vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)],
+            | CertAction::Sweep(_) => vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)],
         }
     }
 
-    pub(super) fn act_on_cert(
+    pub(super) fn apply_cert_action(
         &mut self,
         stamp: &mut Stamp,
         action: CertAction,
@@ -116,7 +116,8 @@ impl State {
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,
             CertAction::Advance(version) => {
-                let next = self.authority_at(version)?.advanced(stamp.index, stamp.at.secs());
+                let next =
+                    self.authority_at(version)?.with_next_phase(stamp.index, stamp.at.secs());
                 self.set_authority(stamp, next);
             }
             CertAction::Abort(version) => {
@@ -159,7 +160,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let Record { request, serial, .. } = &record;
         let profile = self.workload.profile(&request.profile)?;
-        profile.allow(request)?;
+        profile.check_request(request)?;
         if let Holder::Task { task, node, .. } = request.holder {
             self.task_on(node, task)?;
         }
@@ -218,11 +219,12 @@ impl State {
         serial: Serial,
         reason: Reason,
     ) -> Result<(), Refusal> {
-        let missing = || RefusalKind::NotFound.because(format!("certificate {serial} not found"));
+        let missing =
+            || RefusalKind::NotFound.with_message(format!("certificate {serial} not found"));
         let record = self.workload.certificate(serial).cloned().ok_or_else(missing)?;
         if record.revoked.is_some() {
             let text = format!("certificate {serial} is already revoked");
-            return Err(RefusalKind::Invalid.because(text).into());
+            return Err(RefusalKind::Invalid.with_message(text).into());
         }
         let request = &record.request;
         let holder = request.holder_name();
@@ -249,7 +251,7 @@ impl State {
             let text = format!(
                 "{name} has no certificates; add one: coffer service update --cert-add NAME {name}"
             );
-            return Err(RefusalKind::Invalid.because(text).into());
+            return Err(RefusalKind::Invalid.with_message(text).into());
         }
         let revision = self.workload_mut().services.entry(id).or_default();
         (revision.changed, revision.renewed) = (stamp.index, stamp.index);
@@ -269,12 +271,12 @@ impl State {
                 let text = format!(
                     "profile {name} already exists; to change it: coffer cert profile update {name}"
                 );
-                return Err(RefusalKind::Invalid.because(text).into());
+                return Err(RefusalKind::Invalid.with_message(text).into());
             }
             (Err(_), None) if self.workload.profiles.len() >= PROFILES_MAX => {
                 let text =
                     format!("at most {PROFILES_MAX} profiles are allowed: remove some first");
-                return Err(RefusalKind::Full.because(text).into());
+                return Err(RefusalKind::Full.with_message(text).into());
             }
             (Err(missing), Some(_)) => return Err(missing.into()),
             (Ok(existing), Some(expected)) if existing.version != expected => {
@@ -305,7 +307,7 @@ impl State {
             let text = format!(
                 "profile {name} is in use by {users}: remove those certificates or keys first"
             );
-            return Err(RefusalKind::Invalid.because(text).into());
+            return Err(RefusalKind::Invalid.with_message(text).into());
         }
         stamp.audit(format!("removed profile {name}"));
         self.workload_mut().profiles.remove(name);
@@ -327,7 +329,7 @@ impl State {
         if current.map_or(0, |authority| authority.version) != new.expected {
             return Err(Refusal::NumberTaken);
         }
-        let next = Authority::replaced(current, &new, stamp.index, stamp.at.secs())?;
+        let next = Authority::with_replacement(current, &new, stamp.index, stamp.at.secs())?;
         if !next.is_complete() {
             return Err(Refusal::OutOfSequence);
         }

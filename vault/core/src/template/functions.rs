@@ -84,16 +84,16 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Slice => slice(values),
         Function::Print => Ok(Value::text(print(values))),
         Function::Println => {
-            let words: Vec<_> = values.iter().map(printed).collect();
+            let words: Vec<_> = values.iter().map(print_to_bytes).collect();
             Ok(Value::text([words.join(&b' '), vec![b'\n']].concat()))
         }
         Function::Printf => match values {
             [Value::Text(format), values @ ..] => printf(format, values).map(Value::text),
             _ => Err(Fault::Arguments),
         },
-        Function::Html => Ok(Value::text(escaped(&print(values), html))),
-        Function::Js => Ok(Value::text(escaped(&print(values), js))),
-        Function::UrlQuery => Ok(Value::text(escaped(&print(values), url_query))),
+        Function::Html => Ok(Value::text(escape_bytes(&print(values), escape_html))),
+        Function::Js => Ok(Value::text(escape_bytes(&print(values), escape_js))),
+        Function::UrlQuery => Ok(Value::text(escape_bytes(&print(values), escape_url_query))),
         Function::Eq => match values {
             [first, others @ ..] if !others.is_empty() => {
                 let equal =
@@ -110,7 +110,7 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Ge => compare_with(values, Ordering::is_ge),
         Function::Join => match values {
             [Value::Text(separator), words @ ..] => {
-                let words: Vec<_> = words.iter().map(printed).collect();
+                let words: Vec<_> = words.iter().map(print_to_bytes).collect();
                 Ok(Value::text(words.join(&separator[..])))
             }
             _ => Err(Fault::Arguments),
@@ -127,7 +127,7 @@ fn single_argument(values: &[Value]) -> Result<&Value, Fault> {
     if let [value] = values { Ok(value) } else { Err(Fault::Arguments) }
 }
 
-fn printed(value: &Value) -> Vec<u8> {
+fn print_to_bytes(value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     value.print(&mut out);
     out
@@ -282,7 +282,7 @@ fn format_value(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, F
         (b'v', _)
         | (b's', Value::Map(_) | Value::Record(_))
         | (b'd', Value::Number(_))
-        | (b't', Value::Bool(_)) => printed(value),
+        | (b't', Value::Bool(_)) => print_to_bytes(value),
         (b'x' | b'X', Value::Number(number)) => {
             let sign = if *number < 0 { "-" } else { "" };
             hex(format!("{sign}{:x}", number.unsigned_abs())).into_bytes()
@@ -299,7 +299,9 @@ fn format_value(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, F
             let c = u32::try_from(*code_point).ok().and_then(char::from_u32);
             c.ok_or(Fault::Format)?.to_string().into_bytes()
         }
-        (b'q', Value::Text(text)) => [b"\"", &escaped(text, quoted)[..], b"\""].concat(),
+        (b'q', Value::Text(text)) => {
+            [b"\"", &escape_bytes(text, escape_quoted)[..], b"\""].concat()
+        }
         _ => return Err(Fault::Format),
     })
 }
@@ -330,7 +332,7 @@ fn pad(out: &mut Vec<u8>, spec: &FormatSpec, text: Vec<u8>, is_number: bool) {
     }
 }
 
-fn escaped(text: &[u8], escape: fn(u8) -> Option<String>) -> Vec<u8> {
+fn escape_bytes(text: &[u8], escape: fn(u8) -> Option<String>) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     for byte in text {
         match escape(*byte) {
@@ -341,7 +343,7 @@ fn escaped(text: &[u8], escape: fn(u8) -> Option<String>) -> Vec<u8> {
     out
 }
 
-fn html(byte: u8) -> Option<String> {
+fn escape_html(byte: u8) -> Option<String> {
     let name = match byte {
         0 => "\u{FFFD}",
         b'"' => "&#34;",
@@ -354,7 +356,7 @@ fn html(byte: u8) -> Option<String> {
     Some(name.to_owned())
 }
 
-fn js(byte: u8) -> Option<String> {
+fn escape_js(byte: u8) -> Option<String> {
     match byte {
         b'\\' | b'\'' | b'"' => Some(format!("\\{}", char::from(byte))),
         b'<' | b'>' | b'&' | b'=' | 0..=0x1f => Some(format!("\\u{byte:04X}")),
@@ -362,7 +364,7 @@ fn js(byte: u8) -> Option<String> {
     }
 }
 
-fn url_query(byte: u8) -> Option<String> {
+fn escape_url_query(byte: u8) -> Option<String> {
     match byte {
         b' ' => Some("+".to_owned()),
         _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => None,
@@ -370,7 +372,7 @@ fn url_query(byte: u8) -> Option<String> {
     }
 }
 
-fn quoted(byte: u8) -> Option<String> {
+fn escape_quoted(byte: u8) -> Option<String> {
     match byte {
         b'\n' => Some("\\n".to_owned()),
         b'\t' => Some("\\t".to_owned()),

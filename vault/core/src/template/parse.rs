@@ -13,7 +13,7 @@ pub(super) enum Node {
     Text(Box<[u8]>),
     /// A pipeline whose result is printed or assigned to a variable.
     Value(Pipe),
-    Choice(Box<Choice>),
+    Choice(Box<ControlBlock>),
     /// A call to a named template.
     Call {
         name: Vec<u8>,
@@ -25,7 +25,7 @@ pub(super) enum Node {
 }
 
 /// An `if`, `with` or `range` block.
-pub(super) struct Choice {
+pub(super) struct ControlBlock {
     pub kind: BlockKind,
     pub pipe: Pipe,
     pub then: Vec<Node>,
@@ -64,26 +64,31 @@ pub(super) enum Base {
 }
 
 /// The terminator of a list of nodes.
-enum Ending {
+enum Terminator {
     Text,
     End,
     Else(u32, Vec<Token>),
 }
 
-type Named = BTreeMap<Vec<u8>, Vec<Node>>;
+type NamedTemplates = BTreeMap<Vec<u8>, Vec<Node>>;
 
-pub(super) fn parse(pieces: Vec<Piece<'_>>) -> Result<(Vec<Node>, Named), TemplateError> {
-    let mut parser =
-        Parser { pieces: pieces.into_iter(), named: Named::new(), depth: 0, loops: 0, line: 1 };
-    match parser.list()? {
-        (nodes, Ending::Text) => Ok((nodes, parser.named)),
-        (_, Ending::End | Ending::Else(..)) => Err(parser.error(Fault::End)),
+pub(super) fn parse(pieces: Vec<Piece<'_>>) -> Result<(Vec<Node>, NamedTemplates), TemplateError> {
+    let mut parser = Parser {
+        pieces: pieces.into_iter(),
+        named: NamedTemplates::new(),
+        depth: 0,
+        loops: 0,
+        line: 1,
+    };
+    match parser.parse_list()? {
+        (nodes, Terminator::Text) => Ok((nodes, parser.named)),
+        (_, Terminator::End | Terminator::Else(..)) => Err(parser.error(Fault::End)),
     }
 }
 
 struct Parser<'a> {
     pieces: std::vec::IntoIter<Piece<'a>>,
-    named: Named,
+    named: NamedTemplates,
     depth: usize,
     /// The number of enclosing `range` blocks.
     loops: usize,
@@ -95,7 +100,7 @@ impl Parser<'_> {
         TemplateError { line: self.line, fault }
     }
 
-    fn list(&mut self) -> Result<(Vec<Node>, Ending), TemplateError> {
+    fn parse_list(&mut self) -> Result<(Vec<Node>, Terminator), TemplateError> {
         self.depth = self.depth.saturating_add(1);
         if self.depth > TEMPLATE_DEPTH_MAX {
             return Err(self.error(Fault::Deep));
@@ -103,7 +108,7 @@ impl Parser<'_> {
         let mut nodes = Vec::new();
         let ending = loop {
             let (line, tokens) = match self.pieces.next() {
-                None => break Ending::Text,
+                None => break Terminator::Text,
                 Some(Piece::Text(text)) => {
                     nodes.push(Node::Text(text.into()));
                     continue;
@@ -111,10 +116,10 @@ impl Parser<'_> {
                 Some(Piece::Action { line, tokens }) => (line, tokens),
             };
             self.line = line;
-            match word(&tokens) {
-                Some(("end", [])) => break Ending::End,
-                Some(("else", rest)) => break Ending::Else(line, rest.to_vec()),
-                _ => nodes.extend(self.action(&tokens)?),
+            match split_keyword(&tokens) {
+                Some(("end", [])) => break Terminator::End,
+                Some(("else", rest)) => break Terminator::Else(line, rest.to_vec()),
+                _ => nodes.extend(self.parse_action(&tokens)?),
             }
         };
         self.depth = self.depth.saturating_sub(1);
@@ -122,23 +127,24 @@ impl Parser<'_> {
     }
 
     /// Parses one action, including its body if it has one.
-    fn action(&mut self, tokens: &[Token]) -> Result<Option<Node>, TemplateError> {
-        Ok(Some(match word(tokens) {
-            Some(("if", rest)) => self.choice(BlockKind::If, rest)?,
-            Some(("with", rest)) => self.choice(BlockKind::With, rest)?,
-            Some(("range", rest)) => self.choice(BlockKind::Range, rest)?,
+    fn parse_action(&mut self, tokens: &[Token]) -> Result<Option<Node>, TemplateError> {
+        Ok(Some(match split_keyword(tokens) {
+            Some(("if", rest)) => self.parse_block(BlockKind::If, rest)?,
+            Some(("with", rest)) => self.parse_block(BlockKind::With, rest)?,
+            Some(("range", rest)) => self.parse_block(BlockKind::Range, rest)?,
             Some(("define", [Token { kind: Kind::Text(name), .. }])) => {
                 self.define(name)?;
                 return Ok(None);
             }
             Some(("block", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
                 let line = self.line;
-                let argument = Some(self.pipe(argument)?);
+                let argument = Some(self.parse_pipeline(argument)?);
                 self.define(name)?;
                 Node::Call { name: name.clone(), with: argument, line }
             }
             Some(("template", [Token { kind: Kind::Text(name), .. }, argument @ ..])) => {
-                let argument = (!argument.is_empty()).then(|| self.pipe(argument)).transpose()?;
+                let argument =
+                    (!argument.is_empty()).then(|| self.parse_pipeline(argument)).transpose()?;
                 Node::Call { name: name.clone(), with: argument, line: self.line }
             }
             Some(("break" | "continue", [])) if self.loops == 0 => {
@@ -146,61 +152,65 @@ impl Parser<'_> {
             }
             Some(("break", [])) => Node::Break,
             Some(("continue", [])) => Node::Continue,
-            _ => Node::Value(self.pipe(tokens)?),
+            _ => Node::Value(self.parse_pipeline(tokens)?),
         }))
     }
 
     fn define(&mut self, name: &[u8]) -> Result<(), TemplateError> {
         let loops = std::mem::take(&mut self.loops);
-        let nodes = self.until_end()?;
+        let nodes = self.parse_until_end()?;
         self.loops = loops;
         self.named.insert(name.to_vec(), nodes);
         Ok(())
     }
 
-    fn until_end(&mut self) -> Result<Vec<Node>, TemplateError> {
-        match self.list()? {
-            (nodes, Ending::End) => Ok(nodes),
-            (_, Ending::Text) => Err(self.error(Fault::NoEnd)),
-            (_, Ending::Else(..)) => Err(self.error(Fault::End)),
+    fn parse_until_end(&mut self) -> Result<Vec<Node>, TemplateError> {
+        match self.parse_list()? {
+            (nodes, Terminator::End) => Ok(nodes),
+            (_, Terminator::Text) => Err(self.error(Fault::NoEnd)),
+            (_, Terminator::Else(..)) => Err(self.error(Fault::End)),
         }
     }
 
-    fn choice(&mut self, kind: BlockKind, tokens: &[Token]) -> Result<Node, TemplateError> {
-        let pipe = self.pipe(tokens)?;
+    fn parse_block(&mut self, kind: BlockKind, tokens: &[Token]) -> Result<Node, TemplateError> {
+        let pipe = self.parse_pipeline(tokens)?;
         let loops = self.loops;
         self.loops = loops.saturating_add((kind == BlockKind::Range).into());
-        let (then, ending) = self.list()?;
+        let (then, ending) = self.parse_list()?;
         self.loops = loops;
         let otherwise = match ending {
-            Ending::End => Vec::new(),
-            Ending::Text => return Err(self.error(Fault::NoEnd)),
-            Ending::Else(line, tokens) => {
+            Terminator::End => Vec::new(),
+            Terminator::Text => return Err(self.error(Fault::NoEnd)),
+            Terminator::Else(line, tokens) => {
                 self.line = line;
-                self.otherwise(kind, &tokens)?
+                self.parse_else(kind, &tokens)?
             }
         };
-        Ok(Node::Choice(Box::new(Choice { kind, pipe, then, otherwise })))
+        Ok(Node::Choice(Box::new(ControlBlock { kind, pipe, then, otherwise })))
     }
 
     /// Parses an `else` branch, which may be an `else if` or `else with`.
-    fn otherwise(&mut self, kind: BlockKind, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
-        let next = match word(tokens) {
-            _ if tokens.is_empty() => return self.until_end(),
+    fn parse_else(
+        &mut self,
+        kind: BlockKind,
+        tokens: &[Token],
+    ) -> Result<Vec<Node>, TemplateError> {
+        let next = match split_keyword(tokens) {
+            _ if tokens.is_empty() => return self.parse_until_end(),
             Some(("if", rest)) if kind != BlockKind::Range => (BlockKind::If, rest),
             Some(("with", rest)) if kind != BlockKind::Range => (BlockKind::With, rest),
             _ => return Err(self.error(Fault::Expression)),
         };
         // Each chained branch nests one level deeper.
         self.depth = self.depth.saturating_add(1);
-        let choice = self.choice(next.0, next.1)?;
+        let choice = self.parse_block(next.0, next.1)?;
         self.depth = self.depth.saturating_sub(1);
         Ok(vec![choice])
     }
 
-    fn pipe(&self, tokens: &[Token]) -> Result<Pipe, TemplateError> {
-        let (names, is_new, rest) = names(tokens);
-        let commands = match commands(rest, 0) {
+    fn parse_pipeline(&self, tokens: &[Token]) -> Result<Pipe, TemplateError> {
+        let (names, is_new, rest) = split_assignment(tokens);
+        let commands = match parse_commands(rest, 0) {
             Ok((commands, [])) => commands,
             Ok(_) => return Err(self.error(Fault::Expression)),
             Err(fault) => return Err(self.error(fault)),
@@ -210,14 +220,14 @@ impl Parser<'_> {
 }
 
 /// Splits off an action's leading keyword.
-fn word(tokens: &[Token]) -> Option<(&str, &[Token])> {
+fn split_keyword(tokens: &[Token]) -> Option<(&str, &[Token])> {
     match tokens {
         [Token { kind: Kind::Word(word), .. }, rest @ ..] => Some((word, rest)),
         _ => None,
     }
 }
 
-fn names(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
+fn split_assignment(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
     let kind_at = |index: usize| tokens.get(index).map(|token| &token.kind);
     let first = kind_at(0);
     let second = kind_at(2);
@@ -243,7 +253,10 @@ fn names(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
 
 /// Parses commands up to the end or a closing parenthesis, and returns them with the remaining
 /// tokens.
-fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[Token]), Fault> {
+fn parse_commands(
+    mut tokens: &[Token],
+    depth: usize,
+) -> Result<(Vec<Vec<Operand>>, &[Token]), Fault> {
     if depth > TEMPLATE_DEPTH_MAX {
         return Err(Fault::Deep);
     }
@@ -254,7 +267,7 @@ fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[
             None | Some(Kind::Close) => true,
             Some(Kind::Pipe) => false,
             Some(_) => {
-                let (operand, rest) = operand(tokens, depth)?;
+                let (operand, rest) = parse_operand(tokens, depth)?;
                 operands.push(operand);
                 tokens = rest;
                 continue;
@@ -271,7 +284,7 @@ fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[
     }
 }
 
-fn operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), Fault> {
+fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), Fault> {
     let (first, mut rest) = tokens.split_first().ok_or(Fault::Expression)?;
     let mut fields = Vec::new();
     let base = match &first.kind {
@@ -289,7 +302,7 @@ fn operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), Fault>
             word => Base::Function(Function::parse(word).ok_or(Fault::Function)?),
         },
         Kind::Open => {
-            let (inner, after) = commands(rest, depth.saturating_add(1))?;
+            let (inner, after) = parse_commands(rest, depth.saturating_add(1))?;
             rest = after.split_first().ok_or(Fault::Expression)?.1;
             Base::Commands(inner)
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::functions::{self, Function};
-use super::parse::{Base, BlockKind, Choice, Node, Operand, Pipe};
+use super::parse::{Base, BlockKind, ControlBlock, Node, Operand, Pipe};
 use super::value::Value;
 use super::{Fault, TemplateError, TemplateLookup, TemplateResolver, WorkBudget};
 use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
@@ -24,7 +24,7 @@ enum Flow {
     Continue,
 }
 
-pub(super) struct Run<'a, 'b> {
+pub(super) struct Evaluator<'a, 'b> {
     named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
     resolver: Option<&'a mut TemplateResolver<'b>>,
     /// The variables in scope, newest last. The first is the unnamed `$`, which holds the
@@ -37,8 +37,8 @@ pub(super) struct Run<'a, 'b> {
     line: u32,
 }
 
-impl<'a, 'b> Run<'a, 'b> {
-    pub(super) fn of(
+impl<'a, 'b> Evaluator<'a, 'b> {
+    pub(super) fn new(
         named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
         resolver: Option<&'a mut TemplateResolver<'b>>,
         work: &'a WorkBudget,
@@ -80,7 +80,7 @@ impl<'a, 'b> Run<'a, 'b> {
                     self.print_or_assign(pipe, dot).map_err(|fault| pipe.error(fault))?;
                     Flow::On
                 }
-                Node::Choice(choice) => self.choose(choice, dot)?,
+                Node::Choice(choice) => self.eval_block(choice, dot)?,
                 Node::Call { name, with: argument, line } => {
                     self.call_named(name, argument.as_ref(), *line, dot)?;
                     Flow::On
@@ -114,10 +114,10 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn print_or_assign(&mut self, pipe: &'a Pipe, dot: &Value) -> Result<(), Fault> {
-        let value = self.commands(&pipe.commands, dot)?;
+        let value = self.eval_commands(&pipe.commands, dot)?;
         match pipe.names.as_slice() {
             [] => {
-                self.spend(value.weight())?;
+                self.spend(value.estimated_size())?;
                 value.print(&mut self.out);
                 Ok(())
             }
@@ -137,13 +137,13 @@ impl<'a, 'b> Run<'a, 'b> {
         Ok(())
     }
 
-    fn choose(&mut self, choice: &'a Choice, dot: &Value) -> Result<Flow, TemplateError> {
+    fn eval_block(&mut self, choice: &'a ControlBlock, dot: &Value) -> Result<Flow, TemplateError> {
         let pipe = &choice.pipe;
         let line = choice.pipe.line;
         let scope_start = self.variables.len();
-        let value = self.commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
+        let value = self.eval_commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
         if choice.kind == BlockKind::Range {
-            return self.range(choice, &value, dot);
+            return self.eval_range(choice, &value, dot);
         }
         if let Some(name) = pipe.names.first() {
             let stored = self.set_variable(name, value.clone(), pipe.is_new);
@@ -160,9 +160,9 @@ impl<'a, 'b> Run<'a, 'b> {
         Ok(flow)
     }
 
-    fn range(
+    fn eval_range(
         &mut self,
-        choice: &'a Choice,
+        choice: &'a ControlBlock,
         collection: &Value,
         dot: &Value,
     ) -> Result<Flow, TemplateError> {
@@ -183,7 +183,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
-            self.spend(key.weight()).map_err(|fault| pipe.error(fault))?;
+            self.spend(key.estimated_size()).map_err(|fault| pipe.error(fault))?;
             let stored = match pipe.names.as_slice() {
                 [] => Ok(()),
                 [name] => self.set_variable(name, value.clone(), pipe.is_new),
@@ -209,7 +209,7 @@ impl<'a, 'b> Run<'a, 'b> {
         dot: &Value,
     ) -> Result<(), TemplateError> {
         let error = |fault| TemplateError { line, fault };
-        let argument = argument.map(|pipe| self.commands(&pipe.commands, dot)).transpose();
+        let argument = argument.map(|pipe| self.eval_commands(&pipe.commands, dot)).transpose();
         let argument = argument.map_err(error)?.unwrap_or(Value::Nil);
         self.spend_on_name(name, LOOKUP_STEPS.min(self.named.len())).map_err(error)?;
         let nodes = self.named.get(name).ok_or_else(|| error(Fault::Named))?;
@@ -220,15 +220,15 @@ impl<'a, 'b> Run<'a, 'b> {
         Ok(())
     }
 
-    fn commands(&mut self, commands: &'a [Vec<Operand>], dot: &Value) -> Result<Value, Fault> {
+    fn eval_commands(&mut self, commands: &'a [Vec<Operand>], dot: &Value) -> Result<Value, Fault> {
         let mut last = None;
         for command in commands {
-            last = Some(self.command(command, dot, last)?);
+            last = Some(self.eval_command(command, dot, last)?);
         }
         last.ok_or(Fault::Expression)
     }
 
-    fn command(
+    fn eval_command(
         &mut self,
         operands: &'a [Operand],
         dot: &Value,
@@ -237,7 +237,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let (first, rest) = operands.split_first().ok_or(Fault::Expression)?;
         let Base::Function(function) = first.base else {
             let is_alone = rest.is_empty() && last.is_none();
-            return if is_alone { self.operand(first, dot) } else { Err(Fault::Arguments) };
+            return if is_alone { self.eval_operand(first, dot) } else { Err(Fault::Arguments) };
         };
         if !first.fields.is_empty() {
             return Err(Fault::Expression);
@@ -245,7 +245,7 @@ impl<'a, 'b> Run<'a, 'b> {
         if let Function::And | Function::Or = function {
             return self.short_circuit(function == Function::Or, rest, last, dot);
         }
-        let values = rest.iter().map(|operand| self.operand(operand, dot));
+        let values = rest.iter().map(|operand| self.eval_operand(operand, dot));
         let mut values = values.collect::<Result<Vec<_>, _>>()?;
         values.extend(last);
         self.call(function, &values)
@@ -261,7 +261,7 @@ impl<'a, 'b> Run<'a, 'b> {
     ) -> Result<Value, Fault> {
         let mut value = None;
         for operand in operands {
-            let next = self.operand(operand, dot)?;
+            let next = self.eval_operand(operand, dot)?;
             if next.is_true() == stop_on {
                 return Ok(next);
             }
@@ -270,7 +270,7 @@ impl<'a, 'b> Run<'a, 'b> {
         last.or(value).ok_or(Fault::Arguments)
     }
 
-    fn operand(&mut self, operand: &'a Operand, dot: &Value) -> Result<Value, Fault> {
+    fn eval_operand(&mut self, operand: &'a Operand, dot: &Value) -> Result<Value, Fault> {
         self.spend(0)?;
         let base = match &operand.base {
             Base::Dot => dot.clone(),
@@ -281,7 +281,7 @@ impl<'a, 'b> Run<'a, 'b> {
             }
             Base::Function(function) => self.call(*function, &[])?,
             Base::Value(value) => value.clone(),
-            Base::Commands(commands) => self.commands(commands, dot)?,
+            Base::Commands(commands) => self.eval_commands(commands, dot)?,
         };
         operand.fields.iter().try_fold(base, |value, name| {
             self.spend_on_name(name.as_bytes(), LOOKUP_STEPS)?;
@@ -290,16 +290,16 @@ impl<'a, 'b> Run<'a, 'b> {
     }
 
     fn call(&mut self, function: Function, values: &[Value]) -> Result<Value, Fault> {
-        let weight = values.iter().map(Value::weight).fold(0, usize::saturating_add);
+        let weight = values.iter().map(Value::estimated_size).fold(0, usize::saturating_add);
         let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
         let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
         self.spend(weight.saturating_mul(cost))?;
         let Some(lookup) = function.lookup() else {
             if let (Function::Join, [separator, words @ ..]) = (function, values) {
-                self.spend(separator.weight().saturating_mul(words.len()))?;
+                self.spend(separator.estimated_size().saturating_mul(words.len()))?;
             }
             let value = functions::call(function, values)?;
-            self.spend(value.weight())?;
+            self.spend(value.estimated_size())?;
             return Ok(value);
         };
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };

@@ -54,7 +54,7 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
         let length = find(scanner.rest, b"{{");
         let mut plain = scanner.take(length.unwrap_or(scanner.rest.len()));
         if trims {
-            plain = after_spaces(plain);
+            plain = skip_spaces(plain);
         }
         if length.is_none() {
             pieces.push(Piece::Text(plain));
@@ -69,7 +69,7 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
         }
         pieces.push(Piece::Text(plain));
         let line = scanner.line;
-        let action = scanner.action().map_err(|fault| TemplateError { line, fault })?;
+        let action = scanner.scan_action().map_err(|fault| TemplateError { line, fault })?;
         trims = action.trims;
         let tokens = action.tokens.as_ref().map_or(0, Vec::len);
         count = count.saturating_add(tokens).saturating_add(1);
@@ -88,7 +88,7 @@ fn is_space(byte: u8) -> bool {
     b" \t\r\n".contains(&byte)
 }
 
-fn after_spaces(text: &[u8]) -> &[u8] {
+fn skip_spaces(text: &[u8]) -> &[u8] {
     let start = text.iter().position(|byte| !is_space(*byte)).unwrap_or(text.len());
     text.split_at(start).1
 }
@@ -124,7 +124,7 @@ impl<'a> Scanner<'a> {
         self.take(length.unwrap_or(self.rest.len()))
     }
 
-    fn action(&mut self) -> Result<Action, Fault> {
+    fn scan_action(&mut self) -> Result<Action, Fault> {
         if self.take_if(b"/*") {
             let end = find(self.rest, b"*/").ok_or(Fault::Unterminated)?;
             self.take(end);
@@ -144,21 +144,21 @@ impl<'a> Scanner<'a> {
             if trims || self.take_if(b"}}") {
                 return Ok(Action { tokens: Some(tokens), trims });
             }
-            tokens.push(Token { kind: self.token()?, has_space });
+            tokens.push(Token { kind: self.scan_token()?, has_space });
             if tokens.len() > TOKENS_MAX {
                 return Err(Fault::Tokens);
             }
         }
     }
 
-    fn token(&mut self) -> Result<Kind, Fault> {
+    fn scan_token(&mut self) -> Result<Kind, Fault> {
         let first = self.rest.first().copied().ok_or(Fault::Unclosed)?;
         if is_name_byte(first) && !first.is_ascii_digit() {
-            return self.name().map(Kind::Word);
+            return self.scan_name().map(Kind::Word);
         }
         let has_digit_next = self.rest.get(1).is_some_and(u8::is_ascii_digit);
         if first.is_ascii_digit() || b"+-".contains(&first) && has_digit_next {
-            return self.number().map(Kind::Number);
+            return self.scan_number().map(Kind::Number);
         }
         self.take(1);
         Ok(match first {
@@ -168,13 +168,14 @@ impl<'a> Scanner<'a> {
             b',' => Kind::Comma,
             b'=' => Kind::Assign,
             b':' if self.take_if(b"=") => Kind::Declare,
-            b'$' => Kind::Variable(self.name()?),
-            b'.' => {
-                Some(self.name()?).filter(|name| !name.is_empty()).map_or(Kind::Dot, Kind::Field)
-            }
-            b'"' => Kind::Text(self.quoted(b'"')?),
+            b'$' => Kind::Variable(self.scan_name()?),
+            b'.' => Some(self.scan_name()?)
+                .filter(|name| !name.is_empty())
+                .map_or(Kind::Dot, Kind::Field),
+            b'"' => Kind::Text(self.scan_quoted(b'"')?),
             b'\'' => {
-                let text = String::from_utf8(self.quoted(b'\'')?).map_err(|_| Fault::Character)?;
+                let text =
+                    String::from_utf8(self.scan_quoted(b'\'')?).map_err(|_| Fault::Character)?;
                 let mut chars = text.chars();
                 let c = chars.next().filter(|_| chars.next().is_none());
                 Kind::Number(u32::from(c.ok_or(Fault::Character)?).into())
@@ -188,12 +189,12 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    fn name(&mut self) -> Result<String, Fault> {
+    fn scan_name(&mut self) -> Result<String, Fault> {
         let name = self.take_while(is_name_byte).to_vec();
         String::from_utf8(name).map_err(|_| Fault::Character)
     }
 
-    fn number(&mut self) -> Result<i64, Fault> {
+    fn scan_number(&mut self) -> Result<i64, Fault> {
         let sign = if b"+-".contains(self.rest.first().unwrap_or(&0)) { self.take(1) } else { b"" };
         let digits = self.take_while(|byte| is_name_byte(byte) || byte == b'.');
         let digits = digits.iter().filter(|byte| **byte != b'_').map(|byte| char::from(*byte));
@@ -208,19 +209,19 @@ impl<'a> Scanner<'a> {
     }
 
     /// Scans a quoted string with Go's escape sequences.
-    fn quoted(&mut self, quote: u8) -> Result<Vec<u8>, Fault> {
+    fn scan_quoted(&mut self, quote: u8) -> Result<Vec<u8>, Fault> {
         let mut text = Vec::new();
         loop {
             match self.next() {
                 None | Some(b'\n') => return Err(Fault::Unterminated),
                 Some(byte) if byte == quote => return Ok(text),
-                Some(b'\\') => self.escape(&mut text)?,
+                Some(b'\\') => self.scan_escape(&mut text)?,
                 Some(byte) => text.push(byte),
             }
         }
     }
 
-    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
+    fn scan_escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
         let code = self.next().ok_or(Fault::Unterminated)?;
         let plain = match code {
             b'a' => 7,
@@ -231,15 +232,15 @@ impl<'a> Scanner<'a> {
             b't' => b'\t',
             b'v' => 11,
             b'\\' | b'"' | b'\'' => code,
-            b'x' => u8::try_from(self.digits(2, 16)?).map_err(|_| Fault::Character)?,
+            b'x' => u8::try_from(self.scan_digits(2, 16)?).map_err(|_| Fault::Character)?,
             b'0'..=b'3' => {
                 let high = u32::from(code.saturating_sub(b'0')).saturating_mul(64);
-                let byte = high.saturating_add(self.digits(2, 8)?);
+                let byte = high.saturating_add(self.scan_digits(2, 8)?);
                 u8::try_from(byte).map_err(|_| Fault::Character)?
             }
             b'u' | b'U' => {
                 let length = if code == b'u' { 4 } else { 8 };
-                let c = char::from_u32(self.digits(length, 16)?).ok_or(Fault::Character)?;
+                let c = char::from_u32(self.scan_digits(length, 16)?).ok_or(Fault::Character)?;
                 text.extend(c.encode_utf8(&mut [0; 4]).bytes());
                 return Ok(());
             }
@@ -249,7 +250,7 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    fn digits(&mut self, length: usize, radix: u32) -> Result<u32, Fault> {
+    fn scan_digits(&mut self, length: usize, radix: u32) -> Result<u32, Fault> {
         let digits = self.take(length);
         let are_digits = digits.iter().all(u8::is_ascii_alphanumeric) && digits.len() == length;
         let digits = std::str::from_utf8(digits).ok().filter(|_| are_digits);

@@ -6,7 +6,7 @@ use super::*;
 use crate::id::ServiceId;
 use crate::labels::Labels;
 
-fn facts(slot: u64) -> TaskMetadata {
+fn task_metadata(slot: u64) -> TaskMetadata {
     let labels =
         BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
     let labels = Labels::parse(labels).unwrap();
@@ -15,7 +15,7 @@ fn facts(slot: u64) -> TaskMetadata {
 }
 
 fn render_in_slot(slot: u64, text: &str) -> Result<String, Fault> {
-    let facts = facts(slot);
+    let facts = task_metadata(slot);
     let subject = Subject {
         task: TaskId::from_entropy([2; 17]),
         facts: &facts,
@@ -212,7 +212,7 @@ fn long_names_count_toward_the_work_budget() {
 
 #[test]
 fn non_secret_templates_cannot_use_lookups() {
-    let facts = facts(1);
+    let facts = task_metadata(1);
     let node_id = "n";
     let hostname = "h";
     let os = "linux";

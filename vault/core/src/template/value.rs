@@ -34,17 +34,19 @@ impl Value {
     }
 
     /// Estimates the value's printed size in bytes.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn estimated_size(&self) -> usize {
         match self {
             Self::Nil | Self::Bool(_) | Self::Number(_) => 20,
             Self::Text(text) => text.len(),
             Self::Map(map) => {
-                let pairs = map.iter().map(|(key, value)| key.len().saturating_add(value.weight()));
+                let pairs =
+                    map.iter().map(|(key, value)| key.len().saturating_add(value.estimated_size()));
                 pairs.fold(20, usize::saturating_add)
             }
-            Self::Record(fields) => {
-                fields.iter().map(|(_, value)| value.weight()).fold(20, usize::saturating_add)
-            }
+            Self::Record(fields) => fields
+                .iter()
+                .map(|(_, value)| value.estimated_size())
+                .fold(20, usize::saturating_add),
         }
     }
 

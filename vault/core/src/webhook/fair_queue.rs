@@ -53,7 +53,7 @@ impl FairQueue {
         }
     }
 
-    pub(super) fn attempted(&mut self, message: &Message, is_delivered: bool) {
+    pub(super) fn record_attempt(&mut self, message: &Message, is_delivered: bool) {
         if self.attempts.len() >= ATTEMPTS_KEPT {
             self.attempts.pop_front();
         }

@@ -85,7 +85,7 @@ impl Message {
             "type": kind,
             "timestamp": time.to_string(),
             "cluster": cluster,
-            "text": format!("[Coffer {cluster:.8}] {}", escaped(shortened(text))),
+            "text": format!("[Coffer {cluster:.8}] {}", escape_markup(truncate_text(text))),
             "mrkdwn": false,
             "data": data,
         });
@@ -105,16 +105,16 @@ pub(super) fn digest<'a>(lines: impl IntoIterator<Item = &'a str>) -> String {
 
 /// Truncates text and removes its line breaks, so that it cannot imitate another message.
 pub(super) fn one_line(text: &str) -> String {
-    shortened(text).replace(char::is_control, " ")
+    truncate_text(text).replace(char::is_control, " ")
 }
 
-fn shortened(text: &str) -> &str {
+fn truncate_text(text: &str) -> &str {
     text.split_at(text.floor_char_boundary(TEXT_BYTES_MAX)).0
 }
 
 /// Keeps a tenant's text from mentioning people or disguising a link. Slack uses angle brackets for
 /// both, and services that imitate it use `@name` and Markdown.
-fn escaped(text: &str) -> String {
+fn escape_markup(text: &str) -> String {
     let mut escaped = String::new();
     for c in text.chars() {
         match c {

@@ -48,7 +48,7 @@ struct Leadership {
 
 impl Outbox {
     /// Discards anything that belongs to another endpoint or term. `term` is set on the leader.
-    pub fn follow(&mut self, webhook: &Webhook, term: Option<u64>) {
+    pub fn discard_stale(&mut self, webhook: &Webhook, term: Option<u64>) {
         if self.version != webhook.version {
             *self = Self { version: webhook.version, ..Self::default() };
         }
@@ -68,7 +68,7 @@ impl Outbox {
         term: Option<u64>,
         secs: u64,
     ) {
-        self.follow(webhook, term);
+        self.discard_stale(webhook, term);
         self.check_secs = secs.saturating_add(CHECK_SECS);
         let observation = Observation { cluster, facts, secs };
         self.local.observe(leaderless_warnings(facts), &observation);
@@ -113,16 +113,16 @@ impl Outbox {
     }
 
     /// Records the result of sending the message that [`Self::next_message`] returned last.
-    pub fn attempted(&mut self, message: &Message, attempt: Attempt, secs: u64) {
+    pub fn record_attempt(&mut self, message: &Message, attempt: Attempt, secs: u64) {
         let is_delivered = attempt == Attempt::Delivered;
         let mut should_retry = true;
         if let Some(Leadership { warnings, turns, .. }) = &mut self.leadership {
             warnings.postpone(message, secs);
-            turns.attempted(message, is_delivered);
+            turns.record_attempt(message, is_delivered);
             should_retry = !turns.is_undeliverable(message);
         }
         if should_retry && let Attempt::Failed(reason) = attempt {
-            return self.failed(reason, secs);
+            return self.record_failure(reason, secs);
         }
         self.failures = 0;
         let is_local = self.local.finish(message);
@@ -138,7 +138,7 @@ impl Outbox {
         *count = count.saturating_add(1);
     }
 
-    fn failed(&mut self, reason: String, secs: u64) {
+    fn record_failure(&mut self, reason: String, secs: u64) {
         let delay_secs = 2_u64.saturating_pow(self.failures).min(RETRY_SECS_MAX);
         self.retry_secs = secs.saturating_add(delay_secs);
         self.failures = self.failures.saturating_add(1);
@@ -161,7 +161,7 @@ impl Outbox {
     }
 
     /// Records that the result of [`Self::progress`] has been applied.
-    pub fn recorded(&mut self) {
+    pub fn mark_progress_applied(&mut self) {
         if let Some(Leadership { progress, .. }) = &mut self.leadership {
             *progress = Progress { failure: progress.failure.take(), ..Progress::default() };
         }

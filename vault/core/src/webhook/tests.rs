@@ -65,10 +65,14 @@ impl Sender {
         }
         let message = self.outbox.next_message(&self.webhook, secs)?;
         let blocked = message.body().contains("blocked").then(|| Attempt::Failed("403".into()));
-        self.outbox.attempted(&message, blocked.unwrap_or_else(|| self.response.clone()), secs);
+        self.outbox.record_attempt(
+            &message,
+            blocked.unwrap_or_else(|| self.response.clone()),
+            secs,
+        );
         if let Some(progress) = self.outbox.progress(&self.webhook).filter(|_| self.can_write) {
             self.webhook.record(progress, Timestamp::default());
-            self.outbox.recorded();
+            self.outbox.mark_progress_applied();
         }
         self.last = serde_json::from_str(message.body()).unwrap();
         self.last["type"].as_str().map(str::to_owned)
@@ -137,7 +141,7 @@ fn unresponsive_managers_warning_stays_active() {
     let mut sender = Sender::new();
     let text = String::new();
     let hint = String::new();
-    let topic = Topic::on("disk-full", "b");
+    let topic = Topic::for_manager("disk-full", "b");
     sender.facts.peer_warnings = vec![Warning { text, hint, is_urgent: true, topic }];
     assert_eq!(sender.run(10), ["warning.began"]);
     sender.facts.peer_warnings.clear();

@@ -88,7 +88,9 @@ impl Tracker {
         // In reverse, so that the first of several warnings with one ID provides the text.
         for warning in warnings.into_iter().rev() {
             let entry = self.0.entry(warning.topic.id.clone());
-            entry.or_insert_with(|| TrackedWarning::new(now.secs)).see(warning, now.secs);
+            entry
+                .or_insert_with(|| TrackedWarning::new(now.secs))
+                .record_occurrence(warning, now.secs);
         }
         self.0.retain(|id, tracked| {
             // A manager that does not respond cannot say whether it still has a problem.
@@ -158,7 +160,7 @@ impl TrackedWarning {
         self.active.is_some() || self.reported.is_some() || self.pending.is_some()
     }
 
-    fn see(&mut self, warning: Warning, secs: u64) {
+    fn record_occurrence(&mut self, warning: Warning, secs: u64) {
         self.ends_secs = secs.saturating_add(END_SECS);
         if secs < self.paused_secs {
             return;
@@ -182,12 +184,17 @@ impl TrackedWarning {
             self.paused_secs = now.secs.saturating_add(pause_secs(active.names.len()));
         }
         if self.pending.is_none() && self.messages.has_tokens(now.secs) {
-            self.pending = if has_ended { self.ending(id, now) } else { self.update(id, now) };
+            self.pending =
+                if has_ended { self.build_resolved_message(id, now) } else { self.update(id, now) };
             self.messages.take(usize::from(self.pending.is_some()));
         }
     }
 
-    fn ending(&mut self, id: &str, now: &Observation<'_>) -> Option<PendingMessage> {
+    fn build_resolved_message(
+        &mut self,
+        id: &str,
+        now: &Observation<'_>,
+    ) -> Option<PendingMessage> {
         self.reported_names = None;
         let text = &self.reported.as_ref()?.text;
         let manager = &now.facts.hostname;

@@ -125,7 +125,7 @@ impl Authority {
     }
 
     /// Returns the authority with a new signing CA. A new root starts a rotation.
-    pub(crate) fn replaced(
+    pub(crate) fn with_replacement(
         current: Option<&Self>,
         new: &Replacement,
         version: u64,
@@ -143,7 +143,7 @@ impl Authority {
             });
         };
         if current.cas.len() >= CAS_MAX {
-            return Err(RefusalKind::Full.because(format!(
+            return Err(RefusalKind::Full.with_message(format!(
                 "there are already {CAS_MAX} CAs: wait until the certificates of the retired ones have expired"
             )));
         }
@@ -154,7 +154,7 @@ impl Authority {
             }
             (Some(_), Phase::Distributing { .. } | Phase::Reissuing) => {
                 return Err(RefusalKind::Invalid
-                    .because("a root rotation is already in progress; see: coffer cert ca"));
+                    .with_message("a root rotation is already in progress; see: coffer cert ca"));
             }
         };
         Ok(Self {
@@ -167,7 +167,7 @@ impl Authority {
     }
 
     /// Returns the authority in the next phase.
-    pub(crate) fn advanced(&self, version: u64, changed_secs: u64) -> Self {
+    pub(crate) fn with_next_phase(&self, version: u64, changed_secs: u64) -> Self {
         match self.phase {
             Phase::Distributing { next, .. } => Self {
                 cas: self.cas.clone(),

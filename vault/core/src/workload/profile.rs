@@ -51,7 +51,7 @@ pub struct Terms {
 }
 
 fn invalid<T>(text: impl Into<String>) -> Result<T, AccessRefusal> {
-    Err(RefusalKind::Invalid.because(text))
+    Err(RefusalKind::Invalid.with_message(text))
 }
 
 impl Profile {
@@ -203,11 +203,11 @@ impl Profile {
 
     /// Checks a complete request. Anything that the profile does not allow is refused, never
     /// trimmed.
-    pub fn allow(&self, request: &CertificateRequest) -> Result<Terms, AccessRefusal> {
+    pub fn check_request(&self, request: &CertificateRequest) -> Result<Terms, AccessRefusal> {
         let CertificateRequest { names, variables, .. } = request;
         if !(1..=NAMES_MAX).contains(&names.len()) {
             let count = names.len();
-            let allowed = self.allowed(variables);
+            let allowed = self.describe_allowed_names(variables);
             return invalid(format!(
                 "a certificate needs 1 to {NAMES_MAX} names, but the request has {count}: list its names, or pass --service. Profile {} allows {allowed}",
                 self.name()
@@ -216,13 +216,15 @@ impl Profile {
         if let Some(name) = self.first_refused(names, variables) {
             let is_wildcard = matches!(name, Name::Dns(name) if name.is_wildcard());
             let kind = if is_wildcard { "wildcard" } else { "name" };
-            return Err(self.refuse(&format!("the {kind} {name}"), &self.allowed(variables)));
+            return Err(
+                self.refuse(&format!("the {kind} {name}"), &self.describe_allowed_names(variables))
+            );
         }
         let domain = &self.spec.trust_domain;
         let service = variables.service.as_ref().filter(|_| !domain.is_empty());
         Ok(Terms {
-            usage: self.allow_usage(request.usage)?,
-            ttl_secs: self.allow_ttl(request)?,
+            usage: self.check_usage(request.usage)?,
+            ttl_secs: self.check_ttl(request)?,
             common_name: self.common_name(request)?,
             uri: service.map(|service| format!("spiffe://{domain}/service/{service}")),
         })
@@ -230,7 +232,7 @@ impl Profile {
 
     /// Limits a request's lifetime to the maximum, and defaults its key usage to the broadest
     /// allowed.
-    pub fn fit(&self, request: CertificateRequest) -> CertificateRequest {
+    pub fn clamp_request(&self, request: CertificateRequest) -> CertificateRequest {
         let (_, max) = self.lifetimes(&request);
         CertificateRequest {
             ttl_secs: request.ttl_secs.map(|secs| secs.min(max)),
@@ -254,7 +256,7 @@ impl Profile {
         names.iter().find(|name| !is_allowed(name))
     }
 
-    fn allow_usage(&self, requested: Option<Usage>) -> Result<Usage, AccessRefusal> {
+    fn check_usage(&self, requested: Option<Usage>) -> Result<Usage, AccessRefusal> {
         let widest = self.usage();
         let is_spiffe = !self.spec.trust_domain.is_empty();
         match requested {
@@ -280,7 +282,7 @@ impl Profile {
         (default, self.spec.max_ttl_secs.unwrap_or_else(|| max.max(default)))
     }
 
-    fn allow_ttl(&self, request: &CertificateRequest) -> Result<u64, AccessRefusal> {
+    fn check_ttl(&self, request: &CertificateRequest) -> Result<u64, AccessRefusal> {
         let (default, max) = self.lifetimes(request);
         match request.ttl_secs {
             None => Ok(default.min(max)),
@@ -310,7 +312,7 @@ impl Profile {
         }
     }
 
-    fn allowed(&self, variables: &Variables) -> String {
+    fn describe_allowed_names(&self, variables: &Variables) -> String {
         let describe = |pattern: &String| {
             let text = variables.render(pattern).unwrap_or_else(|| pattern.clone());
             match (text.strip_prefix('.'), text.strip_prefix("*.")) {
@@ -326,7 +328,7 @@ impl Profile {
     }
 
     fn refuse(&self, requested: &str, allowed: &str) -> AccessRefusal {
-        RefusalKind::Denied.because(format!(
+        RefusalKind::Denied.with_message(format!(
             "profile {} does not allow {requested}; it allows {allowed}. Choose another profile, or have an admin create one: coffer cert profile --help",
             self.name()
         ))

@@ -209,15 +209,15 @@ impl Records {
         let bytes = record.memory_bytes();
         let is_full = |(total, max): &(Total, usize)| {
             let spare = if let Total::Of(name) = total {
-                self.used(&Total::Evictable(name.clone()))
+                self.used_bytes(&Total::Evictable(name.clone()))
             } else {
                 0
             };
-            self.used(total).saturating_sub(spare).saturating_add(bytes) > *max
+            self.used_bytes(total).saturating_sub(spare).saturating_add(bytes) > *max
         };
         let Some((total, max)) = record.totals().into_iter().find(is_full) else { return Ok(()) };
         let name = if let Total::Of(name) = &total { name } else { "the cluster" };
-        Err(RefusalKind::Full.because(format!(
+        Err(RefusalKind::Full.with_message(format!(
             "{name} has too many unexpired certificates: their records fill the limit of {} MiB. Wait until some expire, and ask for shorter lifetimes",
             max >> 20
         )))
@@ -232,7 +232,7 @@ impl Records {
         let totals = record.totals();
         self.insert(record);
         for (total, max) in totals {
-            while self.used(&total) > max
+            while self.used_bytes(&total) > max
                 && let Some(serial) = self.next_to_evict(&total)
             {
                 self.remove(serial);
@@ -245,7 +245,7 @@ impl Records {
     }
 
     /// Marks the certificates of a task that is gone as replaced.
-    pub(crate) fn forget_task(&mut self, task: TaskId) {
+    pub(crate) fn mark_task_replaced(&mut self, task: TaskId) {
         let serials =
             self.by_task.range((task, ObjectId::MIN)..).take_while(|(key, _)| key.0 == task);
         for serial in serials.map(|(_, serial)| *serial).collect::<Vec<_>>() {
@@ -320,21 +320,23 @@ impl Records {
         let (expiry_secs, serial) = *self.archived.get_min()?;
         if is_on_hold {
             // The archived records may not have expired, so they can use all the free space.
-            let used = self.used(&Total::Archived).saturating_add(self.used(&Total::Unexpired));
+            let used = self
+                .used_bytes(&Total::Archived)
+                .saturating_add(self.used_bytes(&Total::Unexpired));
             return (used > EXPIRED_BYTES_MAX + RECORD_BYTES_MAX).then_some(serial);
         }
         let is_old = expiry_secs.saturating_add(EXPIRED_KEPT_SECS) < now_secs;
-        (is_old || self.used(&Total::Archived) > EXPIRED_BYTES_MAX).then_some(serial)
+        (is_old || self.used_bytes(&Total::Archived) > EXPIRED_BYTES_MAX).then_some(serial)
     }
 
-    fn used(&self, total: &Total) -> usize {
+    fn used_bytes(&self, total: &Total) -> usize {
         self.bytes.get(total).copied().unwrap_or(0)
     }
 
     fn remove(&mut self, serial: Serial) {
         let Some(record) = self.get(serial).cloned() else { return };
         for (total, _) in record.totals() {
-            match self.used(&total).saturating_sub(record.memory_bytes()) {
+            match self.used_bytes(&total).saturating_sub(record.memory_bytes()) {
                 0 => self.bytes.remove(&total),
                 remaining => self.bytes.insert(total, remaining),
             };

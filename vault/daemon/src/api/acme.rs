@@ -33,7 +33,7 @@ pub(super) fn routes(daemon: &Arc<Daemon>) -> Router {
             call.extensions_mut().insert(Peer::remote(Proof::Anonymous, address.into(), address));
             call
         });
-        coffer_acme::serve(coffer_acme::Calls::new(calls), origin, request)
+        coffer_acme::serve(coffer_acme::GrpcService::new(calls), origin, request)
     };
     Router::new().route("/acme/{*resource}", any(serve))
 }
@@ -79,7 +79,7 @@ impl Acme for Daemon {
     ) -> Result<Response<v1::AcmeRenewal>, Status> {
         let state = self.manager()?.read().await?.state;
         let window =
-            state.acme_renewal(&request.get_ref().certificate_id).map_err(problem_status)?;
+            state.acme_renewal_window(&request.get_ref().certificate_id).map_err(problem_status)?;
         Ok(Response::new(v1::AcmeRenewal { start: window.start, end: window.end }))
     }
 }

@@ -53,7 +53,7 @@ pub(super) async fn admit(
     call: Call,
     freshness: Freshness,
 ) -> Result<Admission, Status> {
-    let rule = call.who();
+    let rule = call.rule();
     let is_remote = actor.caller == Some(Caller::Remote);
     let manager = match (daemon.manager(), rule) {
         (_, CallRule::Socket | CallRule::Login) => return Ok(Admission::default()),
@@ -111,11 +111,11 @@ fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {
     match rule {
         CallRule::Right(verb, kind) => rights.require_some(verb, kind),
         CallRule::Admin(reason) => rights.require_login().and_then(|()| {
-            rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
+            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cluster)).map_err(|_| {
                 let allowed =
                     if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
                 RefusalKind::Denied
-                    .because(format!("only {allowed} may do this: {reason}. Retry as root"))
+                    .with_message(format!("only {allowed} may do this: {reason}. Retry as root"))
             })
         }),
         CallRule::Authenticated => rights.require_login(),
@@ -126,7 +126,7 @@ fn require(rights: &Rights, rule: CallRule) -> Result<(), AccessRefusal> {
         | CallRule::Nodes
         | CallRule::Certified
         | CallRule::AnyPeer => {
-            Err(RefusalKind::Denied.because("this caller may not make this call"))
+            Err(RefusalKind::Denied.with_message("this caller may not make this call"))
         }
     }
 }
@@ -144,7 +144,7 @@ pub(super) struct Reader {
 pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Reader {
-    pub(super) fn of<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
+    pub(super) fn from_request<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
         let actor = request_context(request, &[])?.actor.unwrap_or(Actor::CLUSTER);
         Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
     }
@@ -233,7 +233,7 @@ impl Daemon {
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         match payer {
-            Some(key) => self.callers.spawn(self.paces.of(key).run(work)),
+            Some(key) => self.callers.spawn(self.paces.for_caller(key).run(work)),
             None => tokio::spawn(work),
         };
     }
@@ -244,8 +244,8 @@ impl Daemon {
         &self,
         request: &Request<T>,
     ) -> impl Future<Output = Result<(Arc<Manager>, View, Rights), Status>> + use<T> {
-        let reader = Reader::of(self, request);
-        let freshness = read_consistency::of(request);
+        let reader = Reader::from_request(self, request);
+        let freshness = read_consistency::requested_freshness(request);
         async move {
             let reader = reader?;
             let view = reader.manager.read_as(freshness).await?;

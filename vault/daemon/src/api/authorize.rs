@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use coffer_audit::{Record, RecordedCall};
-use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredRight, Rights, Verb, may};
+use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredRight, Rights, Verb, may_call};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -54,7 +54,7 @@ fn limits_for(call: Call) -> CallLimits {
     };
     let max_bytes = match call {
         Call::AcmeSubmit => ACME_BYTES_MAX,
-        _ if call.who() == CallRule::Login => LOGIN_BYTES_MAX,
+        _ if call.rule() == CallRule::Login => LOGIN_BYTES_MAX,
         _ => REQUEST_BYTES_MAX,
     };
     CallLimits { max_bytes, min_kib, is_prompt: true }
@@ -115,12 +115,12 @@ where
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let gate = self.gate.clone();
-        let mut audit = CallAudit::of(&gate.daemon, &request);
-        let paces = audit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
+        let mut audit = CallAudit::from_request(&gate.daemon, &request);
+        let paces = audit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.for_caller(key)));
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
         let changes_role = audit
             .call
-            .is_some_and(|call| matches!(call.who(), CallRule::Socket | CallRule::Root(_)));
+            .is_some_and(|call| matches!(call.rule(), CallRule::Socket | CallRule::Root(_)));
         let main_runtime = changes_role.then(|| gate.main.clone());
         let future: ResponseFuture = Box::pin(async move {
             let is_one_change = is_one_change(request.uri().path());
@@ -157,7 +157,7 @@ where
                 runtime.spawn(call_pace.run(future)).await.unwrap_or_else(on_canceled)
             });
         }
-        Box::pin(async move { Ok(quota::paced(call_pace.run(future).await?, body_pace)) })
+        Box::pin(async move { Ok(quota::pace_response(call_pace.run(future).await?, body_pace)) })
     }
 }
 
@@ -172,8 +172,8 @@ impl GateLayer {
         let call = audit.call.ok_or_else(errors::no_such_call)?;
         let actor = &audit.admitted.actor;
         // Calls for nodes are only served on the node port.
-        if actor.caller.is_none_or(|caller| !may(caller, call)) {
-            return Err(Status::permission_denied(match (call.who(), actor.caller) {
+        if actor.caller.is_none_or(|caller| !may_call(caller, call)) {
+            return Err(Status::permission_denied(match (call.rule(), actor.caller) {
                 (CallRule::Root(reason), Some(Caller::Operator)) => {
                     format!("only root may do this: {reason}. Retry as root")
                 }
@@ -185,7 +185,7 @@ impl GateLayer {
         }
         // A connection that was opened without a session may only log in, even after the login
         // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
-        if matches!(audit.key, Some(LimitKey::Address(_))) && call.who() != CallRule::Login {
+        if matches!(audit.key, Some(LimitKey::Address(_))) && call.rule() != CallRule::Login {
             return Err(Status::unauthenticated(
                 "you are not logged in, or your login has expired: run coffer login",
             ));
@@ -240,11 +240,11 @@ struct CallAudit {
 }
 
 impl CallAudit {
-    fn of(daemon: &Daemon, request: &Request<Body>) -> Self {
+    fn from_request(daemon: &Daemon, request: &Request<Body>) -> Self {
         let peer = request.extensions().get::<Peer>();
         let call = Call::from_path(request.uri().path());
         // Without peer information, the caller is unknown.
-        let caller = peer.map(|peer| caller(peer, daemon.is_rootless()));
+        let caller = peer.map(|peer| classify_caller(peer, daemon.is_rootless()));
         let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
             Some(Proof::Certificate(holder)) => (Some(Arc::clone(holder)), None),
             Some(Proof::Key(key)) => (None, Some(*key)),
@@ -273,7 +273,7 @@ impl CallAudit {
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let code = code_of(response);
         let touched = response.extensions().get::<TouchedObjects>();
-        daemon.meters().calls.count(code.into());
+        daemon.metrics().calls.increment(code.into());
         // These calls return public information, and clients poll them.
         let is_public = matches!(
             self.call,
@@ -296,7 +296,7 @@ impl CallAudit {
     }
 
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
-        let detail = detail_of(response);
+        let detail = audit_detail(response);
         let Some(key) = self.key else { return Attribution::of(&self.rights, None, detail) };
         if let LimitKey::Address(_) = key {
             return Attribution::of(&Rights::default(), None, detail);
@@ -305,8 +305,10 @@ impl CallAudit {
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
         let current_rights = manager.map(|manager| manager.rights_now(Some(&self.admitted.actor)));
         let rights = current_rights.as_ref().unwrap_or(&self.rights);
-        let right =
-            self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
+        let right = self
+            .call
+            .and_then(|call| call.rule().right())
+            .filter(|_| code_of(response) == Code::Ok);
         let name = response
             .extensions()
             .get::<TouchedObjects>()
@@ -338,7 +340,7 @@ fn is_polled(call: Call) -> bool {
 
 /// Returns the audit detail. For a denial, this is the first sentence of the message, which names
 /// the missing permission and contains only validated names and escaped claims.
-fn detail_of(response: &Response<Body>) -> String {
+fn audit_detail(response: &Response<Body>) -> String {
     if response.extensions().get::<DryRun>().is_some() {
         return "dry run".to_owned();
     }
@@ -354,7 +356,7 @@ fn detail_of(response: &Response<Body>) -> String {
 fn is_cancellable(call: Call) -> bool {
     call != Call::SecretsPurge
         && matches!(
-            call.who(),
+            call.rule(),
             CallRule::Login
                 | CallRule::Right(Verb::See | Verb::Read, _)
                 | CallRule::Right(_, Kind::Secret | Kind::Config | Kind::Service)
@@ -381,7 +383,7 @@ fn is_one_change(path: &str) -> bool {
 
 /// Determines the kind of caller. A local peer has already passed the socket's permission check.
 /// The user who runs a rootless daemon appears as root in the daemon's user namespace.
-pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
+pub(super) fn classify_caller(peer: &Peer, is_rootless: bool) -> Caller {
     static DAEMON_UID: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {
         Some(Proof::Key(_) | Proof::Anonymous) => Caller::Remote,

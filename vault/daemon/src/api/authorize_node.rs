@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use coffer_core::access::{Call, Caller, may};
+use coffer_core::access::{Call, Caller, may_call};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::limits::{
     ASSIGNMENT_BYTES_MAX, CALL_KIB, REQUEST_BYTES_MAX, STRANGER_MESSAGE_BYTES_MAX,
@@ -100,7 +100,7 @@ where
                     let now_secs = manager.wall_time().secs();
                     manager
                         .consensus()
-                        .with_state(|state| caller(identity, manager, state, now_secs).0)
+                        .with_state(|state| classify_peer(identity, manager, state, now_secs).0)
                 });
                 let refusal = || refusal(identity);
                 let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
@@ -111,7 +111,7 @@ where
                 if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
                     Err(Status::unavailable("this manager is starting"))
                 } else {
-                    may(caller, call).then(find_quota).ok_or_else(refusal)
+                    may_call(caller, call).then(find_quota).ok_or_else(refusal)
                 }
             }
         };
@@ -174,7 +174,7 @@ fn refusal(identity: &ProvenIdentity) -> Status {
 }
 
 /// Classifies the peer of a connection, and returns the node that it claims to be.
-pub(super) fn caller(
+pub(super) fn classify_peer(
     identity: &ProvenIdentity,
     manager: &Manager,
     state: &State,
@@ -185,7 +185,7 @@ pub(super) fn caller(
             let caller = certified_caller(claim, manager.membership().cluster, state, now_secs);
             (caller, NodeId::parse(&claim.node).ok())
         }
-        ProvenIdentity::Peer(key) => match manager.member_with(*key, state) {
+        ProvenIdentity::Peer(key) => match manager.member_by_key(*key, state) {
             Some(id) => (Caller::Manager, Some(id)),
             #[cfg(debug_assertions)]
             None if planted::on(Bug::RemovedMemberTrusted)
@@ -308,17 +308,17 @@ mod tests {
             (5, Manager, 50, NOW, Caller::Certified),
         ] {
             let claim = claim(n, role, key);
-            let actual = by_records(&claim, &state, now);
+            let actual = classify_claim(&claim, &state, now);
             assert_eq!(actual, expected, "{n} {role:?} {key} {now}");
         }
         let malformed = Claim { node: "manager".to_owned(), ..claim(1, Manager, 10) };
-        assert_eq!(by_records(&malformed, &state, NOW), Caller::Stranger);
+        assert_eq!(classify_claim(&malformed, &state, NOW), Caller::Stranger);
         let other_cluster = ClusterId::from_entropy([8; 17]).to_string();
         let foreign_claim = Claim { cluster: other_cluster, ..claim(1, Manager, 10) };
-        assert_eq!(by_records(&foreign_claim, &state, NOW), Caller::Stranger);
+        assert_eq!(classify_claim(&foreign_claim, &state, NOW), Caller::Stranger);
     }
 
-    fn by_records(claim: &Claim, state: &State, now: u64) -> Caller {
+    fn classify_claim(claim: &Claim, state: &State, now: u64) -> Caller {
         certified_caller(claim, cluster(), state, now)
     }
 
@@ -326,8 +326,10 @@ mod tests {
     #[test]
     fn unauthenticated_callers_can_only_request_certificates() {
         let stranger = Caller::Stranger;
-        let allowed =
-            CALLS.iter().filter(|(call, ..)| may(stranger, *call)).map(|(_, _, path, _)| *path);
+        let allowed = CALLS
+            .iter()
+            .filter(|(call, ..)| may_call(stranger, *call))
+            .map(|(_, _, path, _)| *path);
         assert_eq!(
             allowed.collect::<Vec<_>>(),
             [

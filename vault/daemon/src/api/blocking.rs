@@ -76,8 +76,8 @@ impl Daemon {
     where
         F: Fn(&State, &Rights) -> Result<u64, Status>,
     {
-        let reader = Reader::of(self, request);
-        let freshness = read_consistency::of(request);
+        let reader = Reader::from_request(self, request);
+        let freshness = read_consistency::requested_freshness(request);
         let context = request.extensions().get::<WaitContext>().cloned();
         let Blocking { index, wait_ms } = blocking.unwrap_or_default();
         async move {
@@ -94,7 +94,7 @@ impl Daemon {
                 let must_wait =
                     index_of(&view.state, &rights)? <= index && Instant::now() < deadline;
                 let wakeup = match waiter.as_mut() {
-                    Some(waiter) if must_wait => waiter.woken(),
+                    Some(waiter) if must_wait => waiter.wait_for_change(),
                     _ => return Ok((reader.manager, view, rights)),
                 };
                 // A view would keep old state in memory for as long as the query waits.

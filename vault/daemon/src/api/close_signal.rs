@@ -20,7 +20,7 @@ impl CloseSignal {
     }
 
     /// Creates a signal that fires when the channel receives a value.
-    pub(super) fn awaited(receiver: oneshot::Receiver<()>) -> Self {
+    pub(super) fn from_receiver(receiver: oneshot::Receiver<()>) -> Self {
         Self::Awaited(receiver)
     }
 

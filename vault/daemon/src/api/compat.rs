@@ -120,7 +120,7 @@ impl CompatServer {
     /// Audits a request without a valid token. Only the audit record includes the reason.
     fn refuse(&self, rights: &Rights, address: IpAddr, reason: &str) -> Status {
         let code = i32::from(Code::Unauthenticated);
-        self.daemon.meters().calls.count(code);
+        self.daemon.metrics().calls.increment(code);
         let node = self.daemon.manager().ok().map(|manager| manager.node_id());
         let actor = Actor { uid: REMOTE_UID, address: Some(address), node, ..Actor::CLUSTER };
         let attribution =
@@ -191,7 +191,8 @@ impl CompatServer {
         };
         let declared_len = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
         let length = declared_len.filter(|length| *length <= limit).ok_or_else(too_large)?;
-        let permit = self.requests.of(sender.counted_as).acquire_many_owned(kib(length)).await;
+        let permit =
+            self.requests.for_caller(sender.counted_as).acquire_many_owned(kib(length)).await;
         let mut bytes = Vec::new();
         while let Some(chunk) = body.next().await {
             let chunk =
@@ -210,9 +211,10 @@ impl CompatServer {
         if length <= CHUNK_BYTES {
             return Ok(response);
         }
-        let permit = self.responses.of(key).try_acquire_many_owned(kib(length)).map_err(|_| {
-            Status::resource_exhausted("too many unread responses: read or cancel some of them")
-        })?;
+        let permit =
+            self.responses.for_caller(key).try_acquire_many_owned(kib(length)).map_err(|_| {
+                Status::resource_exhausted("too many unread responses: read or cancel some of them")
+            })?;
         let (mut head, body) = response.into_parts();
         let bytes =
             to_bytes(body, length).await.map_err(|error| Status::from_error(error.into()))?;
@@ -274,7 +276,7 @@ async fn discard(mut body: BodyDataStream) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::authorize::caller;
+    use crate::api::authorize::classify_caller;
 
     #[test]
     fn anonymous_senders_share_one_response_quota() {
@@ -294,6 +296,9 @@ mod tests {
         let key = KeyDigest::from_bytes([1; 32]);
         let sender = with_token(&local, key, counted_as, Ipv4Addr::LOCALHOST.into());
         assert_eq!((sender.uid, sender.pid, &sender.login_user), (uid, pid, &local.login_user));
-        assert!(caller(&local, false).owns_daemon() && !caller(&sender, false).owns_daemon());
+        assert!(
+            classify_caller(&local, false).owns_daemon()
+                && !classify_caller(&sender, false).owns_daemon()
+        );
     }
 }

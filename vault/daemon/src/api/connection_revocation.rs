@@ -13,7 +13,7 @@ use coffer_core::node::addresses::Rank;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Manager;
-use coffer_manager::own_certificate::in_use;
+use coffer_manager::own_certificate::current_claim;
 use coffer_os::throttle::Throttle;
 use coffer_pki::identity::Claim;
 use coffer_tls::peer::ProvenIdentity;
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::authorize_node::caller;
+use super::authorize_node::classify_peer;
 use super::close_signal::CloseSignal;
 use super::cluster::forged_certificates::Suspects;
 use super::node_port_slots::NodePortSlots;
@@ -72,7 +72,7 @@ impl OpenConnections {
             revoked_at: None,
             close_tx,
         });
-        CloseSignal::awaited(close_rx)
+        CloseSignal::from_receiver(close_rx)
     }
 
     /// Closes revoked connections. Returns the delay until the next check, and the nodes that have
@@ -89,7 +89,7 @@ impl OpenConnections {
             if connection.close_tx.is_closed() {
                 return None;
             }
-            let privilege = privilege_of(caller(&connection.proven, manager, state, now_secs).0);
+            let privilege = privilege_of(classify_peer(&connection.proven, manager, state, now_secs).0);
             if connection.is_unauthenticated && privilege > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
                 connection.close_tx.send(()).ok();
@@ -128,13 +128,14 @@ impl OpenConnections {
         loop {
             let view = views.borrow_and_update().clone();
             let throttle = Throttle::begin();
-            slots.record(&view.state);
+            slots.update_manager_addresses(&view.state);
             let (pause, mut first_uses) =
                 self.check(&manager, &view.state, manager.wall_time().secs());
             // Add this manager's own node key. Other managers never see it in use, because managers
             // authenticate to each other with their peer keys.
-            first_uses
-                .extend(in_use(&manager).ok().and_then(|claim| first_use(&view.state, &claim)));
+            first_uses.extend(
+                current_claim(&manager).ok().and_then(|claim| first_use(&view.state, &claim)),
+            );
             let cooldown = throttle.end();
             in_use_since.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
@@ -159,11 +160,11 @@ impl OpenConnections {
                     node,
                     "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
                 );
-                manager.meters().forged.count(node);
+                manager.metrics().forged.count(node);
             }
             let seen_index = view.state.workload_index();
             drop(view);
-            cooldown.take().await;
+            cooldown.wait().await;
             let changed = views.wait_for(|view| view.state.workload_index() != seen_index);
             tokio::select! {
                 changed = changed => if changed.is_err() { return },

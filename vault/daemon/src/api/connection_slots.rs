@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use coffer_core::node::connection_slots::{LimitKey, Share, SlotTable};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey, SlotTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -24,20 +24,20 @@ pub(super) struct ConnectionSlot {
 }
 
 impl ConnectionSlots {
-    pub(super) fn new(share: Share) -> Arc<Self> {
+    pub(super) fn new(share: ConnectionLimits) -> Arc<Self> {
         Arc::new(Self(Mutex::new(SlotTable::new(share))))
     }
 
     /// Returns the number of slots in use.
-    pub(super) fn taken(&self) -> usize {
-        self.0.lock().taken()
+    pub(super) fn used_count(&self) -> usize {
+        self.0.lock().occupied()
     }
 
     /// Assigns a slot to a connection, possibly evicting another.
-    pub(super) fn take(self: &Arc<Self>, key: impl Into<LimitKey>) -> ConnectionSlot {
+    pub(super) fn acquire(self: &Arc<Self>, key: impl Into<LimitKey>) -> ConnectionSlot {
         let key = key.into();
         let (close_tx, close_rx) = oneshot::channel();
-        let (number, evicted) = self.0.lock().take(key, close_tx);
+        let (number, evicted) = self.0.lock().acquire(key, close_tx);
         if let Some(evicted) = evicted {
             // The evicted connection may already be closing.
             evicted.send(()).ok();
@@ -46,7 +46,7 @@ impl ConnectionSlots {
             slots: Arc::clone(self),
             from: key,
             number,
-            lost: CloseSignal::awaited(close_rx),
+            lost: CloseSignal::from_receiver(close_rx),
         }
     }
 }
@@ -87,15 +87,15 @@ mod tests {
 
     #[tokio::test]
     async fn work_is_canceled_when_its_slot_is_lost() {
-        let slots = ConnectionSlots::new(Share { total: 1, per_key: 1 });
+        let slots = ConnectionSlots::new(ConnectionLimits { total: 1, per_key: 1 });
         let key = LimitKey::User(1);
-        let mut first = slots.take(key);
+        let mut first = slots.acquire(key);
         assert_eq!(first.run_while_held(async { 1 }).await.unwrap(), 1);
-        let mut second = slots.take(key);
+        let mut second = slots.acquire(key);
         assert!(first.run_while_held(pending::<()>()).await.is_err());
         drop(first);
-        assert_eq!((second.run_while_held(async { 2 }).await.unwrap(), slots.taken()), (2, 1));
+        assert_eq!((second.run_while_held(async { 2 }).await.unwrap(), slots.used_count()), (2, 1));
         drop(second);
-        assert_eq!(slots.taken(), 0);
+        assert_eq!(slots.used_count(), 0);
     }
 }

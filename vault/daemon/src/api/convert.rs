@@ -95,7 +95,7 @@ pub(super) fn request_context<T>(
     // itself.
     let actor = admitted.map_or(Actor::CLUSTER, |admitted| admitted.actor.clone());
     Ok(RequestContext {
-        request: self::request_id(request_id)?.map(|id| owned_by(&actor, id)),
+        request: self::request_id(request_id)?.map(|id| scope_to_caller(&actor, id)),
         actor: Some(actor),
         audited: admitted.map(|admitted| Arc::clone(&admitted.audited)),
     })
@@ -119,7 +119,7 @@ pub(super) fn response_for_named_object<T>(message: T, id: ObjectId, name: &str)
 
 /// Scopes a request ID to its caller. Results are cached by this ID, so callers other than root can
 /// neither read nor plant another caller's result.
-fn owned_by(actor: &Actor, id: RequestId) -> RequestId {
+fn scope_to_caller(actor: &Actor, id: RequestId) -> RequestId {
     if actor.caller.is_some_and(Caller::owns_daemon) {
         return id;
     }
@@ -154,7 +154,7 @@ pub(super) struct Page<T> {
 }
 
 impl<T: Message> Page<T> {
-    pub(super) fn of(limit: usize) -> Self {
+    pub(super) fn new(limit: usize) -> Self {
         Self { limit, messages: Vec::new(), bytes: 0, last: String::new(), is_truncated: false }
     }
 
@@ -322,7 +322,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         desired => desired,
     };
     let mut container =
-        task.status.container.as_deref().map(coffer_service_spec::message::container_to);
+        task.status.container.as_deref().map(coffer_service_spec::message::encode_container);
     if let Some(container) =
         container.as_mut().filter(|_| task.status.state.has_ended() || !can_read)
     {
@@ -346,7 +346,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         },
         exit_code: task.status.exit_code,
         container,
-        command: spec.map_or_else(String::new, |spec| shown_command(spec, can_read)),
+        command: spec.map_or_else(String::new, |spec| truncated_command(spec, can_read)),
         is_outdated: service.is_none_or(|service| service.spec_index != task.spec_index),
         service_name,
         created_at: nanos(task.created_at),
@@ -355,7 +355,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
 }
 
 /// Returns a truncated command, because a task list repeats it for every task.
-fn shown_command(spec: &TaskSpec, can_read: bool) -> String {
+fn truncated_command(spec: &TaskSpec, can_read: bool) -> String {
     let image = spec.image.as_ref().map(|image| image.reference.as_str());
     let words =
         image.into_iter().chain(spec.command.iter().map(String::as_str).filter(|_| can_read));
@@ -367,7 +367,7 @@ fn shown_command(spec: &TaskSpec, can_read: bool) -> String {
 /// Converts a node to its API message. The role is the node's desired role, while the manager
 /// status reflects its actual state in Raft.
 pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
-    let member = node.raft_id.and_then(|raft_id| raft_status.of_raft_id(raft_id));
+    let member = node.raft_id.and_then(|raft_id| raft_status.member_by_raft_id(raft_id));
     let role = match node.desired_role() {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,
@@ -443,7 +443,7 @@ mod tests {
     #[test]
     fn next_cursor_is_set_only_if_more_remain() {
         let fill_page = |limit, messages: &[(&str, usize)]| {
-            let mut page = Page::of(limit);
+            let mut page = Page::new(limit);
             let message = |bytes| v1::InspectSecretRequest { reference: "x".repeat(bytes) };
             // Stop at the first message that does not fit.
             messages.iter().all(|(name, bytes)| page.push(name, message(*bytes)));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_compat_consul::dns::{self, Catalog, QUERY_BYTES_MAX, Transport};
-use coffer_core::node::connection_slots::Share;
+use coffer_core::node::connection_slots::ConnectionLimits;
 use coffer_core::state::State;
 use coffer_os::entropy;
 use coffer_os::side_runtime::{NICE, SideRuntime};
@@ -25,7 +25,7 @@ use datagram::DatagramSocket;
 
 /// The limit on TCP connections, counted by source address. When it is reached, the oldest
 /// connection of the address with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 256, per_key: 64 };
+const CONNECTIONS: ConnectionLimits = ConnectionLimits { total: 256, per_key: 64 };
 /// The limit on open connections, including evicted ones that have not closed yet.
 const OPEN_MAX: usize = CONNECTIONS.total + 16;
 /// How long a TCP client may take to send its next query and read the response.
@@ -99,7 +99,7 @@ async fn serve_tcp(listener: TcpListener, daemon: Arc<Daemon>) {
             sleep(RETRY).await;
             continue;
         };
-        let mut slot = slots.take(from.ip());
+        let mut slot = slots.acquire(from.ip());
         let daemon = Arc::clone(&daemon);
         tokio::spawn(async move {
             slot.run_while_held(serve_connection(stream, &daemon)).await.ok();

@@ -20,7 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::server::TlsStream;
 
-use super::authorize_node::caller;
+use super::authorize_node::classify_peer;
 use super::close_signal::CloseSignal;
 use super::cluster::leader_proxy::{
     NewConnection, ProxiedConnection, RecordingWire, RoutedConnection, route_connection,
@@ -148,7 +148,7 @@ impl Handshaker {
                     self.open_connections.suspects.observe(&certificate, claim, &state);
                 }
                 let (caller, node) =
-                    caller(&identity, &manager, &state, manager.wall_time().secs());
+                    classify_peer(&identity, &manager, &state, manager.wall_time().secs());
                 let (rank, limit_key) = limit_class(caller, node, from);
                 (rank, self.open_connections.add(identity.clone(), caller, rank), limit_key)
             }
@@ -192,7 +192,7 @@ fn peer_identity(stream: &TlsStream<RecordingWire>) -> io::Result<ProvenIdentity
     }
     let leaf = session.peer_certificates().and_then(|chain| chain.first());
     let Some(leaf) = leaf else { return Ok(ProvenIdentity::Nothing) };
-    let claim = Claim::of(leaf).map_err(io::Error::other)?;
+    let claim = Claim::from_der(leaf).map_err(io::Error::other)?;
     let is_returning = session.alpn_protocol() == Some(ALPN_RETURN);
     Ok(if is_returning { ProvenIdentity::Key(claim) } else { ProvenIdentity::Node(claim) })
 }

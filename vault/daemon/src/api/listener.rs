@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use coffer_core::node::connection_slots::{LimitKey, Share};
-use coffer_os::{counted_as, login_user};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
+use coffer_os::{accounting_uid, login_user};
 use coffer_pki::client::Holder;
 use coffer_pki::public::KeyDigest;
 use coffer_tls::cork::Corked;
@@ -30,7 +30,7 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
 /// The limit on concurrent connections, far above normal use on one host. When it is reached, the
 /// oldest connection of the user with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 1_024, per_key: 768 };
+const CONNECTIONS: ConnectionLimits = ConnectionLimits { total: 1_024, per_key: 768 };
 /// The limit on open connections, including evicted ones that have not closed yet. Further
 /// connections wait in the kernel's backlog.
 const OPEN_MAX: usize = CONNECTIONS.total + 64;
@@ -177,10 +177,10 @@ async fn accept(
             let peer = Peer {
                 uid,
                 pid,
-                counted_as: LimitKey::User(counted_as(uid)),
+                counted_as: LimitKey::User(accounting_uid(uid)),
                 proof: None,
                 address: None,
-                login_user: login_user::of(pid, uid),
+                login_user: login_user::look_up(pid, uid),
             };
             // Register the socket with the runtime that serves it, or each message would wake two
             // threads.
@@ -193,7 +193,7 @@ async fn accept(
             Ok((stream, peer)) => {
                 let stream = Corked::new(Either::Left(stream));
                 let peeked = VecDeque::new();
-                let slot = Some(slots.take(peer.counted_as));
+                let slot = Some(slots.acquire(peer.counted_as));
                 return Connection { stream, peer, closed: None, peeked, slot, _open: permit };
             }
             Err(error) => {
@@ -205,7 +205,7 @@ async fn accept(
 }
 
 async fn route(mut connection: Connection, servers: Servers) {
-    match connection.greeting().await {
+    match connection.read_greeting().await {
         // Sending fails only while the server is shutting down.
         Some(true) if (servers.is_owner)(&connection.peer) => {
             drop(servers.owner.send(Ok(connection)).await);
@@ -245,11 +245,11 @@ impl Connection {
 
     /// Reads the greeting and returns whether the peer uses HTTP/2. Returns `None` on a timeout or
     /// if the slot is lost.
-    pub(super) async fn greeting(&mut self) -> Option<bool> {
+    pub(super) async fn read_greeting(&mut self) -> Option<bool> {
         let Self { stream, peer, peeked, slot, .. } = self;
         let is_remote = peer.proof.is_some();
         let limit = if is_remote { REMOTE_GREETING_TIMEOUT } else { LOCAL_GREETING_TIMEOUT };
-        let greeting = timeout(limit, greeting(stream, peeked));
+        let greeting = timeout(limit, read_greeting(stream, peeked));
         let result = match slot {
             Some(slot) => slot.run_while_held(greeting).await.ok()?,
             None => greeting.await,
@@ -258,7 +258,7 @@ impl Connection {
     }
 }
 
-async fn greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<bool> {
+async fn read_greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<bool> {
     let mut peeked = [0; GREETING_BYTES];
     let mut length = 0;
     while length < GREETING_BYTES {
@@ -269,7 +269,7 @@ async fn greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Resul
         length += count;
         if !peeked[..length].iter().zip(PREFACE).all(|(peeked, preface)| peeked == preface) {
             buffered.extend(&peeked[..length]);
-            return request(stream, buffered).await.map(|()| false);
+            return read_request_head(stream, buffered).await.map(|()| false);
         }
     }
     buffered.extend(peeked);
@@ -277,7 +277,7 @@ async fn greeting(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Resul
 }
 
 /// Reads until the end of the first request's headers.
-async fn request(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<()> {
+async fn read_request_head(stream: &mut Stream, buffered: &mut VecDeque<u8>) -> io::Result<()> {
     let mut chunk = [0; 4096];
     while buffered.len() < REQUEST_BYTES_MAX {
         let tail = buffered.iter().rev().take(chunk.len() + 3);
@@ -309,13 +309,16 @@ impl DisconnectWatcher {
     pub(super) async fn disconnected(self) {
         let Self { descriptor, closed, slot } = self;
         match slot {
-            Some(mut slot) => drop(slot.run_while_held(hung_up(descriptor, closed)).await),
-            None => hung_up(descriptor, closed).await,
+            Some(mut slot) => drop(slot.run_while_held(wait_for_hangup(descriptor, closed)).await),
+            None => wait_for_hangup(descriptor, closed).await,
         }
     }
 }
 
-async fn hung_up(descriptor: Option<OwnedFd>, closed: Option<oneshot::Receiver<Infallible>>) {
+async fn wait_for_hangup(
+    descriptor: Option<OwnedFd>,
+    closed: Option<oneshot::Receiver<Infallible>>,
+) {
     if let Some(closed) = closed {
         closed.await.ok();
     }
@@ -411,7 +414,7 @@ mod tests {
         let permits = Arc::new(Semaphore::new(1));
         let _client = UnixStream::connect(&path).await.unwrap();
         let mut connection = accept(&socket, &slots, &permits, |_| Handle::current()).await;
-        assert_eq!(timeout(2 * LOCAL_GREETING_TIMEOUT, connection.greeting()).await, Ok(None));
+        assert_eq!(timeout(2 * LOCAL_GREETING_TIMEOUT, connection.read_greeting()).await, Ok(None));
     }
 
     // Covers case 53 in docs/attacks.md.
@@ -420,7 +423,7 @@ mod tests {
         let dir = coffer_testkit::temp_dir();
         let path = dir.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
-        let slots = ConnectionSlots::new(Share { total: 1, per_key: 1 });
+        let slots = ConnectionSlots::new(ConnectionLimits { total: 1, per_key: 1 });
         let permits = Arc::new(Semaphore::new(2));
         let mut clients = Vec::new();
         for _ in 0..3 {

@@ -103,7 +103,8 @@ async fn serve(
     let (main_tx, main_rx) = mpsc::channel(1);
     let (overflow_tx, overflow_rx) = mpsc::channel(1);
     let (strangers_tx, strangers_rx) = mpsc::channel(1);
-    let connections = Connections { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
+    let connections =
+        ConnectionQueues { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
     let open_connections = OpenConnections::default();
     let slots = NodePortSlots::default();
     let limiter = Arc::clone(&daemon.turns);
@@ -150,14 +151,18 @@ async fn serve(
 /// The queues to the servers. Unauthenticated peers, and nodes when there are many, are served on a
 /// separate runtime so that they delay no other work.
 #[derive(Clone)]
-struct Connections {
+struct ConnectionQueues {
     main: mpsc::Sender<io::Result<Connection>>,
     overflow: mpsc::Sender<io::Result<Connection>>,
     strangers: mpsc::Sender<io::Result<Connection>>,
 }
 
-impl Connections {
-    async fn take(self, handshake: impl Future<Output = Option<Connection>>, is_busy: bool) {
+impl ConnectionQueues {
+    async fn handshake_and_enqueue(
+        self,
+        handshake: impl Future<Output = Option<Connection>>,
+        is_busy: bool,
+    ) {
         let Some(connection) = handshake.await else { return };
         let queue = match connection.rank {
             Rank::Stranger => &self.strangers,
@@ -180,7 +185,7 @@ async fn monitor_connections(handshaker: &Handshaker, manager: Option<Arc<Manage
 }
 
 /// Accepts connections forever. Accept errors are not fatal, and handshakes run concurrently.
-async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connections) {
+async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: ConnectionQueues) {
     let tasks = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
     loop {
         let Ok(task) = Arc::clone(&tasks).acquire_owned().await else { return };
@@ -193,7 +198,7 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
                 let is_busy = handshaker.slots.is_busy();
                 let handshaker = Arc::clone(&handshaker);
                 let handshake = async move { handshaker.handshake(stream, from, permit).await };
-                let routing = connections.clone().take(handshake, is_busy);
+                let routing = connections.clone().handshake_and_enqueue(handshake, is_busy);
                 drop(if is_busy {
                     daemon.node_runtime.spawn(routing)
                 } else {

@@ -11,7 +11,7 @@ use coffer_core::limits::{
     NODE_HANDSHAKES_EACH_MAX, NODE_HANDSHAKES_MAX, STRANGER_HANDSHAKES_MAX, STRANGERS_MAX,
 };
 use coffer_core::node::addresses::{KnownAddresses, Origin, Rank, Route};
-use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_core::state::State;
 use parking_lot::Mutex;
 
@@ -26,8 +26,8 @@ const FEW_HANDSHAKES: usize = 16;
 /// All handshake and connection slots on the node port.
 pub(super) struct NodePortSlots {
     addresses: Mutex<KnownAddresses>,
-    handshakes: ByRank,
-    connections: ByRank,
+    handshakes: SlotsByRank,
+    connections: SlotsByRank,
 }
 
 /// Returns the rank and limit key that a connection counts against, based on its peer.
@@ -44,14 +44,14 @@ pub(super) fn limit_class(caller: Caller, node: Option<NodeId>, from: IpAddr) ->
     }
 }
 
-struct ByRank {
+struct SlotsByRank {
     strangers: Arc<ConnectionSlots>,
     nodes: Arc<ConnectionSlots>,
     managers: Arc<ConnectionSlots>,
 }
 
-impl ByRank {
-    fn of(&self, rank: Rank) -> &Arc<ConnectionSlots> {
+impl SlotsByRank {
+    fn for_rank(&self, rank: Rank) -> &Arc<ConnectionSlots> {
         match rank {
             Rank::Stranger => &self.strangers,
             Rank::Node => &self.nodes,
@@ -59,23 +59,24 @@ impl ByRank {
         }
     }
 
-    fn taken(&self) -> usize {
-        self.strangers.taken() + self.nodes.taken() + self.managers.taken()
+    fn used_count(&self) -> usize {
+        self.strangers.used_count() + self.nodes.used_count() + self.managers.used_count()
     }
 }
 
 impl Default for NodePortSlots {
     fn default() -> Self {
-        let new_slots = |total| ConnectionSlots::new(Share { total, per_key: total });
-        let node_share = Share { total: NODE_HANDSHAKES_MAX, per_key: NODE_HANDSHAKES_EACH_MAX };
+        let new_slots = |total| ConnectionSlots::new(ConnectionLimits { total, per_key: total });
+        let node_share =
+            ConnectionLimits { total: NODE_HANDSHAKES_MAX, per_key: NODE_HANDSHAKES_EACH_MAX };
         Self {
             addresses: Mutex::default(),
-            handshakes: ByRank {
+            handshakes: SlotsByRank {
                 strangers: new_slots(STRANGER_HANDSHAKES_MAX),
                 nodes: ConnectionSlots::new(node_share),
                 managers: new_slots(MANAGER_HANDSHAKES_MAX),
             },
-            connections: ByRank {
+            connections: SlotsByRank {
                 strangers: new_slots(STRANGERS_MAX),
                 nodes: new_slots(NODE_CONNECTIONS_MAX),
                 managers: new_slots(MANAGER_CONNECTIONS_MAX),
@@ -86,8 +87,8 @@ impl Default for NodePortSlots {
 
 impl NodePortSlots {
     /// Updates the managers' addresses from their node records.
-    pub(super) fn record(&self, state: &State) {
-        self.addresses.lock().record(state.managers().map(|node| node.addr.as_str()));
+    pub(super) fn update_manager_addresses(&self, state: &State) {
+        self.addresses.lock().set_managers(state.managers().map(|node| node.addr.as_str()));
     }
 
     /// Classifies a connection before its handshake.
@@ -97,7 +98,7 @@ impl NodePortSlots {
 
     /// Takes a slot for a handshake.
     pub(super) fn handshake_slot(&self, origin: Origin) -> ConnectionSlot {
-        self.handshakes.of(origin.rank).take(origin.address)
+        self.handshakes.for_rank(origin.rank).acquire(origin.address)
     }
 
     /// Takes a slot for a connection, from the share for its authenticated rank and key.
@@ -109,22 +110,23 @@ impl NodePortSlots {
         if matches!(key, LimitKey::Node(_)) {
             self.mark_authenticated(from);
         }
-        self.connections.of(rank).take(key)
+        self.connections.for_rank(rank).acquire(key)
     }
 
     /// Takes a slot for a forwarded connection, whose authentication is not visible to this node.
     pub(super) fn forwarded_slot(&self, from: IpAddr) -> ConnectionSlot {
-        self.connections.nodes.take(from)
+        self.connections.nodes.acquire(from)
     }
 
     /// Records that a node has authenticated from this address.
     pub(super) fn mark_authenticated(&self, from: IpAddr) {
-        self.addresses.lock().prove(from);
+        self.addresses.lock().record_authenticated(from);
     }
 
     /// Returns whether there are enough connections or handshakes to slow down other work.
     pub(super) fn is_busy(&self) -> bool {
-        self.connections.taken() > FEW_CONNECTIONS || self.handshakes.taken() > FEW_HANDSHAKES
+        self.connections.used_count() > FEW_CONNECTIONS
+            || self.handshakes.used_count() > FEW_HANDSHAKES
     }
 }
 
@@ -157,7 +159,7 @@ mod tests {
         for slot in &mut worker_slots {
             slot.poll(&mut context).unwrap();
         }
-        assert_eq!(slots.connections.taken(), NODE_CONNECTIONS_MAX);
+        assert_eq!(slots.connections.used_count(), NODE_CONNECTIONS_MAX);
         drop((worker_slots, forged));
     }
 }

@@ -16,7 +16,7 @@ use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Request, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -35,9 +35,9 @@ pub(super) use payer::Payer;
 
 /// The limit on connections without a client certificate, counted by source address. It is separate
 /// so that a fleet of ACME clients and people who are logging in do not evict each other.
-const ANONYMOUS: Share = Share { total: 512, per_key: 256 };
+const ANONYMOUS: ConnectionLimits = ConnectionLimits { total: 512, per_key: 256 };
 /// The limit on connections whose latest request had a valid token, counted by identity.
-const WITH_TOKEN: Share = Share { total: 1_024, per_key: 512 };
+const WITH_TOKEN: ConnectionLimits = ConnectionLimits { total: 1_024, per_key: 512 };
 pub(super) const CONNECTIONS_MAX: usize = ANONYMOUS.total + WITH_TOKEN.total;
 /// The size limit for a request's line and headers.
 pub(super) const HEADER_BYTES_MAX: usize = 16 << 10;
@@ -84,9 +84,9 @@ impl PublicServer {
         let over_tls = plain.clone().merge(super::acme::routes(daemon));
         let needs_login = async || {
             let message = "this request requires a client certificate: run 'coffer login'";
-            refusal(StatusCode::UNAUTHORIZED, message)
+            error_response(StatusCode::UNAUTHORIZED, message)
         };
-        let needs_tls = async || refusal(StatusCode::BAD_REQUEST, NEEDS_TLS);
+        let needs_tls = async || error_response(StatusCode::BAD_REQUEST, NEEDS_TLS);
         Self {
             daemon: Arc::clone(daemon),
             over_tls: over_tls.fallback(needs_login),
@@ -123,7 +123,7 @@ impl PublicServer {
         let serving = payer.run(serving, |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.take(key), self.daemon.paces.of(key))
+            (slots.acquire(key), self.daemon.paces.for_caller(key))
         });
         if let Ok(Some(Err(error))) = timeout(LIFETIME, serving).await {
             tracing::debug!(%address, %error, "a connection without a certificate failed");
@@ -154,11 +154,14 @@ impl PublicServer {
         }
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
-            return refusal(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time");
+            return error_response(
+                StatusCode::REQUEST_TIMEOUT,
+                "the request body did not arrive in time",
+            );
         };
         let Ok(body) = body else {
             let message = format!("expected a request body of at most {BODY_BYTES_MAX} bytes");
-            return refusal(StatusCode::PAYLOAD_TOO_LARGE, &message);
+            return error_response(StatusCode::PAYLOAD_TOO_LARGE, &message);
         };
         let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
         let origin = host.and_then(|host| parse_origin(host, &self.names()?));
@@ -173,7 +176,7 @@ impl PublicServer {
 
     fn names(&self) -> Option<Vec<String>> {
         let manager = self.daemon.manager().ok()?;
-        let port = self.daemon.meters().clients.port()?;
+        let port = self.daemon.metrics().clients.port()?;
         manager
             .consensus()
             .with_state(|state| Some(port.names(&state.node(manager.node_id())?.addr)))
@@ -198,7 +201,7 @@ fn parse_origin(header: &str, names: &[String]) -> Option<String> {
 }
 
 /// Builds an error response in Docker's format, which also closes the connection.
-fn refusal(status: StatusCode, message: &str) -> Response {
+fn error_response(status: StatusCode, message: &str) -> Response {
     let headers = [(CONTENT_TYPE, "application/json"), (CONNECTION, "close")];
     (status, headers, json!({ "message": message }).to_string()).into_response()
 }

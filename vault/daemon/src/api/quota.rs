@@ -51,7 +51,7 @@ impl Reservation {
     }
 
     /// Grows the reservation to at least `kib`.
-    fn hold(&self, kib: usize) -> Result<(), Status> {
+    fn grow_to(&self, kib: usize) -> Result<(), Status> {
         let mut permit = self.permit.lock();
         let current_kib = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let extra_kib = u32::try_from(kib.saturating_sub(current_kib)).unwrap_or(u32::MAX);
@@ -87,15 +87,15 @@ fn reserve_frame(
     reservation: &Arc<Reservation>,
 ) -> Result<Frame<Bytes>, Status> {
     if let Some(data) = frame.data_ref() {
-        reservation.hold(data.len().div_ceil(1 << 10))?;
+        reservation.grow_to(data.len().div_ceil(1 << 10))?;
     }
     Ok(frame.map_data(|data| Bytes::from_owner(ReservedBytes(data, Arc::clone(reservation)))))
 }
 
 impl Quotas {
     /// Returns a caller's quota.
-    pub(super) fn of(&self, key: LimitKey) -> Arc<Semaphore> {
-        self.0.of(key, || Semaphore::new(CALLER_QUOTA_KIB))
+    pub(super) fn for_caller(&self, key: LimitKey) -> Arc<Semaphore> {
+        self.0.get_or_create(key, || Semaphore::new(CALLER_QUOTA_KIB))
     }
 
     /// Reserves memory for a call and its incoming messages.
@@ -105,10 +105,10 @@ impl Quotas {
         limits: CallLimits,
         body: Body,
     ) -> Result<(Body, Arc<Reservation>), Status> {
-        let reservation = Reservation { quota: self.of(key), permit: Mutex::default() };
-        reservation.hold(limits.min_kib)?;
+        let reservation = Reservation { quota: self.for_caller(key), permit: Mutex::default() };
+        reservation.grow_to(limits.min_kib)?;
         let reservation = Arc::new(reservation);
-        let metered = Metered {
+        let metered = MeteredRequest {
             body,
             max_bytes: limits.max_bytes,
             reserved: Arc::clone(&reservation),
@@ -124,7 +124,7 @@ impl Quotas {
 
 /// A request body that counts against a quota. Memory for a message is reserved when its header
 /// arrives, because that is when the decoder allocates the whole message.
-struct Metered {
+struct MeteredRequest {
     body: Body,
     max_bytes: usize,
     reserved: Arc<Reservation>,
@@ -141,9 +141,9 @@ struct Metered {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Metered {
+impl MeteredRequest {
     /// Tracks gRPC message boundaries in the incoming data.
-    fn follow(&mut self, mut data: &[u8]) -> Result<(), Status> {
+    fn track_messages(&mut self, mut data: &[u8]) -> Result<(), Status> {
         while !data.is_empty() {
             if self.missing > 0 {
                 let consumed = self.missing.min(data.len());
@@ -176,11 +176,11 @@ impl Metered {
                 "message is {length} bytes, but the limit is {max}"
             )));
         }
-        self.reserved.hold(length.div_ceil(1 << 10))
+        self.reserved.grow_to(length.div_ceil(1 << 10))
     }
 }
 
-impl hyper::body::Body for Metered {
+impl hyper::body::Body for MeteredRequest {
     type Data = Bytes;
     type Error = Status;
 
@@ -202,7 +202,7 @@ impl hyper::body::Body for Metered {
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            self.follow(data)?;
+            self.track_messages(data)?;
         }
         Poll::Ready(frame)
     }
@@ -264,13 +264,13 @@ impl hyper::body::Body for MeteredResponse {
 }
 
 /// Charges the caller for the CPU time spent on the response body, such as a stream.
-pub(super) fn paced(response: Response<Body>, pace: CpuShare) -> Response<Body> {
-    response.map(|body| Body::new(Paced(body, pace)))
+pub(super) fn pace_response(response: Response<Body>, pace: CpuShare) -> Response<Body> {
+    response.map(|body| Body::new(PacedBody(body, pace)))
 }
 
-struct Paced(Body, CpuShare);
+struct PacedBody(Body, CpuShare);
 
-impl hyper::body::Body for Paced {
+impl hyper::body::Body for PacedBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -35,7 +35,7 @@ pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status>
 }
 
 /// Returns the freshness that the gate attached to the request.
-pub(super) fn of<T>(request: &Request<T>) -> Freshness {
+pub(super) fn requested_freshness<T>(request: &Request<T>) -> Freshness {
     request.extensions().get().copied().unwrap_or_default()
 }
 

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use futures_util::FutureExt as _;
@@ -48,10 +48,10 @@ pub(crate) use port::HostOverride;
 
 /// The limit on concurrent remote connections, which is separate from the local limit. When it is
 /// reached, the oldest connection of the client with the most connections is closed.
-const CONNECTIONS: Share = Share { total: 256, per_key: 128 };
+const CONNECTIONS: ConnectionLimits = ConnectionLimits { total: 256, per_key: 128 };
 /// The limit on connections that have not authenticated or logged in yet. They are counted by
 /// source address.
-const HANDSHAKES: Share = Share { total: 256, per_key: 256 };
+const HANDSHAKES: ConnectionLimits = ConnectionLimits { total: 256, per_key: 256 };
 /// The first byte of a TLS connection. No HTTP request starts with it.
 const TLS_HANDSHAKE_RECORD: u8 = 0x16;
 /// How many decrypted bytes are buffered in each direction: one TLS record.
@@ -112,10 +112,10 @@ struct RemoteServer {
 }
 
 /// A new connection, its source, and its permit to stay open.
-type Accepted = (TcpStream, SocketAddr, OwnedSemaphorePermit);
+type AcceptedConnection = (TcpStream, SocketAddr, OwnedSemaphorePermit);
 
 /// A connection after its handshake.
-enum Arrival {
+enum EstablishedConnection {
     Plain(TcpStream),
     Anonymous(Box<TlsStream<TcpStream>>),
     WithKey(Box<TlsStream<TcpStream>>, RemoteCaller),
@@ -145,7 +145,7 @@ impl Remote {
         servers: Servers,
         vault: Arc<CompatServer>,
     ) -> RemoteServerGuard {
-        let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
+        let certificates = Arc::new(Certificates::new(Arc::clone(daemon)));
         let server = RemoteServer {
             daemon: Arc::clone(daemon),
             acceptor: TlsAcceptor::from(coffer_tls::api_server_config(Arc::<Certificates>::clone(
@@ -174,7 +174,7 @@ impl Remote {
         server
             .certificates
             .set_custom(self.files.as_ref().map(Files::pair).or_else(|| self.port.pair()));
-        server.daemon.meters().clients.set_port_status(status);
+        server.daemon.metrics().clients.set_port_status(status);
     }
 
     /// Accepts connections. Changes are checked for on a timer and before each handshake, because
@@ -198,12 +198,12 @@ impl Remote {
             match accepted {
                 Some((Ok(accepted), socket_open)) if is_consul => {
                     let serving = Arc::clone(&server).serve_consul(accepted, tls);
-                    tokio::spawn(until_drained(serving.boxed(), socket_open));
+                    tokio::spawn(serve_until_drained(serving.boxed(), socket_open));
                 }
                 Some((Ok((stream, from, permit)), socket_open)) => {
-                    let slot = handshake_slots.take(from.ip());
+                    let slot = handshake_slots.acquire(from.ip());
                     let serving = Arc::clone(&server).serve_connection(stream, from, slot, permit);
-                    tokio::spawn(until_drained(serving.boxed(), socket_open));
+                    tokio::spawn(serve_until_drained(serving.boxed(), socket_open));
                 }
                 Some((Err(error), _)) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -216,7 +216,10 @@ impl Remote {
 }
 
 /// Serves a connection until shortly after its listening socket closes.
-async fn until_drained(serving: impl Future<Output = ()>, mut socket_open: watch::Receiver<()>) {
+async fn serve_until_drained(
+    serving: impl Future<Output = ()>,
+    mut socket_open: watch::Receiver<()>,
+) {
     tokio::select! {
         () = serving => {}
         () = socket_open.changed().then(|_| tokio::time::sleep(DRAIN)) => {}
@@ -234,12 +237,15 @@ fn set_options(stream: &TcpStream) -> io::Result<()> {
 async fn accept_on(
     socket: Option<&Socket>,
     permits: &Arc<Semaphore>,
-) -> Option<(io::Result<Accepted>, watch::Receiver<()>)> {
+) -> Option<(io::Result<AcceptedConnection>, watch::Receiver<()>)> {
     let socket = socket?;
     Some((accept(&socket.listener, permits).await, socket.open.subscribe()))
 }
 
-async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> io::Result<Accepted> {
+async fn accept(
+    listener: &TcpListener,
+    permits: &Arc<Semaphore>,
+) -> io::Result<AcceptedConnection> {
     let permit = Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?;
     let (stream, from) = listener.accept().await?;
     Ok((stream, from, permit))
@@ -248,7 +254,7 @@ async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> io::Result<
 impl RemoteServer {
     /// Applies newly loaded TLS files to both new and open connections.
     fn apply_files(&self, loaded: LoadedFiles) {
-        let clients = &self.daemon.meters().clients;
+        let clients = &self.daemon.metrics().clients;
         let is_closed = loaded.trust.is_none();
         self.trust.send_replace(loaded.trust);
         let problem = loaded.problem.map(|problem| chain(&problem));
@@ -278,13 +284,13 @@ impl RemoteServer {
             return;
         };
         let serving = match arrival {
-            Arrival::WithKey(stream, caller) => {
+            EstablishedConnection::WithKey(stream, caller) => {
                 return Box::pin(self.serve_caller(*stream, caller, from, slot)).await;
             }
-            Arrival::Anonymous(stream) => {
+            EstablishedConnection::Anonymous(stream) => {
                 self.public.serve(stream, Transport::Tls, from.ip()).boxed()
             }
-            Arrival::Plain(stream) => {
+            EstablishedConnection::Plain(stream) => {
                 self.public.serve(stream, Transport::Plain, from.ip()).boxed()
             }
         };
@@ -292,7 +298,7 @@ impl RemoteServer {
         serving.await;
     }
 
-    async fn serve_consul(self: Arc<Self>, accepted: Accepted, tls: Option<TlsAcceptor>) {
+    async fn serve_consul(self: Arc<Self>, accepted: AcceptedConnection, tls: Option<TlsAcceptor>) {
         let (stream, from, _permit) = accepted;
         self.consul.serve(stream, tls, from.ip().to_canonical()).await;
     }
@@ -310,40 +316,44 @@ impl RemoteServer {
                 Some(RemoteCaller::rejection_reason(&self.daemon, key, from.ip()))
             }
             RemoteCaller::Client(_) | RemoteCaller::Session(..) => {
-                slot = self.slots.take(key);
+                slot = self.slots.acquire(key);
                 None
             }
         };
         tokio::select! {
             // Watch the slot here, so that a client cannot avoid eviction by not reading.
             _ = slot.run_while_held(relay(stream, proof, key, from, rejection, &self.servers)) => {}
-            () = caller.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
+            () = caller.wait_until_expired(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
     }
 
-    async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<Arrival> {
+    async fn handshake(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<EstablishedConnection> {
         set_options(&stream).ok()?;
         let deadline = Instant::now() + HANDSHAKE_DEADLINE;
         let mut first_byte = [0];
         timeout_at(deadline, stream.peek(&mut first_byte)).await.ok()?.ok()?;
         if first_byte != [TLS_HANDSHAKE_RECORD] {
-            return Some(Arrival::Plain(stream));
+            return Some(EstablishedConnection::Plain(stream));
         }
         let mut stream =
             Box::new(timeout_at(deadline, self.acceptor.accept(stream)).await.ok()?.ok()?);
         let Some(peer_chain) = stream.get_ref().1.peer_certificates() else {
-            return Some(Arrival::Anonymous(stream));
+            return Some(EstablishedConnection::Anonymous(stream));
         };
         let caller =
-            RemoteCaller::of(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
+            RemoteCaller::identify(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
         // A Vault client may present an unrelated certificate, and rely on its token.
         if matches!(caller, RemoteCaller::Stranger(_))
             && stream.get_ref().1.alpn_protocol() != Some(b"h2")
             && compat::is_request(timeout_at(deadline, stream.fill_buf()).await.ok()?.ok()?)
         {
-            return Some(Arrival::Anonymous(stream));
+            return Some(EstablishedConnection::Anonymous(stream));
         }
-        Some(Arrival::WithKey(stream, caller))
+        Some(EstablishedConnection::WithKey(stream, caller))
     }
 }
 
@@ -372,7 +382,7 @@ async fn relay(
     let routing = async move {
         let remote = RemotePeer { proof, address: from.ip().to_canonical(), closed };
         let mut connection = Connection::from_remote(theirs, key, remote);
-        match (connection.greeting().await, rejection) {
+        match (connection.read_greeting().await, rejection) {
             (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
             (Some(false), None) => (servers.docker)(connection),

@@ -46,8 +46,8 @@ impl ClusterHealth {
         // election.
         let has_read =
             manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
-        let reports = manager.reports().ask(manager).await;
-        let mut health = Self::with(manager, &reports, Some(has_read));
+        let reports = manager.reports().get(manager).await;
+        let mut health = Self::from_reports(manager, &reports, Some(has_read));
         health.facts.certificates = health.view.state.certificate_problems(health.facts.now_secs);
         health.facts.rotations = health.view.state.rotation_failures();
         health.facts.expiry = health.view.state.expiry_problems(health.facts.time.now);
@@ -60,13 +60,13 @@ impl ClusterHealth {
     }
 
     /// Returns the health from local information only, without scanning the tasks.
-    pub(crate) fn of(manager: &Manager) -> Self {
-        Self::with(manager, &PeerReports::new(), None)
+    pub(crate) fn from_local_state(manager: &Manager) -> Self {
+        Self::from_reports(manager, &PeerReports::new(), None)
     }
 
     /// Combines local information with the managers' reports. `has_read` is the outcome of a
     /// linearizable read, if one was just attempted.
-    fn with(manager: &Manager, reports: &PeerReports, has_read: Option<bool>) -> Self {
+    fn from_reports(manager: &Manager, reports: &PeerReports, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
         let mut raft_status = manager.consensus().raft_status();
         let local_id = manager.node_id().to_string();
@@ -123,13 +123,13 @@ impl ClusterHealth {
                 .is_some_and(|cluster| cluster.pending_unlock_key.is_some()),
             unlock: unlock_facts(manager, &managers, reports),
             founded_secs: cluster.map_or(u64::MAX, |cluster| cluster.meta.created_at.secs()),
-            forged: manager.meters().forged.seen().1,
+            forged: manager.metrics().forged.seen().1,
             is_root_key_exposed: state.pending_actions().root_rotation.is_some()
                 && cluster.is_some_and(|cluster| cluster.root_key.is_some()),
             is_api_root_key_exposed: cluster
                 .and_then(|cluster| cluster.api_root.as_ref())
                 .is_some_and(|root| root.is_exposed),
-            api: manager.meters().clients.facts(),
+            api: manager.metrics().clients.facts(),
             audit_findings: cluster
                 .map(|cluster| cluster.audit.findings.clone())
                 .unwrap_or_default(),
@@ -137,7 +137,7 @@ impl ClusterHealth {
             backups: cluster.map(|cluster| cluster.backups.clone()).unwrap_or_default(),
             webhook: state.webhook().map(|webhook| webhook.status.clone()).unwrap_or_default(),
             silent_engines: silent_engines(state),
-            stored_certificates: manager.meters().stored_certificates.named(state),
+            stored_certificates: manager.metrics().stored_certificates.list_with_names(state),
             expiry: ExpiryProblems::default(),
             services: ServiceProblems::default(),
             rotations: Vec::new(),
@@ -192,7 +192,7 @@ fn unlock_facts(
         PeerReport::Refusal | PeerReport::Silence => None,
     };
     let without_command = managers.iter().filter(|peer| has_command(peer) == Some(false));
-    let enrollment = &manager.locking().enrollment;
+    let enrollment = &manager.disk_lock().enrollment;
     UnlockFacts {
         has_command: enrollment.has_command(),
         problem: enrollment.problem(),
@@ -262,6 +262,6 @@ fn managers(
 /// raised is not reported as overdue.
 fn issued_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
     let der = node.and_then(|node| pem_to_der(&node.certificate).ok()?.into_iter().next());
-    let claim = der.and_then(|der| Claim::of(&der).ok());
+    let claim = der.and_then(|der| Claim::from_der(&der).ok());
     claim.map_or(u64::MAX, |claim| claim.not_after_secs.saturating_sub(claim.issued_secs()))
 }

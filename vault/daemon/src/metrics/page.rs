@@ -14,7 +14,7 @@ use super::cluster_health::{ClusterHealth, ManagerHealth};
 use super::text::{Family, Labels, MetricsWriter, number};
 use crate::node::{CallError, Daemon};
 
-pub(super) const fn of(name: &'static str, help: &'static str) -> Family {
+pub(super) const fn metric_family(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
 
@@ -27,61 +27,66 @@ pub(super) fn count(count: usize) -> f64 {
 }
 
 /// Renders the metrics page.
-pub(super) async fn page(daemon: Arc<Daemon>) -> String {
+pub(super) async fn render_page(daemon: Arc<Daemon>) -> String {
     let mut text = MetricsWriter::default();
-    process(&mut text);
-    call_counters(&mut text, &daemon);
+    write_process(&mut text);
+    write_call_counters(&mut text, &daemon);
     let manager = daemon.manager();
     // Drop the reference before waiting, so that this request does not delay the daemon's shutdown.
     drop(daemon);
     let is_locked = matches!(manager, Err(CallError::Locked));
     text.gauge(
-        of("coffer_locked", "Whether this manager is waiting for its unlock key."),
+        metric_family("coffer_locked", "Whether this manager is waiting for its unlock key."),
         bool_value(is_locked),
     );
     text.gauge(
-        of("coffer_manager", "Whether this node is a serving manager."),
+        metric_family("coffer_manager", "Whether this node is a serving manager."),
         bool_value(manager.is_ok()),
     );
     if let Ok(manager) = manager {
         let health = ClusterHealth::collect(&manager).await;
-        consensus(&mut text, &health);
-        members(&mut text, &health.managers);
-        disk(&mut text, &manager, &health);
-        state_gauges(&mut text, &health);
-        expiry(&mut text, &health);
-        workload_certificates(&mut text, &health);
+        write_consensus(&mut text, &health);
+        write_members(&mut text, &health.managers);
+        write_disk(&mut text, &manager, &health);
+        write_state_gauges(&mut text, &health);
+        write_expiry(&mut text, &health);
+        write_workload_certificates(&mut text, &health);
         super::rotation::write(&mut text, &health);
-        audit(&mut text, &health);
-        warning_gauges(&mut text, &health);
-        controllers(&mut text, &manager);
-        webhook(&mut text, &health);
+        write_audit(&mut text, &health);
+        write_warning_gauges(&mut text, &health);
+        write_controllers(&mut text, &manager);
+        write_webhook(&mut text, &health);
     }
     text.finish()
 }
 
-fn autolock(text: &mut MetricsWriter, ClusterHealth { facts, .. }: &ClusterHealth) {
+fn write_autolock(text: &mut MetricsWriter, ClusterHealth { facts, .. }: &ClusterHealth) {
     text.gauge(
-        of("coffer_autolock", "Whether autolock is enabled."),
+        metric_family("coffer_autolock", "Whether autolock is enabled."),
         bool_value(facts.has_autolock),
     );
     text.gauge(
-        of("coffer_would_stay_locked", "Whether this manager should unlock itself but could not."),
+        metric_family(
+            "coffer_would_stay_locked",
+            "Whether this manager should unlock itself but could not.",
+        ),
         bool_value(facts.would_stay_locked()),
     );
 }
 
-fn process(text: &mut MetricsWriter) {
-    let build = of("coffer_build_info", "The version of cofferd.");
+fn write_process(text: &mut MetricsWriter) {
+    let build = metric_family("coffer_build_info", "The version of cofferd.");
     text.gauges(build, &[(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)]);
-    let level = of(
+    let level = metric_family(
         "coffer_feature_level_supported",
         "The highest feature level that this cofferd supports.",
     );
     text.gauge(level, f64::from(Level::max_supported().0));
-    let memory = of("process_resident_memory_bytes", "Resident memory size of the daemon.");
+    let memory =
+        metric_family("process_resident_memory_bytes", "Resident memory size of the daemon.");
     text.gauges(memory, &sample(resident_bytes()));
-    let files = of("process_open_fds", "Number of file descriptors that the daemon has open.");
+    let files =
+        metric_family("process_open_fds", "Number of file descriptors that the daemon has open.");
     let open_fds = std::fs::read_dir("/proc/self/fd").map(|entries| entries.count()).ok();
     text.gauges(files, &sample(open_fds.map(count)));
 }
@@ -99,10 +104,12 @@ fn resident_bytes() -> Option<f64> {
     Some(number(pages.saturating_mul(page_size)))
 }
 
-fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
-    let meters = daemon.meters();
-    let family =
-        of("coffer_proposals_total", "Changes proposed through this manager, from any source.");
+fn write_call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
+    let meters = daemon.metrics();
+    let family = metric_family(
+        "coffer_proposals_total",
+        "Changes proposed through this manager, from any source.",
+    );
     text.counter(family, meters.proposals.value());
     let refusals = meters.refusals.values();
     let labels: Vec<_> =
@@ -110,15 +117,20 @@ fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, count)| (&labels[..], number(*count))).collect();
     text.counters(
-        of("coffer_refusals_total", "Changes that were rejected or timed out, by reason."),
+        metric_family(
+            "coffer_refusals_total",
+            "Changes that were rejected or timed out, by reason.",
+        ),
         &samples,
     );
-    let family = of("coffer_reads_total", "Linearizable reads.");
+    let family = metric_family("coffer_reads_total", "Linearizable reads.");
     text.counter(family, meters.reads.value());
-    let family =
-        of("coffer_reads_failed_total", "Linearizable reads that no leader confirmed in time.");
+    let family = metric_family(
+        "coffer_reads_failed_total",
+        "Linearizable reads that no leader confirmed in time.",
+    );
     text.counter(family, meters.reads_failed.value());
-    let family = of(
+    let family = metric_family(
         "coffer_forged_certificates_total",
         "Certificates presented to this manager that the root CA signed but no manager issued.",
     );
@@ -132,10 +144,13 @@ fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
         by_code.iter().map(|(code, count)| ([("code", code.as_str())], *count)).collect();
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, count)| (&labels[..], number(*count))).collect();
-    text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC status code."), &samples);
+    text.counters(
+        metric_family("coffer_calls_total", "Calls on the socket, by gRPC status code."),
+        &samples,
+    );
 }
 
-fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
     let ClusterHealth { raft_status, facts, view, .. } = health;
     let applied = view.applied_index();
     for (name, help, value) in [
@@ -172,12 +187,12 @@ fn consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
         ),
         ("coffer_feature_level", "The cluster's feature level.", f64::from(view.state.level().0)),
     ] {
-        text.gauge(of(name, help), value);
+        text.gauge(metric_family(name, help), value);
     }
 }
 
 /// Writes a family with one sample for each manager that has a value.
-fn member_gauges(
+fn write_member_gauges(
     text: &mut MetricsWriter,
     managers: &[ManagerHealth],
     family: Family,
@@ -191,39 +206,41 @@ fn member_gauges(
     text.gauges(family, &samples);
 }
 
-fn controllers(text: &mut MetricsWriter, manager: &Manager) {
+fn write_controllers(text: &mut MetricsWriter, manager: &Manager) {
     let statuses = manager.controllers().all();
     let labels: Vec<_> =
         statuses.iter().map(|(name, status)| ([("controller", *name)], status)).collect();
     let failures: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, status)| (&labels[..], f64::from(status.failures))).collect();
     let help = "Consecutive failed runs of the controller.";
-    text.gauges(of("coffer_controller_failures", help), &failures);
+    text.gauges(metric_family("coffer_controller_failures", help), &failures);
     let succeeded =
         labels.iter().filter_map(|(labels, status)| Some((labels, status.succeeded_at?)));
     let succeeded: Vec<(Labels<'_>, f64)> =
         succeeded.map(|(labels, time)| (&labels[..], number(time.secs()))).collect();
     let help = "Time of the controller's last successful run.";
-    text.gauges(of("coffer_controller_success_timestamp_seconds", help), &succeeded);
+    text.gauges(metric_family("coffer_controller_success_timestamp_seconds", help), &succeeded);
 }
 
-fn webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_webhook(text: &mut MetricsWriter, health: &ClusterHealth) {
     let status = &health.facts.webhook;
-    let family = of("coffer_webhook_failing", "Whether deliveries to the webhook keep failing.");
+    let family =
+        metric_family("coffer_webhook_failing", "Whether deliveries to the webhook keep failing.");
     text.gauge(family, bool_value(status.failure.is_some()));
-    let family = of("coffer_webhook_queued_events", "Events awaiting delivery.");
+    let family = metric_family("coffer_webhook_queued_events", "Events awaiting delivery.");
     text.gauge(family, count(health.view.state.webhook().map_or(0, |webhook| webhook.queue.len())));
-    let family = of("coffer_webhook_delivered_total", "Notifications that the webhook accepted.");
+    let family =
+        metric_family("coffer_webhook_delivered_total", "Notifications that the webhook accepted.");
     text.counter(family, status.delivered);
-    let family = of("coffer_webhook_dropped_total", "Notifications that were dropped.");
+    let family = metric_family("coffer_webhook_dropped_total", "Notifications that were dropped.");
     text.counter(family, status.dropped);
 }
 
-fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
+fn write_members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     let last_index =
         managers.iter().filter_map(|manager| manager.facts.matched).max().unwrap_or_default();
     let mut family = |name, help, value: &dyn Fn(&ManagerHealth) -> Option<f64>| {
-        member_gauges(text, managers, of(name, help), value);
+        write_member_gauges(text, managers, metric_family(name, help), value);
     };
     family("coffer_raft_member_voter", "Whether the manager is a voter.", &|manager| {
         Some(bool_value(manager.facts.is_voter))
@@ -272,34 +289,40 @@ fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     );
 }
 
-fn disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
+fn write_disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealth) {
     let facts = &health.facts;
     text.gauge(
-        of("coffer_disk_free_bytes", "Free space on the disk that holds the state directory."),
+        metric_family(
+            "coffer_disk_free_bytes",
+            "Free space on the disk that holds the state directory.",
+        ),
         number(facts.disk_free),
     );
     text.gauge(
-        of("coffer_disk_reserve_bytes", "Free space below which writes are rejected."),
+        metric_family("coffer_disk_reserve_bytes", "Free space below which writes are rejected."),
         number(facts.disk_reserve),
     );
     let disk = manager.consensus().disk();
     let is_stalled = matches!(disk.state(), DiskState::Hangs { .. });
     text.gauge(
-        of("coffer_disk_stalled", "Whether the disk is unresponsive."),
+        metric_family("coffer_disk_stalled", "Whether the disk is unresponsive."),
         bool_value(is_stalled),
     );
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
         labels.iter().map(|(labels, pulse)| (&labels[..], pulse.flushes())).collect();
-    text.histogram(of("coffer_flush_seconds", "Time taken to flush a batch to disk."), &samples);
+    text.histogram(
+        metric_family("coffer_flush_seconds", "Time taken to flush a batch to disk."),
+        &samples,
+    );
 }
 
-fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     let facts = &health.facts;
     let recent = facts.audit_findings.iter().filter(|finding| finding.is_recent(facts.now_secs));
     text.gauge(
-        of(
+        metric_family(
             "coffer_audit_findings",
             "Audit logs found truncated, rewritten or dropped too early in the past week.",
         ),
@@ -310,13 +333,16 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     let lag: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.backlog))).collect();
     text.gauges(
-        of("coffer_audit_sink_lag_records", "Audit records not yet delivered to a sink."),
+        metric_family(
+            "coffer_audit_sink_lag_records",
+            "Audit records not yet delivered to a sink.",
+        ),
         &lag,
     );
     let missed: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.missed))).collect();
     text.counters(
-        of(
+        metric_family(
             "coffer_audit_sink_missed_total",
             "Audit records dropped before they were delivered to a sink.",
         ),
@@ -324,15 +350,21 @@ fn audit(text: &mut MetricsWriter, health: &ClusterHealth) {
     );
 }
 
-fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     let state = &health.view.state;
     let facts = &health.facts;
     text.gauge(
-        of("coffer_values_memory_bytes", "Memory used by secrets, configs and services."),
+        metric_family(
+            "coffer_values_memory_bytes",
+            "Memory used by secrets, configs and services.",
+        ),
         number(facts.memory_used),
     );
     text.gauge(
-        of("coffer_values_memory_budget_bytes", "Memory limit for secrets, configs and services."),
+        metric_family(
+            "coffer_values_memory_budget_bytes",
+            "Memory limit for secrets, configs and services.",
+        ),
         number(facts.memory_budget),
     );
     for (name, help, value) in [
@@ -355,9 +387,9 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             number(facts.root_expiry_secs),
         ),
     ] {
-        text.gauge(of(name, help), value);
+        text.gauge(metric_family(name, help), value);
     }
-    autolock(text, health);
+    write_autolock(text, health);
     let backups = &facts.backups;
     let interval_secs = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
     let backup = backups.completed.map_or(0, |backup| backup.at.secs());
@@ -379,11 +411,11 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
             f64::from(failed),
         ),
     ] {
-        text.gauge(of(name, help), value);
+        text.gauge(metric_family(name, help), value);
     }
     let count_nodes = |status| count(state.nodes().filter(|node| node.status == status).count());
     text.gauges(
-        of("coffer_nodes", "Number of nodes in the cluster, by state."),
+        metric_family("coffer_nodes", "Number of nodes in the cluster, by state."),
         &[
             (&[("state", "ready")], count_nodes(NodeStatus::Ready)),
             (&[("state", "down")], count_nodes(NodeStatus::Down)),
@@ -392,20 +424,24 @@ fn state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     );
 }
 
-fn expiry(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_expiry(text: &mut MetricsWriter, health: &ClusterHealth) {
     let problems = &health.facts.expiry;
-    let family = of("coffer_secrets_expiring", "Secrets that expire soon.");
+    let family = metric_family("coffer_secrets_expiring", "Secrets that expire soon.");
     text.gauge(family, count(problems.expiring.len()));
-    let family = of("coffer_secrets_expired", "Secrets past their expiry date or maximum age.");
+    let family =
+        metric_family("coffer_secrets_expired", "Secrets past their expiry date or maximum age.");
     text.gauge(family, count(problems.expired.len()));
 }
 
-fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
     let workload = health.view.state.workload();
     let problems = &health.facts.certificates;
-    let family = of("coffer_workload_certificates", "Workload certificates that have not expired.");
+    let family = metric_family(
+        "coffer_workload_certificates",
+        "Workload certificates that have not expired.",
+    );
     text.gauge(family, count(workload.records.unexpired_count()));
-    let family = of(
+    let family = metric_family(
         "coffer_workload_renewals_failing",
         "Services and outside certificates whose renewal or reload has failed or is overdue.",
     );
@@ -415,11 +451,11 @@ fn workload_certificates(text: &mut MetricsWriter, health: &ClusterHealth) {
     );
 }
 
-fn warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
+fn write_warning_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     let warnings = warnings(&health.facts);
     let urgent = warnings.iter().filter(|warning| warning.is_urgent).count();
     text.gauges(
-        of("coffer_warnings", "Warnings that coffer status shows."),
+        metric_family("coffer_warnings", "Warnings that coffer status shows."),
         &[
             (&[("urgent", "true")], count(urgent)),
             (&[("urgent", "false")], count(warnings.len() - urgent)),

@@ -5,35 +5,45 @@ use coffer_core::secret::rotation::{Rotation, RoundStep};
 use coffer_core::time::Timestamp;
 
 use super::cluster_health::ClusterHealth;
-use super::page::{count, of};
+use super::page::{count, metric_family};
 use super::text::{MetricsWriter, number};
 
 const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
 
 pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
     let rotations: Vec<_> =
-        health.view.state.scheduled().filter_map(|secret| secret.rotation()).collect();
-    let family = of("coffer_rotation_schedules", "Secrets that have a rotation schedule.");
+        health.view.state.scheduled_secrets().filter_map(|secret| secret.rotation()).collect();
+    let family =
+        metric_family("coffer_rotation_schedules", "Secrets that have a rotation schedule.");
     text.gauge(family, count(rotations.len()));
 
     let count_for =
         |label| count(rotations.iter().filter(|rotation| reason(rotation) == Some(label)).count());
     let counts = REASONS.map(|reason| ([("reason", reason)], count_for(reason)));
     text.gauges(
-        of("coffer_rotation_schedules_troubled", "Schedules that are stuck or have failed."),
+        metric_family(
+            "coffer_rotation_schedules_troubled",
+            "Schedules that are stuck or have failed.",
+        ),
         &counts.each_ref().map(|(labels, count)| (&labels[..], *count)),
     );
 
     let last_at = rotations.iter().filter_map(|rotation| rotation.last_at).max();
     text.gauge(
-        of("coffer_rotation_last_success_timestamp_seconds", "When the latest round succeeded."),
+        metric_family(
+            "coffer_rotation_last_success_timestamp_seconds",
+            "When the latest round succeeded.",
+        ),
         number(last_at.map_or(0, Timestamp::secs)),
     );
     let overdue = rotations
         .iter()
         .map(|rotation| health.facts.now_secs.saturating_sub(rotation.next_at.secs()));
     text.gauge(
-        of("coffer_rotation_overdue_seconds", "Time since the oldest unfinished round was due."),
+        metric_family(
+            "coffer_rotation_overdue_seconds",
+            "Time since the oldest unfinished round was due.",
+        ),
         number(overdue.max().unwrap_or(0)),
     );
 }

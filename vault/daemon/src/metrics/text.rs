@@ -31,7 +31,7 @@ pub(super) fn number(value: u64) -> f64 {
 impl MetricsWriter {
     /// Writes a family of gauges.
     pub(super) fn gauges(&mut self, family: Family, samples: &[(Labels<'_>, f64)]) {
-        self.family(family, "gauge", samples);
+        self.write_family(family, "gauge", samples);
     }
 
     /// Writes a single unlabeled gauge.
@@ -41,7 +41,7 @@ impl MetricsWriter {
 
     /// Writes a family of counters.
     pub(super) fn counters(&mut self, family: Family, samples: &[(Labels<'_>, f64)]) {
-        self.family(family, "counter", samples);
+        self.write_family(family, "counter", samples);
     }
 
     /// Writes a single unlabeled counter.
@@ -51,18 +51,18 @@ impl MetricsWriter {
 
     /// Writes a family of latency histograms.
     pub(super) fn histogram(&mut self, family: Family, samples: &[(Labels<'_>, &Histogram)]) {
-        self.head(family, "histogram");
+        self.write_header(family, "histogram");
         let name = family.name;
         for (labels, histogram) in samples {
             let (totals, sum_micros) = histogram.totals();
             let bounds = FLUSH_MICROS.iter().map(|micros| (number(*micros) / MICROS).to_string());
             for (bound, total) in bounds.chain(["+Inf".to_owned()]).zip(totals) {
                 let labels = [*labels, &[("le", bound.as_str())]].concat();
-                self.sample(&format!("{name}_bucket"), &labels, number(total));
+                self.write_sample(&format!("{name}_bucket"), &labels, number(total));
             }
-            self.sample(&format!("{name}_sum"), labels, number(sum_micros) / MICROS);
+            self.write_sample(&format!("{name}_sum"), labels, number(sum_micros) / MICROS);
             let count = totals.last().copied().unwrap_or_default();
-            self.sample(&format!("{name}_count"), labels, number(count));
+            self.write_sample(&format!("{name}_count"), labels, number(count));
         }
     }
 
@@ -71,19 +71,19 @@ impl MetricsWriter {
         self.0
     }
 
-    fn family(&mut self, family: Family, kind: &str, samples: &[(Labels<'_>, f64)]) {
-        self.head(family, kind);
+    fn write_family(&mut self, family: Family, kind: &str, samples: &[(Labels<'_>, f64)]) {
+        self.write_header(family, kind);
         for (labels, value) in samples {
-            self.sample(family.name, labels, *value);
+            self.write_sample(family.name, labels, *value);
         }
     }
 
-    fn head(&mut self, Family { name, help }: Family, kind: &str) {
+    fn write_header(&mut self, Family { name, help }: Family, kind: &str) {
         writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}")
             .expect("writing to a String cannot fail");
     }
 
-    fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
+    fn write_sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
         self.0.push_str(name);
         for (index, (label, value)) in labels.iter().enumerate() {
             let separator = if index == 0 { '{' } else { ',' };

@@ -7,7 +7,7 @@ use coffer_audit::{Record, RecordedCall};
 use coffer_core::access::{Call, Caller};
 use coffer_core::audit::attribution::Note;
 use coffer_core::state::command::Actor;
-use coffer_manager::Locked;
+use coffer_manager::OpenedUnlockKey;
 use coffer_manager::unlock_command::UnlockCommand;
 use coffer_os::error_chain::chain;
 use tokio::task::JoinHandle;
@@ -61,7 +61,11 @@ impl Daemon {
     }
 
     /// Tries a key that the command printed. On failure, returns the message for `coffer status`.
-    async fn unlock_with(&self, command: &UnlockCommand, key: Locked) -> Result<(), String> {
+    async fn unlock_with(
+        &self,
+        command: &UnlockCommand,
+        key: OpenedUnlockKey,
+    ) -> Result<(), String> {
         match Box::pin(self.unlock(key.key.to_text(), None)).await {
             Ok(()) => {}
             // An operator typed the key first, or made this node leave.

@@ -66,7 +66,7 @@ impl Daemon {
     /// belongs to a later recovery, or reports that this manager was removed.
     pub(crate) async fn preview_force(&self) -> Result<ForcePreview, ForceError> {
         let manager = self.manager_to_recover()?;
-        let replies = require_lost(&manager).await?;
+        let replies = require_lost_quorum(&manager).await?;
         let view = manager.consensus().view();
         let raft_status = manager.consensus().raft_status();
         if view.state.node(manager.node_id()).is_none() {
@@ -99,8 +99,8 @@ impl Daemon {
         let _guard = self.role_change.lock().await;
         self.preview_force().await?;
         let unlock_key =
-            self.manager_to_recover()?.locking().disk_key.unlock_key().map(|locked| locked.key);
-        self.wind_down().await;
+            self.manager_to_recover()?.disk_lock().disk_key.unlock_key().map(|locked| locked.key);
+        self.stop_manager_and_tasks().await;
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(
             &self.config.state_dir,
@@ -135,7 +135,7 @@ impl Daemon {
 
 /// Probes the other managers and returns their replies. Fails if any reply shows that the cluster
 /// is still running.
-async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> {
+async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> {
     let deadline = Instant::now() + STALE_LEADER_MAX;
     loop {
         let replies = manager.probe_peers().await;

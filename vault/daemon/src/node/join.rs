@@ -192,7 +192,7 @@ async fn join_in(
         local_addr: options.description.addr.clone(),
         managers: worker::peers(&managers),
     };
-    let disk_key = DiskKey::filled(entropy::fill)?;
+    let disk_key = DiskKey::generate(entropy::fill)?;
     let trusted = TrustedManagers { electors: managers.clone(), managers };
     let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
     Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
@@ -215,7 +215,7 @@ pub(crate) async fn promote_to_manager(
     for Peer { addr, .. } in addrs {
         let dir = home.subdir(DRAFT)?;
         let credentials = worker.credentials()?;
-        enrolled = match dial(worker.client()?, &addr).await {
+        enrolled = match dial(worker.tls_client_config()?, &addr).await {
             Ok(channel) => enroll_manager(dir, node, credentials, channel, description).await,
             Err(error) => Err(error),
         };
@@ -248,14 +248,14 @@ pub(crate) fn write_worker_files(
 ) -> Result<WorkerFiles, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
     let dir = home::at(state_dir).root()?.subdir(DRAFT)?;
-    rollovers::copy(manager.locking().dir.as_ref(), dir.as_ref())?;
+    rollovers::copy(manager.disk_lock().dir.as_ref(), dir.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let managers = other_managers(manager);
     let addresses = WorkerAddresses {
         local_addr: manager.announced_address(),
         managers: worker::peers(&managers),
     };
-    let disk_key = DiskKey::filled(entropy::fill)?;
+    let disk_key = DiskKey::generate(entropy::fill)?;
     let trusted = TrustedManagers { electors: managers.clone(), managers };
     let files = WorkerFiles { dir, disk_key, membership, credentials, addresses, trusted };
     files.write()?;
@@ -271,7 +271,7 @@ fn other_managers(manager: &Manager) -> Vec<ListedManager> {
     let mut managers = if state.index() >= manager.membership().raft_id {
         state.managers().filter_map(|node| ListedManager::of(node)).collect()
     } else {
-        manager.locking().read_managers(&manager.membership().context())
+        manager.disk_lock().read_managers(&manager.membership().context())
     };
     managers.retain(|other| other.id != local_id);
     for other in &mut managers {
@@ -312,8 +312,8 @@ async fn enroll_manager(
         recovery_epoch: admitted.recovery_epoch,
     };
     let disk_key = match admitted.locked {
-        Some(locked) => DiskKey::locked(entropy::fill, &locked.key, locked.version)?,
-        None => DiskKey::filled(entropy::fill)?,
+        Some(locked) => DiskKey::generate_locked(entropy::fill, &locked.key, locked.version)?,
+        None => DiskKey::generate(entropy::fill)?,
     };
     let trusted = TrustedManagers { managers, electors: Vec::new() };
     let context = membership.context();
@@ -339,7 +339,7 @@ async fn obtain_certificate(
 ) -> Result<((Contact, String), (Claim, String)), JoinError> {
     let attempt = async || {
         let (contact, roots) = first_contact(&options.remote, digest).await?;
-        let issued = certificate(contact.channel.clone(), options, &roots, csr).await?;
+        let issued = request_certificate(contact.channel.clone(), options, &roots, csr).await?;
         Ok(((contact, roots), issued))
     };
     let mut attempts = Attempts(1);
@@ -394,7 +394,7 @@ impl Contact {
         loop {
             // The manager may rotate its key at any time, even between this query and the
             // connection.
-            let key = self.key_now(addr, &tls, cluster).await;
+            let key = self.fetch_current_key(addr, &tls, cluster).await;
             match dial(tls.pinned_client(vec![key])?, addr).await {
                 Err(error @ JoinError::Dial { .. }) => attempts.wait_to_retry(error).await?,
                 result => return result,
@@ -404,12 +404,12 @@ impl Contact {
 
     /// Returns the manager's current key: the one that it first presented, or a successor signed by
     /// that key.
-    async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
+    async fn fetch_current_key(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
         let poller = ManagerPoller { tls, cluster };
-        let newer = poller.ask(addr.to_owned()).await.ok().filter(|response| {
+        let newer = poller.poll_address(addr.to_owned()).await.ok().filter(|response| {
             let node = (cluster.as_str(), self.node.as_str());
             let presented_key = response.presented.claim.key;
-            rollover::follow(&[self.key], &response.rollovers, node, presented_key)
+            rollover::is_key_trusted(&[self.key], &response.rollovers, node, presented_key)
         });
         newer.map_or(self.key, |response| response.presented.claim.key)
     }
@@ -418,7 +418,7 @@ impl Contact {
 /// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
 /// has a manager certificate from that root.
 async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
-    let dialed = dial_with_chain(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
+    let dialed = dial_with_chain(coffer_tls::first_contact_config()?, addr, ANY_MANAGER).await;
     let (channel, server) = dialed.map_err(|error| dial_error(addr, &error))?;
     let root_info = client::ca::root(channel.clone()).await?;
     // Docker's managers speak the same protocol, but only Coffer's report their clock.
@@ -445,7 +445,7 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
 
 /// Requests a certificate for this node's key. Returns the certificate and the identity that it
 /// contains.
-async fn certificate(
+async fn request_certificate(
     channel: Channel,
     options: &JoinOptions,
     roots: &str,

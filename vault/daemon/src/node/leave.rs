@@ -76,7 +76,7 @@ impl Daemon {
             Err(_) => return Err(LeaveError::NotInACluster),
         };
         if !is_forced {
-            return Err(refusal(&manager).await);
+            return Err(explain_leave_refusal(&manager).await);
         }
         let is_removed = Box::pin(step_down(&manager)).await?;
         if !is_removed {
@@ -85,7 +85,7 @@ impl Daemon {
             );
         }
         drop(manager);
-        self.wind_down().await;
+        self.stop_manager_and_tasks().await;
         self.forget_cluster().map(|()| is_removed)
     }
 
@@ -114,7 +114,7 @@ impl Daemon {
     }
 }
 
-async fn refusal(manager: &Manager) -> LeaveError {
+async fn explain_leave_refusal(manager: &Manager) -> LeaveError {
     let local_id = manager.node_id();
     let mut others = manager.voters();
     let managers = others.len();
@@ -140,21 +140,21 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let peers = manager.peer_addresses();
     let is_requested = tokio::select! {
         biased;
-        () = until_alone(manager) => {
+        () = wait_until_sole_voter(manager) => {
             // Keep running for a while, because a manager that is leaving at the same time can only
             // learn of its removal from this one.
-            timeout(LINGER, until_silent(manager, peers)).await.ok();
+            timeout(LINGER, wait_until_unreachable(manager, peers)).await.ok();
             return Ok(true);
         }
         requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => {
             requested.ok().transpose()?.is_some()
         }
-        () = excluded(manager) => return Ok(true),
+        () = wait_until_removed(manager) => return Ok(true),
     };
     if !is_requested && manager.consensus().raft_status().leader.is_none() {
         return Ok(false);
     }
-    if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {
+    if is_requested && timeout(ROLE_CHANGE_TIMEOUT, wait_until_removed(manager)).await.is_ok() {
         return Ok(true);
     }
     let blocker = manager.role_blocker(manager.node_id()).await;
@@ -162,14 +162,14 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
 }
 
 /// Waits until this manager is the only voter. The others may be leaving at the same time.
-async fn until_alone(manager: &Manager) {
+async fn wait_until_sole_voter(manager: &Manager) {
     while !manager.consensus().raft_status().is_only_voter(manager.membership().raft_id) {
         sleep(CHECK_EVERY).await;
     }
 }
 
 /// Waits until no manager responds at any of these addresses.
-async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
+async fn wait_until_unreachable(manager: &Manager, addresses: BTreeSet<String>) {
     while !manager.probe_all(addresses.clone(), PROBE_TIMEOUT).await.is_empty() {
         sleep(CHECK_EVERY).await;
     }
@@ -200,9 +200,9 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
 
 /// Waits until a peer reports that this manager is no longer in the cluster. It has to ask its
 /// peers, because a manager does not receive the membership change that removes it.
-async fn excluded(manager: &Manager) {
+async fn wait_until_removed(manager: &Manager) {
     let is_excluded = |reply: &ProbeReply| reply.reports_removal || reply.has_later_epoch;
-    while !manager.credible(manager.probe_peers().await).iter().any(is_excluded) {
+    while !manager.filter_trusted_replies(manager.probe_peers().await).iter().any(is_excluded) {
         sleep(CHECK_EVERY).await;
     }
 }

@@ -74,7 +74,7 @@ impl LockedNode {
     }
 
     /// Returns how much longer this user must wait after a wrong key.
-    async fn pause_left(&self, user: Option<u32>) -> Duration {
+    async fn remaining_delay(&self, user: Option<u32>) -> Duration {
         let failed_attempts = self.tried.lock().await;
         let failed_at = user.and_then(|user| failed_attempts.get(&user));
         failed_at
@@ -122,7 +122,7 @@ impl Daemon {
     ) -> Result<(), UnlockError> {
         // Sleep before locking, so that other users are not delayed. Parallel attempts by one user
         // are rejected below.
-        sleep(self.locked.pause_left(user).await).await;
+        sleep(self.locked.remaining_delay(user).await).await;
         let mut failed_attempts = self.locked.tried.lock().await;
         let _guard = self.role_change.lock().await;
         match self.manager() {

@@ -33,14 +33,14 @@ impl Daemon {
         for tries_left in (0..ATTEMPTS_MAX).rev() {
             let (manager, view) = self.view().await?;
             let node = view.state.find_node(reference).map_err(coffer_manager::CallError::from)?;
-            let update = Action::Node(NodeAction::Update(update(node, &change)?));
+            let update = Action::Node(NodeAction::Update(build_node_update(node, &change)?));
             let id = node.id;
             let name = node.name().to_owned();
             let raft_id = node.raft_id;
             let role_change = |role, index| RoleChange { id, name, index, raft_id, role };
             let may_retry =
                 change.expected.is_none() && context.request.is_none() && tries_left > 0;
-            manager.judge(&context, &update).await?;
+            manager.check_permission(&context, &update).await?;
             match (change.role, node.seat.demotion) {
                 (Some(Role::Worker), None) => {
                     let quorum_check = manager.require_quorum_without(id).await;
@@ -100,7 +100,10 @@ impl Daemon {
     }
 }
 
-fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, coffer_manager::CallError> {
+fn build_node_update(
+    node: &Node,
+    change: &NodeChange,
+) -> Result<NodeUpdate, coffer_manager::CallError> {
     let mut labels = node.labels.as_map().clone();
     for key in &change.label_rm {
         if labels.remove(key).is_none() {

@@ -90,7 +90,7 @@ impl Daemon {
             );
             (listen, port) = (Some(SECOND_LISTEN), NodePort::bind(SECOND_LISTEN).await);
         }
-        let (port, addr) = self.advertised(port, addresses.advertise)?;
+        let (port, addr) = self.resolve_advertise_addr(port, addresses.advertise)?;
         let saved = match listen {
             Some(_) => self.save_listen_addr(&port).await,
             None => self.forget_listen_addr(),
@@ -109,7 +109,12 @@ impl Daemon {
 
     /// Returns the listen address for a joining node. A cluster that runs alongside a Docker Swarm
     /// uses the fallback port on all nodes, even on Docker workers, where the default port is free.
-    pub(crate) fn listen_beside(&self, remote: &str, requested: String, advertise: &str) -> String {
+    pub(crate) fn listen_addr_for_join(
+        &self,
+        remote: &str,
+        requested: String,
+        advertise: &str,
+    ) -> String {
         let is_fallback_port = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
         let use_fallback =
             requested.is_empty() && is_fallback_port && self.may_use_second_port(advertise);
@@ -118,14 +123,14 @@ impl Daemon {
 
     /// Binds the node port, and returns it with the advertise address.
     pub(super) async fn node_port(&self, advertise: &str) -> Result<(NodePort, String), InitError> {
-        self.advertised(self.bind_node_port().await, advertise)
+        self.resolve_advertise_addr(self.bind_node_port().await, advertise)
     }
 
     pub(super) async fn bind_node_port(&self) -> io::Result<NodePort> {
         NodePort::bind(self.listen_addr()?).await
     }
 
-    fn advertised(
+    fn resolve_advertise_addr(
         &self,
         port: io::Result<NodePort>,
         advertise: &str,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_manager::recovery::backup::{Contents, Header};
-use coffer_manager::{ClusterInitOptions, Locked, recovery};
+use coffer_manager::{ClusterInitOptions, OpenedUnlockKey, recovery};
 
 use super::{Daemon, InitError};
 
@@ -14,7 +14,7 @@ pub struct RestoredCluster {
     pub node_id: coffer_core::id::NodeId,
     pub recovery_epoch: u32,
     /// The pending unlock key, if the backup had autolock on.
-    pub locked: Option<Locked>,
+    pub locked: Option<OpenedUnlockKey>,
 }
 
 impl Daemon {

@@ -66,7 +66,7 @@ impl Daemon {
                 deadline = last_deadline.min(Instant::now() + remaining);
             }
             if is_late && Instant::now() >= deadline && !self.has_role(&change)? {
-                return Err(self.unfinished(change).await.into());
+                return Err(self.role_timeout_error(change).await.into());
             }
             sleep(CHECK_EVERY).await;
         }
@@ -108,7 +108,7 @@ impl Daemon {
         })
     }
 
-    async fn unfinished(&self, change: RoleChange) -> RoleError {
+    async fn role_timeout_error(&self, change: RoleChange) -> RoleError {
         let RoleChange { id, name, role, .. } = change;
         let blocker = match self.manager() {
             Ok(manager) => manager.role_blocker(id).await,

@@ -10,7 +10,7 @@ use super::Daemon;
 
 /// The choice of whether this node's tasks stop when it gives up a role.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tasks {
+pub(super) enum TaskDisposition {
     Stop,
     /// The tasks keep running, because the node is switching to the other role.
     Keep,
@@ -65,9 +65,9 @@ impl Daemon {
     }
 
     /// Makes the agent drop its reference to the current manager or worker. Also stops the agent if
-    /// `tasks` is `Tasks::Stop`.
-    pub(super) async fn release_agent(&self, tasks: Tasks) {
-        let agent = self.agent.lock().take_if(|_| tasks == Tasks::Stop);
+    /// `tasks` is `TaskDisposition::Stop`.
+    pub(super) async fn release_agent(&self, tasks: TaskDisposition) {
+        let agent = self.agent.lock().take_if(|_| tasks == TaskDisposition::Stop);
         if let Some(agent) = agent {
             agent.stop().await;
         } else if let Some(agent) = &*self.agent.lock() {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use coffer_agent::RoleHandle;
 use coffer_agent::worker::{
-    LoopExit, Worker, WorkerControl, WorkerInfo, keep_certificate, keep_managers, keep_session,
+    LoopExit, Worker, WorkerControl, WorkerInfo, maintain_session, refresh_managers_loop,
+    renew_certificate_loop,
 };
 use coffer_manager::Manager;
 use coffer_manager::controllers::peer_watch;
@@ -15,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::join::{self, JoinError};
-use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, Tasks};
+use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, TaskDisposition};
 
 /// The delay before retrying a failed role change.
 const RETRY: Duration = Duration::from_secs(1);
@@ -48,13 +49,13 @@ impl Daemon {
     /// timeout.
     pub(super) async fn start_worker_and_wait(&self, worker: Worker) -> bool {
         let worker = self.start_worker(worker).await;
-        timeout(JOIN_TIMEOUT, worker.in_session()).await.is_ok()
+        timeout(JOIN_TIMEOUT, worker.wait_for_session()).await.is_ok()
     }
 
     /// Stops the worker role. The managers are notified if the node is leaving.
     pub(super) async fn stop_worker(&self, command: WorkerControl) {
         let Some(worker_task) = self.worker_task.lock().await.take() else { return };
-        self.release_agent(Tasks::Stop).await;
+        self.release_agent(TaskDisposition::Stop).await;
         worker_task.control.send_replace(command);
         // If the task panicked, the panic has already been reported.
         worker_task.task.await.ok();
@@ -93,17 +94,17 @@ impl Daemon {
         let manager = self.manager().ok().filter(|current| Arc::downgrade(current).ptr_eq(demoted));
         let Some(manager) = manager else { return Ok(()) };
         // The worker replaces this certificate as soon as it has a session.
-        let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
+        let credentials = manager.disk_lock().read_identity().map_err(JoinError::from)?;
         let files = join::write_worker_files(&self.config.state_dir, &manager, credentials)?;
         let node = manager.node_id();
         // The manager's files are closed only when the last reference is dropped.
         drop(manager);
-        self.stop_managing(Tasks::Keep).await;
+        self.stop_managing(TaskDisposition::Keep).await;
         let committed = join::commit_draft(&self.config.state_dir).map_err(JoinError::from);
-        match committed.and_then(|()| Ok(Worker::of(files)?)) {
+        match committed.and_then(|()| Ok(Worker::from_files(files)?)) {
             Ok(worker) => drop(self.start_worker(worker).await),
             // This process now has neither role. After a restart, it finds one of them on disk.
-            Err(error) => coffer_os::fail_stop::between_roles(&error),
+            Err(error) => coffer_os::fail_stop::after_role_change_failed(&error),
         }
         tracing::info!(%node, "this manager is now a worker");
         Ok(())
@@ -131,7 +132,7 @@ pub(super) fn run_manager(
 }
 
 async fn watch_for_demotion(daemon: Weak<Daemon>, manager: Arc<Manager>) {
-    if !peer_watch::until_removed(&manager).await {
+    if !peer_watch::wait_until_removed(&manager).await {
         return;
     }
     // Keep only a weak reference, because the manager's files stay open until its last reference is
@@ -162,9 +163,9 @@ async fn run_worker(
     let Some(mut info) = info else { return };
     loop {
         let ended = tokio::select! {
-            ended = keep_session(&worker, &mut info, &mut control) => ended,
-            () = keep_certificate(&worker) => return,
-            () = keep_managers(&worker) => return,
+            ended = maintain_session(&worker, &mut info, &mut control) => ended,
+            () = renew_certificate_loop(&worker) => return,
+            () = refresh_managers_loop(&worker) => return,
         };
         let Some(daemon) = daemon.upgrade().filter(|_| ended == LoopExit::Promoted) else { return };
         match daemon.become_manager(&worker).await {

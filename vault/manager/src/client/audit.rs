@@ -63,19 +63,19 @@ impl Files {
         let filter = parse_filter(request.filter.unwrap_or_default());
         let filter = filter.ok_or_else(|| io::Error::other("invalid filter"))?;
         if request.log == OPENS {
-            return Ok(page_to(secret_access::page(&self.opens, &filter, span)?, open_to));
+            return Ok(encode_page(secret_access::page(&self.opens, &filter, span)?, encode_open));
         }
         if let Some(log) = Log::parse_rescued(&request.log) {
             let page =
                 self.audit.rescued(log).map(|chain| chain.page(&filter, span)).transpose()?;
-            return Ok(page_to(page.unwrap_or_else(|| Page::empty(span)), record_to));
+            return Ok(encode_page(page.unwrap_or_else(|| Page::empty(span)), encode_record));
         }
         let chain = Log::parse(&request.log).and_then(|log| self.audit.chain(log));
         let chain = chain.ok_or_else(|| io::Error::other("no such log on this node"))?;
         if request.sync {
             self.audit.sync()?;
         }
-        Ok(page_to(chain.page(&filter, span)?, record_to))
+        Ok(encode_page(chain.page(&filter, span)?, encode_record))
     }
 }
 
@@ -92,7 +92,7 @@ fn parse_filter(filter: v1::AuditFilter) -> Option<Filter> {
     })
 }
 
-fn page_to<T>(page: Page<T>, encode: fn(T) -> v1::AuditRecord) -> v1::AuditPage {
+fn encode_page<T>(page: Page<T>, encode: fn(T) -> v1::AuditRecord) -> v1::AuditPage {
     let Page { records, next, first, first_at, last } = page;
     let records = records.into_iter().map(encode).collect();
     v1::AuditPage { records, next, first, first_at: first_at.nanos(), last, error: String::new() }
@@ -104,7 +104,7 @@ fn object(id: String) -> v1::AuditObject {
 
 /// Encodes a record, including the names of removed objects. The manager that received the query
 /// redacts any names that the caller may not see.
-fn record_to(record: Record) -> v1::AuditRecord {
+fn encode_record(record: Record) -> v1::AuditRecord {
     let call = record.call().to_owned();
     let address = record.address();
     let client = record.actor.client.as_deref();
@@ -149,9 +149,11 @@ fn record_to(record: Record) -> v1::AuditRecord {
     }
 }
 
-fn open_to(OpenLogEntry { number, at, details: access, times }: OpenLogEntry) -> v1::AuditRecord {
+fn encode_open(
+    OpenLogEntry { number, at, details: access, times }: OpenLogEntry,
+) -> v1::AuditRecord {
     let service = access.service.map(|service| object(service.to_string()));
-    as_open(v1::AuditRecord {
+    sanitize_open_record(v1::AuditRecord {
         number,
         at: i64::try_from(at.nanos()).unwrap_or(i64::MAX),
         uid: access.uid,
@@ -177,7 +179,7 @@ fn open_to(OpenLogEntry { number, at, details: access, times }: OpenLogEntry) ->
 
 /// Strips every field that does not belong in a file-open record, so that a worker cannot forge a
 /// record of a user's API call.
-pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
+pub fn sanitize_open_record(record: v1::AuditRecord) -> v1::AuditRecord {
     let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
     let objects = objects.into_iter().take(1).map(|target| object(target.id)).collect();
     let open = open.unwrap_or_default();
@@ -232,7 +234,7 @@ impl Relay {
         requests
     }
 
-    pub async fn ask(
+    pub async fn request_page(
         &self,
         node: NodeId,
         request: v1::AuditPageRequest,

@@ -56,7 +56,7 @@ pub async fn certify(
     let roots = tls.roots();
     let der = pem_to_der(&chain)?;
     let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
-    let claim = verify_chain(&der, &roots, tls.corrected(clock::now().secs()))?;
+    let claim = verify_chain(&der, &roots, tls.corrected_time(clock::now().secs()))?;
     if claim.node != node.as_str() || claim.key != csr.public.digest() {
         return Err(CertifyError::WrongNode);
     }

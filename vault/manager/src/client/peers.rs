@@ -22,8 +22,8 @@ use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_proto::v1::peers_client::PeersClient;
-use coffer_raft::data_keys_from;
-use coffer_storage::disk_key::Locked;
+use coffer_raft::decode_data_keys;
+use coffer_storage::disk_key::OpenedUnlockKey;
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::node::Membership;
 use coffer_tls::{Dialer, Lane};
@@ -32,14 +32,14 @@ use tonic::{Status, Streaming};
 use zeroize::Zeroizing;
 
 /// The response that a newly admitted manager receives.
-pub struct Admitted {
+pub struct AdmissionResponse {
     pub cluster: ClusterId,
     pub raft_id: u64,
     pub recovery_epoch: u32,
     pub membership: MemberList,
     pub keys: ExportedKeys,
     /// The unlock key and its version, if autolock is on.
-    pub locked: Option<Locked>,
+    pub locked: Option<OpenedUnlockKey>,
 }
 
 /// A reply to a probe, before its sender is authenticated.
@@ -63,7 +63,9 @@ fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 
 /// Asks another manager for the data keys.
 pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<ExportedKeys, Status> {
-    data_keys_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
+    decode_data_keys(
+        client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys,
+    )
 }
 
 /// Asks another manager to issue a certificate for this manager. The certificate is not returned,
@@ -83,7 +85,7 @@ pub async fn admit(
     channel: Channel,
     description: &ManagerDescription,
     peer_key: KeyPin,
-) -> Result<Admitted, Status> {
+) -> Result<AdmissionResponse, Status> {
     let ManagerDescription { addr, hostname, engine_version, level, machine: _ } =
         description.clone();
     let level = level.0;
@@ -93,16 +95,16 @@ pub async fn admit(
     let unlock_key = Zeroizing::new(response.unlock_key);
     let version = response.lock_version;
     let locked = match unlock_key.as_slice().try_into() {
-        Ok(key) => Some(Locked { key: UnlockKey::new(key), version }),
+        Ok(key) => Some(OpenedUnlockKey { key: UnlockKey::new(key), version }),
         Err(_) if unlock_key.is_empty() => None,
         Err(_) => return Err(invalid("unlock key")),
     };
-    Ok(Admitted {
+    Ok(AdmissionResponse {
         cluster: ClusterId::parse(&response.cluster_id).map_err(|_| invalid("cluster ID"))?,
         raft_id: response.raft_id,
         recovery_epoch: response.recovery_epoch,
-        membership: members_from(response.membership)?,
-        keys: data_keys_from(response.keys)?,
+        membership: decode_members(response.membership)?,
+        keys: decode_data_keys(response.keys)?,
         locked,
     })
 }
@@ -140,7 +142,7 @@ pub async fn probe(
         removed: response.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),
         deleted: response.deleted.into_iter().take(MANAGERS_LISTED_MAX).collect(),
         rollovers: rollovers_from(&response.rollovers),
-        membership: members_from(response.membership)?,
+        membership: decode_members(response.membership)?,
     })
 }
 
@@ -148,13 +150,13 @@ fn invalid(field: &str) -> Status {
     Status::internal(format!("the manager's response has an invalid {field}"))
 }
 
-pub fn members_to(list: &MemberList) -> v1::MemberList {
-    v1::MemberList { index: list.index, members: list.members.iter().map(listed_to).collect() }
+pub fn encode_members(list: &MemberList) -> v1::MemberList {
+    v1::MemberList { index: list.index, members: list.members.iter().map(encode_listed).collect() }
 }
 
-fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
+fn decode_members(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
     let v1::MemberList { index, members } = list.unwrap_or_default();
-    let members = members.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
+    let members = members.into_iter().take(MANAGERS_LISTED_MAX).map(decode_listed);
     let members = members.collect::<Option<_>>().ok_or_else(|| invalid("list of members"))?;
     Ok(MemberList { index, members })
 }
@@ -163,7 +165,7 @@ fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
 pub async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
     let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let response = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
-    let managers = response.managers.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
+    let managers = response.managers.into_iter().take(MANAGERS_LISTED_MAX).map(decode_listed);
     let managers = managers.collect::<Option<Vec<_>>>();
     let managers = managers.ok_or_else(|| Status::internal("cannot parse the list of managers"))?;
     Ok((rollovers_from(&response.rollovers), managers))
@@ -173,7 +175,7 @@ pub fn rollovers_from(encoded: &[Vec<u8>]) -> Vec<Rollover> {
     encoded.iter().take(ROLLOVERS_MAX).filter_map(|bytes| Rollover::decode(bytes)).collect()
 }
 
-fn listed_from(manager: v1::ListedManager) -> Option<ListedManager> {
+fn decode_listed(manager: v1::ListedManager) -> Option<ListedManager> {
     let has_valid_addr = manager.addr.is_empty() || manager.addr.parse::<SocketAddr>().is_ok();
     let keys = manager
         .keys
@@ -186,7 +188,7 @@ fn listed_from(manager: v1::ListedManager) -> Option<ListedManager> {
     Some(ListedManager { id, raft_id: manager.raft_id, addr: manager.addr, keys })
 }
 
-pub fn listed_to(manager: &ListedManager) -> v1::ListedManager {
+pub fn encode_listed(manager: &ListedManager) -> v1::ListedManager {
     let keys = manager.keys.iter().map(|key| key.0.to_vec()).collect();
     let node_id = manager.id.to_string();
     let addr = manager.addr.clone();
@@ -224,7 +226,7 @@ pub(crate) async fn restart_ttl(
 
 /// Returns a client for reading another manager's audit log. It uses the same connection as task
 /// output, so that large responses do not delay other calls.
-pub fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
+pub fn audit_client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
     ManagersClient::new(dialer.channel(node_id, Lane::Output))
 }
 
@@ -265,10 +267,10 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         (node_id, Follower { matched, silent_ms, stuck_ms })
     });
     let warnings = response.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|warning| Warning {
-        text: line(&warning.text),
-        hint: line(&warning.hint),
+        text: sanitize_line(&warning.text),
+        hint: sanitize_line(&warning.hint),
         is_urgent: warning.urgent,
-        topic: Topic::of(&line(&warning.id)),
+        topic: Topic::for_cluster(&sanitize_line(&warning.id)),
     });
     let digests = response.digests.into_iter();
     let digests = digests.map(|v1::StateDigest { index, version, digest }| StateDigest {
@@ -292,6 +294,6 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
 }
 
 /// Sanitizes a peer's text for display by reducing it to one line of limited length.
-pub fn line(text: &str) -> String {
+pub fn sanitize_line(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
 }

@@ -4,7 +4,7 @@ use coffer_core::service::{Keyword, Port, Protocol};
 use coffer_proto::swarmkit;
 
 /// Converts a protocol duration to nanoseconds.
-pub fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
+pub fn period_to_nanos(time: Option<swarmkit::Period>) -> u64 {
     let swarmkit::Period { seconds, nanos } = time.unwrap_or_default();
     let secs = u64::try_from(seconds).unwrap_or(0);
     let nanos = u64::try_from(nanos).unwrap_or(0);
@@ -12,24 +12,24 @@ pub fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
 }
 
 /// Converts nanoseconds to a protocol duration.
-pub fn time_of(nanos: u64) -> swarmkit::Period {
+pub fn nanos_to_period(nanos: u64) -> swarmkit::Period {
     let seconds = i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX);
     let nanos = i32::try_from(nanos % 1_000_000_000).unwrap_or(0);
     swarmkit::Period { seconds, nanos }
 }
 
 /// Encodes a line count as Swarm does: 0 means all lines and -1 means none.
-pub fn tail_to(tail: Option<u32>) -> i64 {
+pub fn encode_tail(tail: Option<u32>) -> i64 {
     tail.map_or(0, |lines| -1 - i64::from(lines))
 }
 
-pub fn tail_from(tail: i64) -> Option<u32> {
+pub fn decode_tail(tail: i64) -> Option<u32> {
     let lines = tail.checked_neg()?.checked_sub(1)?;
     u32::try_from(lines).ok()
 }
 
 /// Encodes a port as a Swarm host-mode port.
-pub fn port_to(port: Port) -> swarmkit::PortConfig {
+pub fn encode_port(port: Port) -> swarmkit::PortConfig {
     const HOST_MODE: i32 = 1;
     swarmkit::PortConfig {
         protocol: i32::try_from(port.protocol.number()).unwrap_or(i32::MAX),
@@ -40,7 +40,7 @@ pub fn port_to(port: Port) -> swarmkit::PortConfig {
 }
 
 /// Decodes a port, or returns `None` if it is invalid.
-pub fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
+pub fn decode_port(port: &swarmkit::PortConfig) -> Option<Port> {
     Some(Port {
         protocol: Protocol::from_number(port.protocol.try_into().ok()?)?,
         target: port.target_port.try_into().ok()?,
@@ -56,10 +56,10 @@ mod tests {
     #[test]
     fn tail_is_encoded_as_in_swarm() {
         for (tail, wire) in [(None, 0), (Some(0), -1), (Some(10), -11)] {
-            assert_eq!(tail_to(tail), wire);
-            assert_eq!(tail_from(wire), tail);
+            assert_eq!(encode_tail(tail), wire);
+            assert_eq!(decode_tail(wire), tail);
         }
-        assert_eq!(tail_from(5), None);
-        assert_eq!(tail_from(i64::MIN), None);
+        assert_eq!(decode_tail(5), None);
+        assert_eq!(decode_tail(i64::MIN), None);
     }
 }

@@ -11,7 +11,7 @@ use coffer_raft::View;
 
 use super::{Controller, Next};
 use crate::manager::Manager;
-use crate::manager::audit::{PublishError, published};
+use crate::manager::audit::{PublishError, published_heads};
 
 /// The interval for publishing the heads. Records written since the last publication could be
 /// removed without detection.
@@ -54,12 +54,12 @@ impl Controller for AuditHeads {
 }
 
 async fn has_losses(manager: &Manager, view: View) -> Result<bool, PublishError> {
-    let Some(heads) = published(&view.state, manager.node_id()) else { return Ok(false) };
+    let Some(heads) = published_heads(&view.state, manager.node_id()) else { return Ok(false) };
     let Some(reports) = manager.audit_reports(Some(&heads)).await? else { return Ok(false) };
     let losses = |log: Log| {
-        log.of(&reports).losses(
+        log.select(&reports).losses(
             log,
-            log.of(&heads.chains),
+            log.select(&heads.chains),
             heads.at,
             heads.keep_secs,
             manager.now(),

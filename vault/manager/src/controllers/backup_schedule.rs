@@ -107,7 +107,7 @@ async fn assign_next(manager: &Manager, view: &View) {
     let ready: Vec<_> =
         ready.map(|node| Candidate { node: node.id, is_leader: node.id == local_id }).collect();
     let now = manager.now();
-    let Some(assignee) = cluster.backups.next(now, &ready) else { return };
+    let Some(assignee) = cluster.backups.choose_manager(now, &ready) else { return };
     if let Err(error) =
         manager.act(Action::Cluster(ClusterAction::Backup(BackupChange::Request(assignee)))).await
     {
@@ -122,7 +122,7 @@ async fn back_up_and_report(
     pending: PendingBackup,
     schedule: &Schedule,
 ) -> Result<(), ScheduledBackupError> {
-    let outcome = make(manager, schedule).await;
+    let outcome = create_backup(manager, schedule).await;
     if let Ok(file) = &outcome {
         tracing::info!(file = %file.path.display(), bytes = file.bytes, "scheduled backup completed");
     }
@@ -147,13 +147,16 @@ struct BackupFile {
     bytes: u64,
 }
 
-async fn make(manager: &Manager, schedule: &Schedule) -> Result<BackupFile, ScheduledBackupError> {
+async fn create_backup(
+    manager: &Manager,
+    schedule: &Schedule,
+) -> Result<BackupFile, ScheduledBackupError> {
     let lock = Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new()))?;
     let (header, view, ring) = save(manager, false).await?;
     let needed = view.state.memory_bytes().saturating_add(RESERVE_BYTES);
     let schedule = schedule.clone();
     let task = tokio::task::spawn_blocking(move || {
-        make_file(&schedule, lock, header, &view, &ring, needed)
+        write_backup_file(&schedule, lock, header, &view, &ring, needed)
     });
     task.await.map_err(|_| ScheduledBackupError::Aborted)?
 }
@@ -163,7 +166,7 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Schedu
     move |source| ScheduledBackupError::Io { what: action, path, source }
 }
 
-fn make_file(
+fn write_backup_file(
     schedule: &Schedule,
     lock: Lock,
     header: Header,
@@ -172,8 +175,8 @@ fn make_file(
     needed: u64,
 ) -> Result<BackupFile, ScheduledBackupError> {
     let dir = Path::new(&schedule.dir);
-    prepare(dir, needed)?;
-    let path = dir.join(name_of(header.cluster, header.taken_at, header.index));
+    prepare_dir(dir, needed)?;
+    let path = dir.join(backup_file_name(header.cluster, header.taken_at, header.index));
     // Include the node ID, because other managers may share the directory.
     let temp_path = dir.join(format!(".coffer-{}.part", header.node));
     let written = write_draft(&temp_path, lock, header, view, ring).and_then(|(bytes, digest)| {
@@ -192,7 +195,7 @@ fn make_file(
     Ok(BackupFile { path, index: header.index, bytes })
 }
 
-fn prepare(dir: &Path, needed: u64) -> Result<(), ScheduledBackupError> {
+fn prepare_dir(dir: &Path, needed: u64) -> Result<(), ScheduledBackupError> {
     fs::create_dir_all(dir).map_err(failed("creating", dir))?;
     let metadata = fs::metadata(dir).map_err(failed("inspecting", dir))?;
     let path = dir.display().to_string();
@@ -282,17 +285,17 @@ fn verify(
     Err(ScheduledBackupError::Differs { path: temp_path.display().to_string() })
 }
 
-fn name_start(cluster: ClusterId) -> String {
+fn file_name_prefix(cluster: ClusterId) -> String {
     format!("coffer-{cluster}-")
 }
 
 /// Returns a backup's file name. Names sort in chronological order.
-fn name_of(cluster: ClusterId, time: Timestamp, index: u64) -> String {
-    format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(time))
+fn backup_file_name(cluster: ClusterId, time: Timestamp, index: u64) -> String {
+    format!("{}{}-{index:012}{NAME_END}", file_name_prefix(cluster), format_timestamp(time))
 }
 
 /// Formats a time as, for example, `20260131T235959Z`.
-fn stamp(time: Timestamp) -> String {
+fn format_timestamp(time: Timestamp) -> String {
     time.to_second().replace(['-', ':'], "")
 }
 
@@ -300,15 +303,15 @@ fn stamp(time: Timestamp) -> String {
 /// `newest` counts as the oldest: it was named by a wrong clock, and would otherwise never go.
 fn prune(dir: &Path, cluster: ClusterId, keep: u32, newest: Timestamp) {
     let Ok(entries) = fs::read_dir(dir) else { return };
-    let prefix = name_start(cluster);
-    let length = name_of(cluster, Timestamp::default(), 0).len();
+    let prefix = file_name_prefix(cluster);
+    let length = backup_file_name(cluster, Timestamp::default(), 0).len();
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let mut backups: Vec<_> = names
         .filter(|name| {
             name.len() == length && name.starts_with(&prefix) && name.ends_with(NAME_END)
         })
         .collect();
-    let latest_name = name_of(cluster, newest.plus(1_000_000_000), 0);
+    let latest_name = backup_file_name(cluster, newest.plus(1_000_000_000), 0);
     backups.sort_by_key(|name| (*name < latest_name, name.clone()));
     let surplus = backups.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
     for name in &backups[..surplus] {
@@ -332,7 +335,7 @@ mod tests {
             (1_798_761_599, "20261231T235959Z"),
             (4_107_542_400, "21000301T000000Z"),
         ] {
-            assert_eq!(stamp(Timestamp::from_nanos(secs * 1_000_000_000)), expected);
+            assert_eq!(format_timestamp(Timestamp::from_nanos(secs * 1_000_000_000)), expected);
         }
     }
 
@@ -341,12 +344,13 @@ mod tests {
         let dir = coffer_testkit::temp_dir();
         let cluster_id = ClusterId::from_entropy([1; 17]);
         let other = ClusterId::from_entropy([2; 17]);
-        let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
+        let name =
+            |cluster, n| backup_file_name(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
         let mut expected: Vec<_> = [3, 4].map(|n| name(cluster_id, n)).into();
         expected.extend([
             name(other, 1),
             "mine.age".into(),
-            format!("{}note.age", name_start(cluster_id)),
+            format!("{}note.age", file_name_prefix(cluster_id)),
         ]);
         for name in expected.iter().cloned().chain([1, 2, 999].map(|n| name(cluster_id, n))) {
             fs::write(dir.path().join(name), b"x").unwrap();
@@ -383,12 +387,12 @@ mod tests {
     fn world_writable_or_full_directory_is_rejected() {
         let temp_dir = coffer_testkit::temp_dir();
         let dir = temp_dir.path().join("backups");
-        prepare(&dir, 0).unwrap();
-        let message = prepare(&dir, u64::MAX).unwrap_err().to_string();
+        prepare_dir(&dir, 0).unwrap();
+        let message = prepare_dir(&dir, u64::MAX).unwrap_err().to_string();
         assert!(message.contains("are needed"), "{message}");
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
-        let message = prepare(&dir, 0).unwrap_err().to_string();
+        let message = prepare_dir(&dir, 0).unwrap_err().to_string();
         assert!(message.contains("chmod go-w"), "{message}");
-        assert!(prepare(Path::new("/proc/no"), 0).is_err());
+        assert!(prepare_dir(Path::new("/proc/no"), 0).is_err());
     }
 }

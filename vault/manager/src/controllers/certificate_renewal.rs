@@ -10,7 +10,7 @@ use coffer_raft::View;
 
 use super::{Controller, Next};
 use crate::manager::Manager;
-use crate::manager::own_certificate::{RenewError, in_use, renew};
+use crate::manager::own_certificate::{RenewError, current_claim, renew};
 
 /// The controller that renews this manager's certificate.
 pub struct CertificateRenewal {
@@ -52,7 +52,7 @@ async fn renew_if_due(manager: &Arc<Manager>, jitter: u32) -> Result<Duration, R
     // Check the certificate that is in use rather than the one in the node's record, because the
     // two can differ after a crash.
     let now_secs = manager.wall_time().secs();
-    let due_secs = coffer_pki::renewal::due(&in_use(manager)?, jitter, now_secs);
+    let due_secs = coffer_pki::renewal::due_secs(&current_claim(manager)?, jitter, now_secs);
     if now_secs < due_secs {
         return Ok(Duration::from_secs(due_secs - now_secs).min(NODE_RENEW_CHECK_INTERVAL));
     }

@@ -30,7 +30,7 @@ pub struct InstanceChecks {
 
 impl InstanceChecks {
     /// Creates a controller that avoids the given ports as well as the cluster's.
-    pub fn avoiding(local_ports: Vec<u16>) -> Self {
+    pub fn with_excluded_ports(local_ports: Vec<u16>) -> Self {
         Self { local_ports, probes: JoinSet::new() }
     }
 }

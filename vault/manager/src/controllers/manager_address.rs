@@ -75,7 +75,7 @@ async fn wait_for_engine_change(
     manager: &Manager,
     silent_since: &mut watch::Receiver<Option<Timestamp>>,
 ) -> bool {
-    let mut leadership = manager.consensus().leads();
+    let mut leadership = manager.consensus().watch_is_leader();
     tokio::select! {
         // This fails immediately on a node without an engine.
         changed = silent_since.changed() => changed.is_ok(),

@@ -50,7 +50,7 @@ impl Controller for PeerPoll {
             return Ok(Next::After(URGENT_INTERVAL));
         }
         self.polled_at = Some(Instant::now());
-        let mut leadership = manager.consensus().leads();
+        let mut leadership = manager.consensus().watch_is_leader();
         let responses = tokio::select! {
             // Do not delay shutdown by waiting for responses.
             () = consensus_stopped(&mut leadership) => return Ok(Next::Change),
@@ -102,7 +102,7 @@ async fn poll(manager: &Manager, peer: &MemberStatus) -> Option<u64> {
     let response = response?;
     let time = Timestamp::from_nanos(response.clock);
     manager.consensus().stamps().record_peer(peer.raft_id, time, start.elapsed());
-    manager.meters().clients.record_peer_keys(&response.served_keys);
+    manager.metrics().clients.record_peer_keys(&response.served_keys);
     (!response.has_compared && !response.has_conflict).then_some(response.applied)
 }
 

@@ -21,16 +21,16 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 
 /// Probes peers until consensus stops or this manager's removal is confirmed. Returns `true` if the
 /// manager was removed.
-pub async fn until_removed(manager: &Manager) -> bool {
-    let mut leadership = manager.consensus().leads();
+pub async fn wait_until_removed(manager: &Manager) -> bool {
+    let mut leadership = manager.consensus().watch_is_leader();
     tokio::select! {
         () = Box::pin(watch(manager)) => true,
-        never = Box::pin(call_silent_learners(manager)) => match never {},
+        never = Box::pin(probe_silent_learners(manager)) => match never {},
         _ = leadership.wait_for(|_| false) => false,
     }
 }
 
-async fn call_silent_learners(manager: &Manager) -> Infallible {
+async fn probe_silent_learners(manager: &Manager) -> Infallible {
     loop {
         sleep(PROBE_EVERY).await;
         let raft_status = manager.consensus().raft_status();
@@ -48,7 +48,7 @@ async fn watch(manager: &Manager) {
         // Probe the peers before starting Raft, because this manager still accepts the key of any
         // manager that was removed while it was offline. The wait is limited, so that a majority
         // can start serving even if some peers never respond.
-        timeout(START_PROBE_MAX, Box::pin(hear_from_all_peers(manager))).await.ok();
+        timeout(START_PROBE_MAX, Box::pin(wait_for_all_peers(manager))).await.ok();
         manager.dialer().start_raft();
     }
     let mut probe_at = Instant::now();
@@ -75,7 +75,7 @@ async fn watch(manager: &Manager) {
     }
 }
 
-async fn hear_from_all_peers(manager: &Manager) {
+async fn wait_for_all_peers(manager: &Manager) {
     let mut peers = BTreeSet::new();
     let mut addresses = BTreeSet::new();
     loop {
@@ -107,7 +107,7 @@ fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let other_voters =
         members.iter().filter(|member| member.raft_id != local_id && member.is_voter).count();
     is_removal_certain(
-        &manager.credible(replies.to_vec()),
+        &manager.filter_trusted_replies(replies.to_vec()),
         !keeps_vote || demotion(manager).is_some(),
         other_voters,
     )

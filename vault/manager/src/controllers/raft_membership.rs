@@ -66,7 +66,7 @@ impl Controller for RaftMembership {
         }
         self.report(manager, &view.state, &raft_status).await;
         let members = membership_view(&raft_status, &view.state);
-        if !members.steps().is_empty() && take_a_step(manager).await? {
+        if !members.steps().is_empty() && advance_membership(manager).await? {
             return Ok(Next::Now);
         }
         let is_pending = |record: &RecordedManager| {
@@ -78,7 +78,7 @@ impl Controller for RaftMembership {
 }
 
 /// Tries the pending membership changes until one succeeds. Returns whether a change was made.
-async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
+async fn advance_membership(manager: &Manager) -> Result<bool, StepError> {
     let consensus = manager.consensus();
     // Read the state before the Raft status, so that the membership is at least as recent as the
     // node records.
@@ -87,7 +87,8 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     if !raft_status.is_leader || !raft_status.is_membership_committed {
         return Ok(false);
     }
-    let take = |membership_view, step| async move { take(manager, &membership_view, step).await };
+    let take =
+        |membership_view, step| async move { apply_step(manager, &membership_view, step).await };
     try_steps(membership_view(&raft_status, &view.state), || consensus.heartbeat_round(), take)
         .await
 }
@@ -134,7 +135,7 @@ fn changes_voters(step: &MembershipStep) -> bool {
     )
 }
 
-async fn take(
+async fn apply_step(
     manager: &Manager,
     membership_view: &MembershipView,
     step: MembershipStep,
@@ -213,7 +214,7 @@ impl RaftMembership {
         manager: &Manager,
         raft_status: &RaftStatus,
     ) -> Option<NodeStatus> {
-        let member = raft_status.of_node(node.id.as_str())?;
+        let member = raft_status.member_by_node_id(node.id.as_str())?;
         let first_seen = self.learners.get(&member.raft_id);
         if member.matched.is_none()
             && first_seen.is_some_and(|time| time.elapsed() < FIRST_RESPONSE_TIMEOUT)

@@ -59,13 +59,13 @@ impl Controller for RootRotation {
         let is_up_to_date = is_up_to_date(manager, &view.state);
         let pause = throttle.end();
         if is_up_to_date {
-            pause.take().await;
+            pause.wait().await;
             // Keep polling, because a renewal that started earlier may reinstall the old roots.
             return Ok(Next::Within(Duration::from_secs(5)));
         }
         // Use an up-to-date view. While a manager replays its log, it passes through roots that
         // were retired long ago.
-        let followed = follow(manager, &manager.read().await?.state).await;
+        let followed = sync_trusted_roots(manager, &manager.read().await?.state).await;
         let driven = if is_leader { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
         Ok(Next::After(POLL_INTERVAL))
@@ -110,7 +110,7 @@ fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
 
 /// Installs the required roots, acknowledges them once they are on disk, and renews the certificate
 /// if requested.
-async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError> {
+async fn sync_trusted_roots(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError> {
     let id = manager.node_id();
     let Some(instructions) = state.trust_update_for(id) else { return Ok(()) };
     if instructions.bundle != *manager.tls().roots() {
@@ -118,7 +118,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
         tracing::info!("this manager's trusted roots changed");
     }
     if let Some(ack) = instructions.ack {
-        step(manager, RotationStep::Acknowledge(id, ack)).await?;
+        propose_step(manager, RotationStep::Acknowledge(id, ack)).await?;
     }
     if instructions.should_renew || has_lost_certificate(manager, state) {
         own_certificate::renew(manager).await?;
@@ -128,7 +128,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
 }
 
 /// Proposes a step. It is not an error if another step was applied first.
-async fn step(manager: &Manager, step: RotationStep) -> Result<(), CallError> {
+async fn propose_step(manager: &Manager, step: RotationStep) -> Result<(), CallError> {
     ignore_stale_step(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
 }
 
@@ -158,13 +158,15 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
                 stale = outlook.stale.len(),
                 "the root rotation is entering a new phase"
             );
-            step(manager, RotationStep::Enter(rotation.id, phase)).await?;
+            propose_step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
         RotationAction::Renew(nodes) => {
-            step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
+            propose_step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
         }
         RotationAction::Finish(finish) => {
-            ignore_stale_step(manager.finish_root(rotation.id, rotation.phase, finish).await)?;
+            ignore_stale_step(
+                manager.finish_root_rotation(rotation.id, rotation.phase, finish).await,
+            )?;
             tracing::info!(root = finish.signer.0, "the root rotation is complete");
         }
     }

@@ -46,7 +46,7 @@ impl Controller for Scheduler {
             return Ok(Next::After(Self::RETRY));
         }
         let (plan, watches_values, pause) = view
-            .on_other_thread(move |state| {
+            .run_blocking(move |state| {
                 let throttle = Throttle::begin();
                 let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
                 (plan, depends_on_values(state), throttle.end())
@@ -55,11 +55,11 @@ impl Controller for Scheduler {
         if !plan.changes.is_empty() {
             manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
             // Pause before the next plan, or tasks that keep failing would keep a CPU core busy.
-            pause.take().await;
+            pause.wait().await;
             return Ok(Next::Now);
         }
         self.watches_values = watches_values;
-        pause.take().await;
+        pause.wait().await;
         Ok(plan.wake_at.map_or(Next::Change, |wake_at| Next::Within(clock::between(now, wake_at))))
     }
 }

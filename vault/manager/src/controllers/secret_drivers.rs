@@ -17,7 +17,7 @@ use coffer_core::name::SecretName;
 use coffer_core::secret::Class;
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::state::State;
-use coffer_http::unix::{Local, LocalError};
+use coffer_http::unix::{LocalError, UnixClient};
 use coffer_os::error_chain::chain;
 use coffer_raft::View;
 use hyper::Method;
@@ -89,7 +89,7 @@ pub async fn fetch(
     if !socket.exists() {
         return Err(PluginError::NotFound(driver.clone(), socket.display().to_string()));
     }
-    let plugin = Local::at(socket);
+    let plugin = UnixClient::at(socket);
     let to_error = |error| PluginError::Call(driver.clone(), error);
     let activation: Activation =
         plugin.call_as(Method::POST, "/Plugin.Activate", None).await.map_err(to_error)?;

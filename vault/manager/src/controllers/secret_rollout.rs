@@ -45,22 +45,22 @@ impl Controller for SecretRollout {
         let now = manager.now();
         if has_canary && is_leader {
             let mut timers = std::mem::take(&mut self.watched);
-            let task = view.on_other_thread(move |state| {
+            let task = view.run_blocking(move |state| {
                 let throttle = Throttle::begin();
                 (decide(state, now, &mut timers), timers, throttle.end())
             });
             let (decisions, timers, pause) = task.await;
             self.watched = timers;
             for decision in decisions {
-                take(manager, decision).await?;
+                apply_decision(manager, decision).await?;
             }
-            pause.take().await;
+            pause.wait().await;
         }
         Ok(if has_canary { Next::Within(POLL_INTERVAL) } else { Next::Change })
     }
 }
 
-async fn take(manager: &Manager, decision: Decision) -> Result<(), CallError> {
+async fn apply_decision(manager: &Manager, decision: Decision) -> Result<(), CallError> {
     let class = decision.class;
     let failure = decision.failure.clone();
     manager.act(Action::Secret(SecretAction::EndCanary(Box::new(decision)))).await?;

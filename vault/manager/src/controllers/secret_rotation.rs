@@ -33,7 +33,7 @@ impl Controller for SecretRotation {
     type Error = CallError;
 
     fn watched(&self, state: &State) -> Self::Watched {
-        state.scheduled().next().map(|_| (state.workload_index(), state.delivery_index()))
+        state.scheduled_secrets().next().map(|_| (state.workload_index(), state.delivery_index()))
     }
 
     async fn step(
@@ -42,11 +42,11 @@ impl Controller for SecretRotation {
         view: &View,
         is_leader: bool,
     ) -> Result<Next, CallError> {
-        if !is_leader || view.state.scheduled().next().is_none() {
+        if !is_leader || view.state.scheduled_secrets().next().is_none() {
             return Ok(Next::Change);
         }
         let now = manager.now();
-        let task = view.on_other_thread(move |state| {
+        let task = view.run_blocking(move |state| {
             let throttle = Throttle::begin();
             (due_steps(state, now), throttle.end())
         });
@@ -55,7 +55,7 @@ impl Controller for SecretRotation {
             let action = action_for(manager, &view.state, secret, step);
             manager.act(Action::Secret(SecretAction::Rotation(Box::new(action)))).await?;
         }
-        pause.take().await;
+        pause.wait().await;
         Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
     }
 }
@@ -63,7 +63,7 @@ impl Controller for SecretRotation {
 /// Returns the steps for one pass. Rounds in progress come before new ones, and older before newer.
 fn due_steps(state: &State, now: Timestamp) -> Vec<(Arc<Secret>, DueStep)> {
     let mut by_author = BTreeMap::<_, Vec<_>>::new();
-    for secret in state.scheduled() {
+    for secret in state.scheduled_secrets() {
         if let Some((rotation, step)) = secret.rotation().zip(state.due_step(secret, now)) {
             by_author.entry(&rotation.author).or_default().push((Arc::clone(secret), step));
         }

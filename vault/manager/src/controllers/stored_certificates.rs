@@ -56,7 +56,7 @@ impl Controller for StoredCertificates {
     ) -> Result<Next, Infallible> {
         if self.due.is_empty() {
             self.find_changed(&view.state);
-            manager.meters().stored_certificates.retain_existing(&view.state);
+            manager.metrics().stored_certificates.retain_existing(&view.state);
         }
         let mut bytes = 0;
         while let Some((class, id)) = self.due.pop() {
@@ -87,14 +87,14 @@ impl StoredCertificates {
         let version = object.and_then(|object| object.current_version());
         let version = version.filter(|version| version.sealed.value_len() >= VALUE_BYTES_MIN);
         let Some(version) = version else {
-            manager.meters().stored_certificates.note(class, id, None);
+            manager.metrics().stored_certificates.record(class, id, None);
             return 0;
         };
         match manager.open_version(class, id, version) {
             Ok(value) => {
-                let certificate =
-                    Validity::of_first(value.expose()).map(|validity| (version.number, validity));
-                manager.meters().stored_certificates.note(class, id, certificate);
+                let certificate = Validity::from_first_certificate(value.expose())
+                    .map(|validity| (version.number, validity));
+                manager.metrics().stored_certificates.record(class, id, certificate);
             }
             Err(_) => self.undecrypted.push((class, id)),
         }

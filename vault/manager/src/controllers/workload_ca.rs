@@ -54,7 +54,7 @@ impl Controller for WorkloadCa {
             // During a hold, a certificate that seems to have expired still keeps its root.
             let trusted_secs = view.state.trusted_time(expired_by).secs();
             let blockers =
-                view.on_other_thread(move |state| state.rotation_blockers(trusted_secs)).await;
+                view.run_blocking(move |state| state.rotation_blockers(trusted_secs)).await;
             if blockers.iter().any(|blocker| !blocker.needs_operator) {
                 return Ok(Next::Within(ROTATION_INTERVAL));
             }

@@ -14,7 +14,7 @@ use coffer_core::secret::{Class, Secret, VersionRef};
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_core::time::Timestamp;
 use coffer_memory::Guarded;
-use coffer_os::{counted_as, entropy};
+use coffer_os::{accounting_uid, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
 use coffer_pki::login::{IssueError, IssueParams};
 use coffer_pki::public::KeyDigest;
@@ -68,7 +68,7 @@ impl GuessCharge<'_> {
 /// Returns the rate limit key for a call, or `None` for root and the cluster itself.
 pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
     let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
-    let user = || LimitKey::User(counted_as(actor.uid));
+    let user = || LimitKey::User(accounting_uid(actor.uid));
     Some(rights.identity().map_or_else(user, |identity| LimitKey::Identity(identity.id)))
 }
 
@@ -130,25 +130,25 @@ impl Manager {
         let policy = view.state.policy();
         let identity =
             policy.identity_for_ssh_key(fingerprint, code, self.now()).map_err(Refusal::from)?;
-        self.count(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
+        self.charge_rate_limit(RateLimitKind::Logins, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, change).await
     }
 
     /// Charges the caller for one guess before a value is compared with a secret's current version.
     /// The charge is made in advance, because a caller who disconnects early can still learn the
     /// result.
-    pub fn guess(
+    pub fn charge_guess(
         &self,
         context: &RequestContext,
         rights: &Rights,
     ) -> Result<GuessCharge<'_>, CallError> {
         let key = limit_key(context, rights);
-        key.map_or(Ok(()), |key| self.count(RateLimitKind::Guesses, key))?;
+        key.map_or(Ok(()), |key| self.charge_rate_limit(RateLimitKind::Guesses, key))?;
         Ok(GuessCharge { manager: self, key })
     }
 
     /// Returns the caller's remaining allowance for each rate limit. Root has no limits.
-    pub fn limits_left(
+    pub fn remaining_allowances(
         &self,
         context: &RequestContext,
         rights: &Rights,
@@ -157,12 +157,17 @@ impl Manager {
         let is_program = rights.session().is_some_and(|session| is_program(&session.key));
         let kinds =
             [RateLimitKind::Reads, RateLimitKind::logins(is_program), RateLimitKind::Guesses];
-        let remaining =
-            |key| kinds.map(|kind| (kind, self.rate_limits.left(kind, key, self.now().secs())));
+        let remaining = |key| {
+            kinds.map(|kind| (kind, self.rate_limits.remaining(kind, key, self.now().secs())))
+        };
         limit_key(context, rights).into_iter().flat_map(remaining).collect()
     }
 
-    pub(super) fn count(&self, kind: RateLimitKind, key: LimitKey) -> Result<(), CallError> {
+    pub(super) fn charge_rate_limit(
+        &self,
+        kind: RateLimitKind,
+        key: LimitKey,
+    ) -> Result<(), CallError> {
         Ok(self.rate_limits.take(kind, key, self.now().secs()).map_err(Refusal::from)?)
     }
 
@@ -187,14 +192,18 @@ impl Manager {
         let cluster = self.membership.cluster;
         let random = entropy::source();
         let document = KeyDocument::generate(&random)?;
-        let certificate = issuing(self.wall_time())
-            .api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
+        let certificate = issue_params(self.wall_time())
+            .issue_api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
         let value = Plaintext::new(document.expose().to_vec());
         let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
         for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
-            let key =
-                seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &value);
+            let key = seal(
+                self.keys.ring().sealing_key(in_use),
+                &seal_context,
+                entropy::random(),
+                &value,
+            );
             let action = Action::Cluster(ClusterAction::SetApiRoot(
                 ApiRoot { certificate: certificate.clone(), key, is_exposed: false },
                 replaces,
@@ -218,14 +227,19 @@ impl Manager {
         let root_key =
             SigningKey::parse(self.open_internal(cluster, Kind::ApiRootKey)?.expose(), &random)?;
         let document = KeyDocument::generate(&random)?;
-        let public = SigningKey::parse(document.expose(), &random)?.public_key();
+        let public_key = SigningKey::parse(document.expose(), &random)?.public_key();
         Ok((
             document,
-            issuing(self.wall_time()).server(names, &public, cluster.id.as_str(), &root_key)?,
+            issue_params(self.wall_time()).issue_server(
+                names,
+                &public_key,
+                cluster.id.as_str(),
+                &root_key,
+            )?,
         ))
     }
 }
 
-fn issuing(now: Timestamp) -> IssueParams {
+fn issue_params(now: Timestamp) -> IssueParams {
     IssueParams { now_secs: now.secs(), serial: entropy::random() }
 }

@@ -86,7 +86,7 @@ pub enum IssueError {
 }
 
 /// Converts a node role to a certificate role.
-fn certified(role: Role) -> coffer_pki::leaf::Role {
+fn certificate_role(role: Role) -> coffer_pki::leaf::Role {
     match role {
         Role::Worker => coffer_pki::leaf::Role::Worker,
         Role::Manager => coffer_pki::leaf::Role::Manager,
@@ -137,28 +137,28 @@ pub(super) fn issue(
     let plan = LeafPlan {
         cluster: cluster.id.as_str(),
         node: node.as_str(),
-        role: certified(role),
+        role: certificate_role(role),
         now_secs: now.secs(),
         lifetime_secs: certificate_lifetime_secs(cluster),
         serial: entropy::random(),
     };
     let certificate = issue_leaf(&plan, public_key, cluster.signer().certificate, &key)?;
-    issued(cluster, certificate, role, public_key)
+    build_issued_chain(cluster, certificate, role, public_key)
 }
 
 /// Builds the chain that is sent to the node and stored in its record. It consists of the node's
 /// certificate, followed by the cross-signed certificates that link the current root to earlier
 /// ones.
-fn issued(
+fn build_issued_chain(
     cluster: &Cluster,
     mut certificate: String,
     role: Role,
     public_key: &PublicKey,
 ) -> Result<Issued, IssueError> {
     let der = pem_to_der(&certificate)?;
-    let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
+    let claim = Claim::from_der(der.first().map_or(&[], Vec::as_slice))?;
     let pin = KeyPin(*public_key.digest().bytes());
-    cluster.links().into_iter().for_each(|link| certificate.push_str(link));
+    cluster.cross_signed_certificates().into_iter().for_each(|link| certificate.push_str(link));
     let expiry_secs = claim.not_after_secs;
     let issuer = cluster.signer().generation;
     Ok(Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer })
@@ -167,7 +167,7 @@ fn issued(
 /// Returns whether a PEM chain belongs to a manager.
 fn is_manager_chain(chain: &str) -> Result<bool, IssueError> {
     let der = pem_to_der(chain)?;
-    let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
+    let claim = Claim::from_der(der.first().map_or(&[], Vec::as_slice))?;
     Ok(claim.role == coffer_pki::leaf::Role::Manager)
 }
 
@@ -182,10 +182,10 @@ pub(super) async fn issue_externally(
 ) -> Result<Issued, AdmitError> {
     let cluster_id = cluster.id.as_str();
     let node = node.as_str();
-    let identity = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
+    let identity = RequestedIdentity { cluster: cluster_id, node, role: certificate_role(role) };
     let certificate =
         external_ca::sign(&cluster.signer(), tls, &identity, request, public_key).await?;
-    Ok(issued(cluster, certificate, role, public_key)?)
+    Ok(build_issued_chain(cluster, certificate, role, public_key)?)
 }
 
 impl Manager {
@@ -194,7 +194,7 @@ impl Manager {
     pub async fn admit(&self, applicant: Applicant<'_>) -> Result<NodeId, AdmitError> {
         let Applicant { request, token, availability, level } = applicant;
         let public_key = csr::read(request)?;
-        let view = self.settled().await?;
+        let view = self.wait_for_token_rotation().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let JoinGrant { role, token: token_id, returning } =
             self.verify_join_token(&view, cluster, token)?;
@@ -316,7 +316,7 @@ impl Manager {
         if node.engine.is_some() {
             issued.request = request.to_vec();
         }
-        self.renewals.lock().count(id, self.now().secs());
+        self.renewals.lock().record(id, self.now().secs());
         self.act(Action::Node(NodeAction::Renew(id, issued, Some(proven_key)))).await?;
         Ok(id)
     }
@@ -340,7 +340,7 @@ impl Manager {
             let value = Plaintext::new(secret.expose().to_vec());
             let ring = self.keys.ring();
             let seal_context = Cluster::seal_context(cluster.id, kind);
-            let key = ring.in_use(view.state.key_in_use());
+            let key = ring.sealing_key(view.state.key_in_use());
             let sealed = seal(key, &seal_context, entropy::random(), &value);
             match self
                 .act_for(context.clone(), Action::Cluster(ClusterAction::RotateToken(role, sealed)))
@@ -355,7 +355,7 @@ impl Manager {
 
     /// Waits until the join tokens have been rotated after a manager's departure, if such a
     /// rotation is pending, and returns an up-to-date view.
-    pub async fn settled(&self) -> Result<View, CallError> {
+    pub async fn wait_for_token_rotation(&self) -> Result<View, CallError> {
         let mut views = self.consensus.views();
         // The local view may be stale and miss a recent departure.
         let view = self.read().await?;

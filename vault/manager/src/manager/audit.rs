@@ -45,13 +45,13 @@ pub fn open(
 }
 
 /// Returns the heads that a manager last published.
-pub fn published(state: &State, node: NodeId) -> Option<PublishedHeads> {
-    state.cluster()?.audit.of(state.node(node)?).copied()
+pub fn published_heads(state: &State, node: NodeId) -> Option<PublishedHeads> {
+    state.cluster()?.audit.published_by(state.node(node)?).copied()
 }
 
 /// Returns a signed checkpoint line for the heads that a manager last published.
 pub fn checkpoint(state: &State, node: NodeId, key: &Plaintext) -> Option<String> {
-    let PublishedHeads { at, chains, .. } = published(state, node)?;
+    let PublishedHeads { at, chains, .. } = published_heads(state, node)?;
     Checkpoint { cluster: state.cluster()?.id, node, at, heads: chains.map(|chain| chain.head) }
         .sign(key)
 }
@@ -99,8 +99,8 @@ impl Manager {
     /// nothing if the heads have not changed, so that an idle cluster writes nothing.
     pub async fn publish_audit(&self) -> Result<(), PublishError> {
         let node = self.node_id();
-        let keep_secs = self.audit.keep_secs();
-        let heads = published(&self.read().await?.state, node);
+        let keep_secs = self.audit.retention_secs();
+        let heads = published_heads(&self.read().await?.state, node);
         let Some(reports) = self.audit_reports(heads.as_ref()).await? else { return Ok(()) };
         let chains = reports.map(|report| report.chain);
         if heads.is_some_and(|heads| (heads.chains, heads.keep_secs) == (chains, keep_secs)) {
@@ -135,7 +135,7 @@ impl Manager {
             let seed = Plaintext::new(seed);
             let in_use = view.state.key_in_use();
             let sealed =
-                seal(self.keys.ring().in_use(in_use), &seal_context, entropy::random(), &seed);
+                seal(self.keys.ring().sealing_key(in_use), &seal_context, entropy::random(), &seed);
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
                 Err(error) => return Err(error.into()),

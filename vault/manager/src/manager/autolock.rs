@@ -14,7 +14,7 @@ use coffer_core::limits::{DISK_LOCK_TIMEOUT, LOCK_SILENCE_TIMEOUT};
 use coffer_core::state::command::{Action, KeysAction, Refusal};
 use coffer_os::entropy;
 use coffer_raft::Freshness;
-use coffer_storage::disk_key::Locked;
+use coffer_storage::disk_key::OpenedUnlockKey;
 use tokio::time::{Instant, sleep};
 
 use super::disk_lock::DiskLock;
@@ -48,8 +48,8 @@ pub enum LockingError {
 
 /// The unlock keys of a cluster.
 pub struct UnlockKeys {
-    pub active: Option<Locked>,
-    pub pending: Option<Locked>,
+    pub active: Option<OpenedUnlockKey>,
+    pub pending: Option<OpenedUnlockKey>,
 }
 
 /// The hostnames of the managers that have not completed an autolock change.
@@ -61,14 +61,14 @@ pub struct LockProgress {
 }
 
 /// Generates an unlock key.
-pub(super) fn unlock_key() -> UnlockKey {
+pub(super) fn generate_unlock_key() -> UnlockKey {
     let bytes = zeroize::Zeroizing::new(entropy::random());
     UnlockKey::new(&bytes)
 }
 
 impl Manager {
     /// Returns this manager's disk lock state.
-    pub fn locking(&self) -> &DiskLock {
+    pub fn disk_lock(&self) -> &DiskLock {
         &self.locking
     }
 
@@ -79,11 +79,12 @@ impl Manager {
         &self,
         context: RequestContext,
         is_on: bool,
-    ) -> Result<Option<Locked>, LockingError> {
-        let cluster = self.cluster_as(Freshness::Newest).await?;
+    ) -> Result<Option<OpenedUnlockKey>, LockingError> {
+        let cluster = self.read_cluster(Freshness::Newest).await?;
         if is_on && cluster.unlock_key.is_none() {
             let action = |key| Action::Keys(KeysAction::SetAutolock(Some(key)));
-            self.act_with_key(context, Kind::PendingUnlockKey, &unlock_key(), action).await?;
+            self.act_with_key(context, Kind::PendingUnlockKey, &generate_unlock_key(), action)
+                .await?;
             return Ok(self.unlock_keys(Freshness::Newest).await?.pending);
         }
         if !is_on && cluster.wants_autolock() {
@@ -94,12 +95,15 @@ impl Manager {
 
     /// Creates and returns a pending unlock key. The disks stay locked under the old key until the
     /// new one is activated.
-    pub async fn rotate_unlock_key(&self, context: RequestContext) -> Result<Locked, LockingError> {
-        if !self.cluster_as(Freshness::Newest).await?.wants_autolock() {
+    pub async fn rotate_unlock_key(
+        &self,
+        context: RequestContext,
+    ) -> Result<OpenedUnlockKey, LockingError> {
+        if !self.read_cluster(Freshness::Newest).await?.wants_autolock() {
             return Err(LockingError::Off);
         }
         let kind = Kind::PendingUnlockKey;
-        let key = unlock_key();
+        let key = generate_unlock_key();
         let rotate = |key| Action::Keys(KeysAction::RotateUnlockKey(key));
         match self.act_with_key(context, kind, &key, rotate).await {
             Err(CallError::Refused(Refusal::OutOfSequence)) => return Err(LockingError::Off),
@@ -116,8 +120,10 @@ impl Manager {
         context: RequestContext,
         version: u32,
     ) -> Result<(), LockingError> {
-        let cluster = self.cluster_as(Freshness::Newest).await?;
-        let Some(pending) = self.pending_of(&cluster)?.filter(|key| key.version == version) else {
+        let cluster = self.read_cluster(Freshness::Newest).await?;
+        let Some(pending) =
+            self.open_pending_unlock_key(&cluster)?.filter(|key| key.version == version)
+        else {
             let is_active = cluster.active_lock_version() == Some(version);
             return if is_active { Ok(()) } else { Err(LockingError::Superseded) };
         };
@@ -131,12 +137,18 @@ impl Manager {
 
     /// Returns the active and the pending unlock key.
     pub async fn unlock_keys(&self, freshness: Freshness) -> Result<UnlockKeys, LockingError> {
-        let cluster = self.cluster_as(freshness).await?;
-        Ok(UnlockKeys { active: self.lock_of(&cluster)?, pending: self.pending_of(&cluster)? })
+        let cluster = self.read_cluster(freshness).await?;
+        Ok(UnlockKeys {
+            active: self.open_active_unlock_key(&cluster)?,
+            pending: self.open_pending_unlock_key(&cluster)?,
+        })
     }
 
     /// Decrypts the active unlock key. Returns `None` if autolock is off.
-    pub fn lock_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
+    pub fn open_active_unlock_key(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<Option<OpenedUnlockKey>, ValueError> {
         let decrypt = |version| parse_key(&self.open_internal(cluster, Kind::UnlockKey)?, version);
         cluster.active_lock_version().map(decrypt).transpose()
     }
@@ -188,7 +200,10 @@ impl Manager {
         }
     }
 
-    fn pending_of(&self, cluster: &Cluster) -> Result<Option<Locked>, ValueError> {
+    fn open_pending_unlock_key(
+        &self,
+        cluster: &Cluster,
+    ) -> Result<Option<OpenedUnlockKey>, ValueError> {
         let Some(pending) = &cluster.pending_unlock_key else { return Ok(None) };
         // Do not use `open_internal` here. It may fall back to a newer view, in which the pending
         // key could have a different version.
@@ -196,7 +211,7 @@ impl Manager {
         parse_key(&self.open_plain(&context, &pending.key)?, pending.version).map(Some)
     }
 
-    async fn cluster_as(&self, freshness: Freshness) -> Result<Arc<Cluster>, CallError> {
+    async fn read_cluster(&self, freshness: Freshness) -> Result<Arc<Cluster>, CallError> {
         let view = self.read_as(freshness).await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         Ok(Arc::clone(cluster))
@@ -225,7 +240,7 @@ impl Manager {
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let ring = self.keys.ring();
             let view = self.consensus.view();
-            let data_key = ring.in_use(view.state.key_in_use());
+            let data_key = ring.sealing_key(view.state.key_in_use());
             let sealed = seal(data_key, &seal_context, entropy::random(), value);
             match self.act_for(context.clone(), action(sealed)).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
@@ -240,7 +255,7 @@ fn has_reached(peer_report: &PeerReport, version: u32) -> bool {
     matches!(peer_report, PeerReport::Report(report) if report.lock_version >= version)
 }
 
-fn parse_key(plaintext: &Plaintext, version: u32) -> Result<Locked, ValueError> {
+fn parse_key(plaintext: &Plaintext, version: u32) -> Result<OpenedUnlockKey, ValueError> {
     let bytes = plaintext.expose().try_into().map_err(|_| OpenError)?;
-    Ok(Locked { key: UnlockKey::new(bytes), version })
+    Ok(OpenedUnlockKey { key: UnlockKey::new(bytes), version })
 }

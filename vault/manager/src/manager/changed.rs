@@ -20,7 +20,7 @@ pub struct Changed {
 
 impl Changed {
     /// Converts the outcome of the command at `index`. A refusal becomes an error.
-    pub(super) fn of(index: u64, outcome: Outcome) -> Result<Self, CallError> {
+    pub(super) fn from_outcome(index: u64, outcome: Outcome) -> Result<Self, CallError> {
         let mut changed = Self { index, ..Self::default() };
         match outcome {
             Outcome::Done => {}

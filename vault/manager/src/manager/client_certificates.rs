@@ -158,7 +158,7 @@ impl Clients {
     }
 
     /// Records a client whose certificate does not specify an extended key usage.
-    pub fn record_without_purpose(&self, holder: &Holder) {
+    pub fn record_missing_key_usage(&self, holder: &Holder) {
         let client = (holder.clone(), Instant::now());
         let is_same = |existing: &(Holder, Instant)| existing.0 == *holder;
         push_bounded(&mut self.0.lock().without_purpose, client, WITHOUT_PURPOSE_MAX, is_same);
@@ -224,11 +224,11 @@ mod tests {
     fn repeat_client_is_listed_once() {
         let clients = Clients::default();
         for _ in 0..3 {
-            clients.record_without_purpose(&Holder::new("laptop", &[0x4a]));
+            clients.record_missing_key_usage(&Holder::new("laptop", &[0x4a]));
         }
         assert_eq!(clients.facts().without_purpose, ["laptop (serial number 4A)"]);
         for n in 0..u8::MAX {
-            clients.record_without_purpose(&Holder::new("", &[n]));
+            clients.record_missing_key_usage(&Holder::new("", &[n]));
         }
         assert_eq!(clients.facts().without_purpose.len(), WITHOUT_PURPOSE_MAX);
     }

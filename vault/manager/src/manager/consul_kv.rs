@@ -32,7 +32,7 @@ impl Manager {
             Box::pin(self.catch_up()).await?;
             authorize().map_err(Refusal::from)?;
         }
-        let queue = self.key_queues.of(name.folded(), Mutex::default);
+        let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
         for attempt in (0_u32..).take(PREPARE_ATTEMPTS) {
             // A follower lags behind the leader, whose writes could keep taking the next version
@@ -61,7 +61,9 @@ impl Manager {
         // The next write is sealed for the local state, so wait until it includes this change. The
         // change has succeeded even if the wait fails.
         if self.consensus.with_state(|state| state.index() < changed.index) {
-            Box::pin(self.consensus.read_as(Freshness::AtLeast(changed.index))).await.ok();
+            Box::pin(self.consensus.read_with_freshness(Freshness::AtLeast(changed.index)))
+                .await
+                .ok();
         }
         Ok(true)
     }
@@ -84,7 +86,7 @@ impl Manager {
             None => (ObjectId::from_entropy(entropy::random()), 1, None),
         };
         let context = self.seal_context(Class::Config, id, number);
-        let sealed = seal(self.keys.ring().in_use(in_use), &context, entropy::random(), value);
+        let sealed = seal(self.keys.ring().sealing_key(in_use), &context, entropy::random(), value);
         Ok(KeyPut { name: name.clone(), id, number, sealed, flags: 0, cas: None, same_as })
     }
 }

@@ -27,7 +27,7 @@ pub struct Controllers(Mutex<BTreeMap<&'static str, ControllerStatus>>);
 
 impl Controllers {
     /// Records a successful step. `next` is the delay until the next one, if it is scheduled.
-    pub(crate) fn succeeded(&self, name: &'static str, next: Option<Duration>) {
+    pub(crate) fn record_success(&self, name: &'static str, next: Option<Duration>) {
         let now = clock::now();
         let mut statuses = self.0.lock();
         let status = statuses.entry(name).or_default();
@@ -36,7 +36,7 @@ impl Controllers {
     }
 
     /// Records a failed step that will be retried after `retry_delay`.
-    pub fn failed(&self, name: &'static str, reason: String, retry_delay: Duration) {
+    pub fn record_failure(&self, name: &'static str, reason: String, retry_delay: Duration) {
         let now = clock::now();
         let mut statuses = self.0.lock();
         let status = statuses.entry(name).or_default();

@@ -9,7 +9,7 @@ use super::{Manager, ValueError};
 
 /// An error from signing the revocation list.
 #[derive(Debug, thiserror::Error)]
-pub enum CrlRefused {
+pub enum SignCrlError {
     #[error("there is no cluster yet")]
     NoCluster,
     #[error("the root key is held by an external CA: get the revocation list from that CA")]
@@ -24,10 +24,10 @@ pub enum CrlRefused {
 
 impl Manager {
     /// Signs the current revocation list. The CRL number is the view's log index.
-    pub fn crl(&self, view: &View) -> Result<String, CrlRefused> {
-        let cluster = view.state.cluster().ok_or(CrlRefused::NoCluster)?;
+    pub fn crl(&self, view: &View) -> Result<String, SignCrlError> {
+        let cluster = view.state.cluster().ok_or(SignCrlError::NoCluster)?;
         if cluster.root_key.is_none() {
-            return Err(CrlRefused::External);
+            return Err(SignCrlError::External);
         }
         let root_key = self.open_root(cluster, cluster.roots.generation)?;
         let random = entropy::source();

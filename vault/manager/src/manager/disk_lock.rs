@@ -24,7 +24,7 @@ use coffer_os::{entropy, simulation};
 use coffer_pki::Credentials;
 use coffer_raft::ProposeError;
 use coffer_storage::dir::{Dir, replace, replace_and_wipe};
-use coffer_storage::disk_key::{self, DiskKey, DiskKeyChange, with_any};
+use coffer_storage::disk_key::{self, DiskKey, DiskKeyChange, try_each_key};
 use coffer_storage::keys::KeyChangeError;
 use coffer_storage::node::{self, Membership};
 use coffer_storage::seal::FileError;
@@ -37,7 +37,7 @@ use super::enrollment::Enrollment;
 use super::own_certificate::{self, RenewError};
 use super::peer_key::PeerKeyError;
 use super::unlock_command::UnlockCommand;
-use super::{CallError, Locked, Manager, ValueError};
+use super::{CallError, Manager, OpenedUnlockKey, ValueError};
 use crate::controllers::consensus_stopped;
 
 /// The delay before retrying after a failure.
@@ -105,7 +105,7 @@ impl DiskLock {
 
     /// Returns the latest version of the autolock setting that was applied to the disk, or 0 before
     /// the first check.
-    pub fn followed_version(&self) -> u32 {
+    pub fn applied_version(&self) -> u32 {
         *self.followed.borrow()
     }
 
@@ -120,7 +120,7 @@ impl DiskLock {
     /// Returns whether any data is still encrypted under a disk key that was once stored
     /// unencrypted.
     pub fn has_older_keys(&self) -> bool {
-        self.disk_key.first_kept() < self.disk_key.newest()
+        self.disk_key.oldest_stored() < self.disk_key.newest()
     }
 
     /// Writes the disk key file and then switches to the new keys.
@@ -151,7 +151,7 @@ impl DiskLock {
     /// Reads the list of managers that this one received when it joined.
     pub fn read_managers(&self, context: &[u8]) -> Vec<ListedManager> {
         let parse = |file: Vec<u8>| {
-            with_any(&self.disk_key, |key| managers::parse(key, context, &file)).ok()
+            try_each_key(&self.disk_key, |key| managers::parse(key, context, &file)).ok()
         };
         let trusted = self.dir.read(managers::NAME).ok().and_then(parse);
         trusted.map_or_else(Vec::new, |trusted| trusted.managers)
@@ -160,7 +160,7 @@ impl DiskLock {
     /// Reads the node's certificate and key. The caller must hold `renewing`.
     pub fn read_identity(&self) -> Result<Credentials, RenewError> {
         let file = Zeroizing::new(self.dir.read(identity::NAME)?);
-        Ok(with_any(&self.disk_key, |key| identity::parse(key, &file))?)
+        Ok(try_each_key(&self.disk_key, |key| identity::parse(key, &file))?)
     }
 
     /// Reads a file that is encrypted under any of the disk keys.
@@ -170,24 +170,24 @@ impl DiskLock {
         parse: impl Fn(&[u8; 32], &[u8]) -> Result<T, FileError>,
     ) -> Result<T, FollowError> {
         let file = Zeroizing::new(self.dir.read(name)?);
-        Ok(with_any(&self.disk_key, |key| parse(key, &file))?)
+        Ok(try_each_key(&self.disk_key, |key| parse(key, &file))?)
     }
 }
 
 /// Keeps the disk in sync with the unlock key until consensus stops.
 pub async fn sync_disk_lock(manager: Arc<Manager>) {
-    let enrollment = &manager.locking().enrollment;
+    let enrollment = &manager.disk_lock().enrollment;
     tokio::select! {
         biased;
-        () = keep_following(&manager) => {}
+        () = run_sync_loop(&manager) => {}
         () = enrollment.maintain() => {}
     }
 }
 
-async fn keep_following(manager: &Arc<Manager>) {
+async fn run_sync_loop(manager: &Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
-        let version = match Box::pin(follow(manager)).await {
+        let version = match Box::pin(apply_autolock(manager)).await {
             Ok(version) => version,
             Err(
                 FollowError::Stopped | FollowError::Call(CallError::Propose(ProposeError::Stopped)),
@@ -198,7 +198,7 @@ async fn keep_following(manager: &Arc<Manager>) {
                 continue;
             }
         };
-        manager.locking().followed.send_replace(version);
+        manager.disk_lock().followed.send_replace(version);
         if views.wait_for(|view| view.state.lock_version() != version).await.is_err() {
             return;
         }
@@ -208,19 +208,19 @@ async fn keep_following(manager: &Arc<Manager>) {
 /// Applies the current autolock setting to the disk, and returns the setting's version. This needs
 /// an up-to-date view, because the state passes through every past setting while the log is
 /// replayed.
-async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
+async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let view = manager.read().await?;
     let version = view.state.lock_version();
     let Some(cluster) = view.state.cluster() else { return Ok(version) };
-    let DiskLock { disk_key, enrollment, .. } = manager.locking();
+    let DiskLock { disk_key, enrollment, .. } = manager.disk_lock();
     let deadline = Instant::now() + ENROLLMENT_TIMEOUT;
-    match manager.lock_of(cluster)?.map(Arc::new) {
+    match manager.open_active_unlock_key(cluster)?.map(Arc::new) {
         Some(active) if !disk_key.is_locked() => {
             // Wait only briefly, because the disk must be locked before the new data key arrives.
             enrollment.prepare(&active);
             wait_for_enrollment(manager, version, Instant::now() + KEY_AFTER_LOCK_DELAY / 4)
                 .await?;
-            let _guard = manager.locking().renewing.lock().await;
+            let _guard = manager.disk_lock().renewing.lock().await;
             in_background(manager, move |manager| lock(manager, &active)).await?;
             tracing::info!("autolock is on: this manager's disk is locked");
         }
@@ -238,7 +238,7 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
         }
         Some(_) | None => {}
     }
-    finish(manager).await?;
+    retire_old_keys(manager).await?;
     if disk_key.is_locked() {
         // Let the operator's request return only once a restart is safe, but do not delay the next
         // change of the setting.
@@ -259,10 +259,10 @@ async fn wait_for_enrollment(
     version: u32,
     deadline: Instant,
 ) -> Result<(), FollowError> {
-    let mut leadership = manager.consensus().leads();
+    let mut leadership = manager.consensus().watch_is_leader();
     tokio::select! {
         biased;
-        () = manager.locking().enrollment.wait_for_attempt(version) => Ok(()),
+        () = manager.disk_lock().enrollment.wait_for_attempt(version) => Ok(()),
         () = consensus_stopped(&mut leadership) => Err(FollowError::Stopped),
         () = sleep_until(deadline) => Ok(()),
     }
@@ -278,21 +278,22 @@ async fn in_background(
     result.map_err(|_| FollowError::Stopped)?
 }
 
-fn lock(manager: &Manager, active: &Locked) -> Result<(), FollowError> {
-    let locking = manager.locking();
+fn lock(manager: &Manager, active: &OpenedUnlockKey) -> Result<(), FollowError> {
+    let locking = manager.disk_lock();
     let unlock_key = Some((&active.key, active.version));
     let fill = |bytes: &mut [u8]| entropy::fill(bytes);
-    let change = locking.disk_key.change(unlock_key, Some(&fill), &mut entropy::random::<24>)?;
+    let change =
+        locking.disk_key.prepare_change(unlock_key, Some(&fill), &mut entropy::random::<24>)?;
     locking.change(change)?;
     locking.has_renewed.store(false, Ordering::Relaxed);
     manager.consensus().log_renewal().request();
-    manager.audit().renew();
+    manager.audit().switch_disk_key();
     write_small_files(manager)
 }
 
 /// Rewrites the keyring, peer key, node and identity files under the newest disk key.
 fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
-    let locking = manager.locking();
+    let locking = manager.disk_lock();
     manager.keys().rewrite()?;
     manager.reseal_peer_keys()?;
     let key = locking.disk_key.expose();
@@ -303,23 +304,23 @@ fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     Ok(locking.write_identity(&credentials)?)
 }
 
-fn relock(manager: &Manager, active: &Locked) -> Result<(), FollowError> {
-    let locking = manager.locking();
+fn relock(manager: &Manager, active: &OpenedUnlockKey) -> Result<(), FollowError> {
+    let locking = manager.disk_lock();
     let unlock_key = Some((&active.key, active.version));
-    let change = locking.disk_key.change(unlock_key, None, &mut entropy::random::<24>)?;
+    let change = locking.disk_key.prepare_change(unlock_key, None, &mut entropy::random::<24>)?;
     Ok(locking.change(change)?)
 }
 
 fn unlock(manager: &Manager) -> Result<(), FollowError> {
-    let locking = manager.locking();
-    let change = locking.disk_key.change(None, None, &mut entropy::random::<24>)?;
+    let locking = manager.disk_lock();
+    let change = locking.disk_key.prepare_change(None, None, &mut entropy::random::<24>)?;
     Ok(locking.change(change)?)
 }
 
 /// Moves all data from the older disk keys to the newest one, and deletes the keys that are no
 /// longer needed. It is safe to restart at any point.
-async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
-    let locking = manager.locking();
+async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
+    let locking = manager.disk_lock();
     if !locking.has_older_keys() {
         return Ok(());
     }
@@ -327,36 +328,38 @@ async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
         let _guard = locking.renewing.lock().await;
         in_background(manager, write_small_files).await?;
     }
-    if !has_left_old_log(manager) {
+    if !is_old_log_purged(manager) {
         if !locking.has_renewed.load(Ordering::Relaxed) {
             // Replace the node's TLS key, because it was protected only by a disk key that was
             // stored unencrypted.
             own_certificate::renew(manager).await?;
             locking.has_renewed.store(true, Ordering::Relaxed);
         }
-        leave_old_log(manager).await?;
+        purge_old_log(manager).await?;
     }
     in_background(manager, |manager| {
-        let locking = manager.locking();
+        let locking = manager.disk_lock();
         let newest = locking.disk_key.newest();
         let log_key = manager.consensus().oldest_disk_key().unwrap_or(newest);
         let audit_key = manager.audit().oldest_disk_key().unwrap_or(newest);
         let oldest = log_key.min(audit_key);
-        if oldest > locking.disk_key.first_kept() {
-            locking.change(locking.disk_key.without_before(oldest, &mut entropy::random::<24>)?)?;
+        if oldest > locking.disk_key.oldest_stored() {
+            locking.change(
+                locking.disk_key.prepare_removal_before(oldest, &mut entropy::random::<24>)?,
+            )?;
         }
         Ok(())
     })
     .await
 }
 
-fn has_left_old_log(manager: &Manager) -> bool {
-    let newest = manager.locking().disk_key.newest();
+fn is_old_log_purged(manager: &Manager) -> bool {
+    let newest = manager.disk_lock().disk_key.newest();
     manager.consensus().oldest_disk_key().is_none_or(|oldest| oldest == newest)
 }
 
 /// Purges the log entries that are encrypted under an older disk key.
-async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
+async fn purge_old_log(manager: &Manager) -> Result<(), FollowError> {
     let consensus = manager.consensus();
     // Write an empty entry to the new segment first. Purging always keeps the last entry that a
     // snapshot covers, so that entry must not be in an old segment.
@@ -365,7 +368,7 @@ async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
     consensus.snapshot_now().await.map_err(CallError::from)?;
     consensus.purge_behind_snapshot().await.map_err(CallError::from)?;
     let deadline = Instant::now() + PURGE_TIMEOUT;
-    while !has_left_old_log(manager) {
+    while !is_old_log_purged(manager) {
         if Instant::now() > deadline {
             return Err(FollowError::LogNotPurged);
         }

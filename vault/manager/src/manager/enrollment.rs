@@ -11,7 +11,7 @@ use std::time::Duration;
 use coffer_os::error_chain::chain;
 use coffer_os::simulation;
 use coffer_storage::dir::Dir;
-use coffer_storage::disk_key::{DiskKey, Locked};
+use coffer_storage::disk_key::{DiskKey, OpenedUnlockKey};
 use coffer_storage::unlock_copies;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -24,7 +24,7 @@ pub struct Enrollment {
     dir: Arc<dyn Dir>,
     disk_key: Arc<DiskKey>,
     /// The key that the disk is about to be locked under.
-    upcoming: watch::Sender<Option<Arc<Locked>>>,
+    upcoming: watch::Sender<Option<Arc<OpenedUnlockKey>>>,
 }
 
 impl Enrollment {
@@ -56,7 +56,7 @@ impl Enrollment {
     }
 
     /// Requests a copy of the key that the disk is about to be locked under.
-    pub(super) fn prepare(&self, key: &Arc<Locked>) {
+    pub(super) fn prepare(&self, key: &Arc<OpenedUnlockKey>) {
         self.upcoming.send_replace(Some(Arc::clone(key)));
     }
 
@@ -99,7 +99,7 @@ impl Enrollment {
     }
 
     /// Returns the upcoming key, or else the disk's key.
-    fn desired_key(&self) -> Option<Arc<Locked>> {
+    fn desired_key(&self) -> Option<Arc<OpenedUnlockKey>> {
         let upcoming = self.upcoming.borrow().clone();
         upcoming.or_else(|| self.disk_key.unlock_key().map(Arc::new))
     }
@@ -142,7 +142,7 @@ impl Enrollment {
     async fn enroll(
         &self,
         command: &UnlockCommand,
-        locked @ Locked { key, version }: &Locked,
+        locked @ OpenedUnlockKey { key, version }: &OpenedUnlockKey,
     ) -> Result<(), UnlockCommandError> {
         match command.decrypt_stored(Arc::clone(&self.dir), *version).await {
             Ok(stored) if stored.equals(key.expose()) => return Ok(()),

@@ -12,7 +12,7 @@ use coffer_os::clock;
 use coffer_pki::external::{self, CaResponseError, RESPONSE_BYTES_MAX, RequestedIdentity};
 use coffer_pki::public::PublicKey;
 use coffer_pki::url::HttpsUrl;
-use coffer_tls::{Tls, TlsError, to_authority};
+use coffer_tls::{Tls, TlsError, authority_client_config};
 use tokio::time::timeout;
 
 use super::https::{self, HttpsError};
@@ -58,12 +58,12 @@ pub(super) async fn sign(
     node_tls: Option<&Tls>,
     identity: &RequestedIdentity<'_>,
     request: &[u8],
-    public: &PublicKey,
+    public_key: &PublicKey,
 ) -> Result<String, ExternalError> {
     let parse = |response: &[u8], now_secs| {
-        external::parse_response(response, identity, public, signer.certificate, now_secs)
+        external::parse_response(response, identity, public_key, signer.certificate, now_secs)
     };
-    try_urls(signer, node_tls, &external::sign_request(identity, request), parse).await
+    try_urls(signer, node_tls, &external::build_sign_request(identity, request), parse).await
 }
 
 /// Asks the external CA to cross-sign another root. `body` is the request body.
@@ -89,14 +89,14 @@ async fn try_urls(
     let mut failures = Vec::new();
     for url in signer.external {
         let exchange = async {
-            let tls = to_authority(signer.certificate, node_tls)?;
+            let tls = authority_client_config(signer.certificate, node_tls)?;
             let addrs = https::addrs_of(url).await?;
             let body = Some(body.to_owned());
             let response = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
             let local_secs = clock::now().secs();
             Ok(parse(
                 response.body(),
-                node_tls.map_or(local_secs, |tls| tls.corrected(local_secs)),
+                node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs)),
             )?)
         };
         match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {

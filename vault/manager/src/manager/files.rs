@@ -10,7 +10,7 @@ use coffer_os::entropy;
 use coffer_os::state_dir::StateDirError;
 use coffer_pki::Credentials;
 use coffer_storage::dir::{Dir, replace};
-use coffer_storage::disk_key::{self, DiskKey, DiskKeyError, with_any};
+use coffer_storage::disk_key::{self, DiskKey, DiskKeyError, try_each_key};
 use coffer_storage::keyring::{self, Keyring};
 use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKeys};
@@ -59,13 +59,13 @@ impl Files {
         // some files still use the old key.
         let node_file = read(node::NAME)?;
         let keyring_file = read(keyring::NAME)?;
-        let membership = with_any(&disk_key, |key| Membership::parse(key, &node_file))?;
+        let membership = try_each_key(&disk_key, |key| Membership::parse(key, &node_file))?;
         let context = membership.context();
-        let keyring = with_any(&disk_key, |key| Keyring::parse(key, &context, &keyring_file))?;
+        let keyring = try_each_key(&disk_key, |key| Keyring::parse(key, &context, &keyring_file))?;
         let identity_file = read(identity::NAME)?;
-        let credentials = with_any(&disk_key, |key| identity::parse(key, &identity_file))?;
+        let credentials = try_each_key(&disk_key, |key| identity::parse(key, &identity_file))?;
         let peer_file = read(peer::NAME)?;
-        let peer = with_any(&disk_key, |key| PeerKeys::parse(key, &context, &peer_file))?;
+        let peer = try_each_key(&disk_key, |key| PeerKeys::parse(key, &context, &peer_file))?;
         Ok(Self { dir, disk_key, keyring, membership, credentials, peer })
     }
 

@@ -53,7 +53,7 @@ impl Drop for GrowthReservation<'_> {
     fn drop(&mut self) {
         let mut totals = self.in_flight.0.lock();
         for key in self.keys.drain(..) {
-            let remaining = totals.remove(&key).unwrap_or_default().without(self.growth);
+            let remaining = totals.remove(&key).unwrap_or_default().saturating_sub(self.growth);
             if remaining != Growth::default() {
                 totals.insert(key, remaining);
             }
@@ -98,7 +98,7 @@ impl Manager {
         let Times { era, stamp, now, .. } = self.times();
         let index = state.index();
         let name = prefix.map(|prefix| prefix.as_str().into()).or_else(|| {
-            let mut needs = state.needs(action, now).into_iter();
+            let mut needs = state.required_rights(action, now).into_iter();
             Some(needs.find(|need| need.verb == Verb::Write && need.kind.has_names())?.name)
         });
         let ids = name.map(|name| state.plan_purge(&name, error));

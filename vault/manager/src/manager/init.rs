@@ -38,7 +38,7 @@ use coffer_storage::peer::PeerKeys;
 use zeroize::Zeroizing;
 
 use super::admission::{AdmitError, IssueError, issue, issue_externally};
-use super::autolock::unlock_key;
+use super::autolock::generate_unlock_key;
 use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
 
 pub const DRAFT: &str = "cluster.new";
@@ -92,14 +92,14 @@ pub async fn init_cluster(
     limits: Limits,
 ) -> Result<Manager, ClusterInitError> {
     remove_draft(state_dir)?;
-    let created = Box::pin(make(state_dir, options, limits)).await;
+    let created = Box::pin(build_cluster(state_dir, options, limits)).await;
     if created.is_err() {
         remove_draft(state_dir)?;
     }
     created
 }
 
-async fn make(
+async fn build_cluster(
     state_dir: &Path,
     options: ClusterInitOptions,
     limits: Limits,
@@ -123,12 +123,12 @@ async fn init_cluster_in(
         raft_id: FIRST_RAFT_ID,
         recovery_epoch: 1,
     };
-    let unlock_key = options.autolock.then(unlock_key);
+    let unlock_key = options.autolock.then(generate_unlock_key);
     let disk_key = match &unlock_key {
-        Some(key) => DiskKey::locked(entropy::fill, key, FIRST_LOCK)?,
-        None => DiskKey::filled(entropy::fill)?,
+        Some(key) => DiskKey::generate_locked(entropy::fill, key, FIRST_LOCK)?,
+        None => DiskKey::generate(entropy::fill)?,
     };
-    let keyring = Keyring::first(entropy::fill)?;
+    let keyring = Keyring::with_first_key(entropy::fill)?;
     let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
     root.cluster.configure(options.settings.clone());
     let (issued, credentials) =
@@ -142,7 +142,7 @@ async fn init_cluster_in(
     let bootstrapped = consensus.bootstrap(local_member(membership, &node)).await;
     let creation = CreateCluster { cluster: root.cluster, node };
     bootstrapped.map_err(ManagerError::from)?;
-    consensus.lead().await.map_err(CallError::from)?;
+    consensus.wait_until_leader().await.map_err(CallError::from)?;
     manager.act(Action::Cluster(ClusterAction::Create(Box::new(creation)))).await?;
     Ok(manager)
 }
@@ -176,7 +176,7 @@ impl Root {
         let token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
         let cluster = Cluster {
             id,
-            meta: unset(),
+            meta: placeholder_meta(),
             root_certificate: issue_root(&plan, &key)?,
             root_key: Some(seal_value(Kind::RootKey, document.expose())),
             worker_token: token(Kind::WorkerToken),
@@ -212,8 +212,8 @@ pub(crate) fn generate_identity(
 ) -> Result<(Issued, Credentials), IssueError> {
     let random = entropy::source();
     let document = KeyDocument::generate(&random)?;
-    let public = SigningKey::parse(document.expose(), &random)?.public_key();
-    let issued = issue(cluster, root_key, node, Role::Manager, &public, clock::now())?;
+    let public_key = SigningKey::parse(document.expose(), &random)?.public_key();
+    let issued = issue(cluster, root_key, node, Role::Manager, &public_key, clock::now())?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
         key: Zeroizing::new(document.expose().to_vec()),
@@ -228,9 +228,10 @@ pub(crate) async fn identity_from_external_ca(
     node: NodeId,
 ) -> Result<(Issued, Credentials), AdmitError> {
     let document = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
-    let (request, public) = request(&document)?;
+    let (request, public_key) = create_csr(&document)?;
     let issued =
-        issue_externally(cluster, None, node, Role::Manager, request.as_bytes(), &public).await?;
+        issue_externally(cluster, None, node, Role::Manager, request.as_bytes(), &public_key)
+            .await?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
         key: Zeroizing::new(document.expose().to_vec()),
@@ -240,14 +241,14 @@ pub(crate) async fn identity_from_external_ca(
 }
 
 /// Creates a certificate request for a key.
-pub(super) fn request(document: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
+pub(super) fn create_csr(document: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
     let random = entropy::source();
     let key = SigningKey::parse(document.expose(), &random)?;
-    Ok((csr::make(&key)?, key.public_key()))
+    Ok((csr::create(&key)?, key.public_key()))
 }
 
 /// Returns placeholder metadata, which is overwritten when the entry is applied.
-fn unset() -> Meta {
+fn placeholder_meta() -> Meta {
     Meta { version_index: 0, created_at: Timestamp::default(), updated_at: Timestamp::default() }
 }
 
@@ -267,7 +268,7 @@ pub(crate) fn local_node(
 ) -> Node {
     Node {
         id: membership.node,
-        meta: unset(),
+        meta: placeholder_meta(),
         hostname: options.hostname.clone(),
         role: Role::Manager,
         availability: Availability::Active,

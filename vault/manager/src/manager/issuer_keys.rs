@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::{AddressError, FetchedKeys, Issuer, IssuerName, Policy, dialable};
+use coffer_core::access::{
+    AddressError, FetchedKeys, Issuer, IssuerName, Policy, require_dialable,
+};
 use coffer_core::limits::ISSUER_RESPONSE_BYTES_MAX;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
 use coffer_pki::url::{HttpsUrl, UrlError};
-use coffer_tls::{TlsError, to_issuer};
+use coffer_tls::{TlsError, issuer_client_config};
 use hyper::Response;
 use hyper::header::CACHE_CONTROL;
 use parking_lot::Mutex;
@@ -72,7 +74,7 @@ struct CachedKeys {
 impl IssuerKeys {
     /// Returns an issuer's keys. If the cached keys are stale or `force_refresh` is set, they are
     /// fetched again first, subject to a rate limit.
-    pub(super) async fn of(
+    pub(super) async fn get_or_fetch(
         &self,
         policy: &Policy,
         issuer: &Arc<Issuer>,
@@ -100,8 +102,8 @@ impl IssuerKeys {
     }
 
     /// Caches the keys that were fetched before the issuer was added.
-    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, response: KeySetResponse) {
-        self.cache_for(policy, issuer).send_modify(|cache| cache.take(Ok(response)));
+    pub(super) fn insert(&self, policy: &Policy, issuer: &Arc<Issuer>, response: KeySetResponse) {
+        self.cache_for(policy, issuer).send_modify(|cache| cache.apply_fetch_result(Ok(response)));
     }
 
     /// Returns the number of usable keys, and the error from the last fetch if it failed.
@@ -127,7 +129,7 @@ impl IssuerKeys {
 }
 
 impl CachedKeys {
-    fn take(&mut self, fetched: Result<KeySetResponse, String>) {
+    fn apply_fetch_result(&mut self, fetched: Result<KeySetResponse, String>) {
         let now_secs = clock::now().secs();
         self.error = fetched
             .map(|response| self.keys.replace(response.keys, &response.cache_control, now_secs))
@@ -142,16 +144,18 @@ async fn refresh(issuer: Arc<Issuer>, cache: watch::Sender<CachedKeys>) {
     if let Some(error) = fetched.as_ref().err().filter(is_new_error) {
         tracing::warn!(issuer = %issuer.name, error, "cannot fetch an issuer's keys");
     }
-    cache.send_modify(|cache| cache.take(fetched));
+    cache.send_modify(|cache| cache.apply_fetch_result(fetched));
 }
 
 /// Fetches an issuer's discovery document and then its keys.
 pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError> {
     let fetching = async {
         let discovery = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
-        let response =
-            get(issuer, &jwt::discovered_url(discovery.body(), issuer.url.as_str(), "jwks_uri")?)
-                .await?;
+        let response = get(
+            issuer,
+            &jwt::parse_discovery_url(discovery.body(), issuer.url.as_str(), "jwks_uri")?,
+        )
+        .await?;
         let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
         let cache_control = header.unwrap_or_default().to_owned();
         Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control })
@@ -164,7 +168,7 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError>
 async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, FetchError> {
     let url = HttpsUrl::parse(url)?;
     let addrs = https::addrs_of(&url).await?;
-    addrs.iter().try_for_each(|addr| dialable(addr.ip(), issuer.is_private).map(drop))?;
-    let tls = to_issuer(issuer.ca.as_deref())?;
+    addrs.iter().try_for_each(|addr| require_dialable(addr.ip(), issuer.is_private).map(drop))?;
+    let tls = issuer_client_config(issuer.ca.as_deref())?;
     Ok(https::send_request(&url, &addrs, tls, None, ISSUER_RESPONSE_BYTES_MAX).await?)
 }

@@ -22,7 +22,7 @@ pub struct JoinTokenOptions {
 }
 
 /// The result of re-enrolling a node.
-pub struct Reenrolled {
+pub struct Reenrollment {
     pub node: NodeId,
     pub until_secs: u64,
     /// A join token for a worker that has lost its files.
@@ -31,7 +31,7 @@ pub struct Reenrolled {
 
 /// An error from creating a join token.
 #[derive(Debug, thiserror::Error)]
-pub enum TokenRefused {
+pub enum CreateTokenError {
     #[error(
         "invalid token lifetime of {asked_secs} s: expected 1 s to {TOKEN_TTL_SECS_MAX} s, or no expiry"
     )]
@@ -53,14 +53,14 @@ impl Manager {
         &self,
         context: RequestContext,
         options: JoinTokenOptions,
-    ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
+    ) -> Result<(TokenId, Zeroizing<String>), CreateTokenError> {
         let JoinTokenOptions { role, ttl_secs, uses_max, returning } = options;
         if let Some(requested_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl))
         {
-            return Err(TokenRefused::Ttl { asked_secs: requested_secs });
+            return Err(CreateTokenError::Ttl { asked_secs: requested_secs });
         }
         if uses_max == Some(0) {
-            return Err(TokenRefused::Uses);
+            return Err(CreateTokenError::Uses);
         }
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or_else(|| CallError::from(Refusal::NoCluster))?;
@@ -81,9 +81,9 @@ impl Manager {
         context: RequestContext,
         reference: &str,
         ttl_secs: u64,
-    ) -> Result<Reenrolled, TokenRefused> {
+    ) -> Result<Reenrollment, CreateTokenError> {
         if !(1..=REENROLL_SECS_MAX).contains(&ttl_secs) {
-            return Err(TokenRefused::Return { asked_secs: ttl_secs });
+            return Err(CreateTokenError::Return { asked_secs: ttl_secs });
         }
         let view = self.read().await?;
         let node = view.state.find_node(reference).map_err(CallError::from)?;
@@ -102,7 +102,7 @@ impl Manager {
                 Some(self.create_token(RequestContext::default(), options).await?.1)
             }
         };
-        Ok(Reenrolled { node: node.id, until_secs, token })
+        Ok(Reenrollment { node: node.id, until_secs, token })
     }
 
     /// Revokes a join token.

@@ -59,7 +59,7 @@ impl Manager {
             Box::pin(self.catch_up()).await?;
             authorize()?;
         }
-        let queue = self.key_queues.of(name.folded(), Mutex::default);
+        let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
         for attempt in 0..PREPARE_ATTEMPTS {
             // The first attempt uses the local state, because a command that is based on an old
@@ -99,7 +99,7 @@ impl Manager {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
         let merged = secret
             .filter(|_| write.is_patch)
-            .map(|secret| self.patched(state, secret, &write.object));
+            .map(|secret| self.patch_latest_version(state, secret, &write.object));
         let merged = merged.transpose()?.flatten();
         if write.is_patch && merged.is_none() {
             return Ok(None);
@@ -114,11 +114,11 @@ impl Manager {
         let ring = self.keys.ring();
         let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
         let context = self.seal_context(Class::Secret, key.id, number);
-        let sealed = seal(ring.in_use(state.key_in_use()), &context, entropy::random(), value);
+        let sealed = seal(ring.sealing_key(state.key_in_use()), &context, entropy::random(), value);
         Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))
     }
 
-    fn patched(
+    fn patch_latest_version(
         &self,
         state: &State,
         secret: &Secret,

@@ -71,8 +71,13 @@ impl Manager {
         let issuer = Arc::new(issuer);
         let change = PolicyChange::SetIssuer(Arc::clone(&issuer));
         let action = Action::Access(change.clone());
-        self.judge(&context, &action).await?;
-        self.read().await?.state.policy().after(&change, self.now()).map_err(CallError::from)?;
+        self.check_permission(&context, &action).await?;
+        self.read()
+            .await?
+            .state
+            .policy()
+            .with_change(&change, self.now())
+            .map_err(CallError::from)?;
         let response =
             if issuer.keys.is_none() { Some(issuer_keys::fetch(&issuer).await?) } else { None };
         let index = self.act_for(context, action).await?.index;
@@ -81,7 +86,7 @@ impl Manager {
         if let Some((added, response)) =
             policy.issuer(&issuer.name).filter(|stored| **stored == issuer).zip(response)
         {
-            self.issuer_keys.keep(policy, added, response);
+            self.issuer_keys.insert(policy, added, response);
         }
         Ok(index)
     }
@@ -107,7 +112,7 @@ impl Manager {
         // Try every issuer with this URL. Kubernetes clusters often share an issuer URL, and can
         // only be told apart by their keys.
         for issuer in policy.issuers().filter(is_candidate) {
-            match (self.entry_by(policy, issuer, &jwt, request, &context).await, &entry) {
+            match (self.verify_jwt_login(policy, issuer, &jwt, request, &context).await, &entry) {
                 (result, Err(JwtLoginError::UnknownIssuer(_))) => entry = result,
                 (Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature)), _) => {}
                 (result, _) => entry = result,
@@ -119,7 +124,7 @@ impl Manager {
         Ok(self.complete_jwt_login(context, policy, entry?, jwt.digest(), per_jwt).await?)
     }
 
-    async fn entry_by(
+    async fn verify_jwt_login(
         &self,
         policy: &Policy,
         issuer: &Arc<Issuer>,
@@ -140,7 +145,7 @@ impl Manager {
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
         let verify = async |force_refresh| {
-            let keys = self.issuer_keys.of(policy, issuer, force_refresh).await;
+            let keys = self.issuer_keys.get_or_fetch(policy, issuer, force_refresh).await;
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
             Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, self.wall_time().secs()))
         };
@@ -148,7 +153,7 @@ impl Manager {
             Err(JwtError::UnknownKey | JwtError::Signature) => verify(true).await?,
             verified => verified,
         }?;
-        context.note(&audit_note(&claims));
+        context.add_audit_note(&audit_note(&claims));
         Ok(policy.entry_for(issuer, &claims, request, self.now()).map_err(CallError::from)?)
     }
 
@@ -163,9 +168,9 @@ impl Manager {
         let identity = policy.identity_for_jwt(&entry, self.now())?;
         // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
         // allowance of the identity's other jobs.
-        self.count(per_jwt, LimitKey::Client(jwt_digest))?;
+        self.charge_rate_limit(per_jwt, LimitKey::Client(jwt_digest))?;
         let kind = RateLimitKind::logins(!policy.is_for_people(entry.login.issuer()));
-        self.count(kind, LimitKey::Identity(identity.id))?;
+        self.charge_rate_limit(kind, LimitKey::Identity(identity.id))?;
         self.propose_login(context, policy, PolicyChange::JwtLogin(Box::new(entry))).await
     }
 
@@ -181,7 +186,7 @@ impl Manager {
         let view = self.read().await?;
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now())?;
-        self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
+        self.charge_rate_limit(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
         let change = PolicyChange::TokenLogin { session, token, from, is_extensible: false };
         self.propose_login(context, policy, change).await
     }
@@ -197,19 +202,19 @@ impl Manager {
         role: &str,
         secret: &str,
     ) -> Result<u64, CallError> {
-        let invalid = || RefusalKind::Denied.because("invalid role or secret ID");
+        let invalid = || RefusalKind::Denied.with_message("invalid role or secret ID");
         let token = TokenDigest(*bearer_key(secret).ok_or_else(invalid)?.bytes());
         let view = self.read().await?;
         let policy = view.state.policy();
         let (identity, _) = policy.token_owner(token, from, self.now()).map_err(|cause| {
-            context.note(&cause.text);
+            context.add_audit_note(&cause.text);
             invalid()
         })?;
         if !identity.name.as_str().eq_ignore_ascii_case(role) {
-            context.note(&format!("the token {token} belongs to {}", identity.name));
+            context.add_audit_note(&format!("the token {token} belongs to {}", identity.name));
             return Err(invalid().into());
         }
-        self.count(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
+        self.charge_rate_limit(RateLimitKind::ProgramLogins, LimitKey::Identity(identity.id))?;
         let change = PolicyChange::TokenLogin { session, token, from, is_extensible: true };
         self.propose_login(context, policy, change).await
     }
@@ -236,7 +241,7 @@ impl Manager {
         policy: &Policy,
         change: PolicyChange,
     ) -> Result<u64, CallError> {
-        policy.after(&change, self.now())?;
+        policy.with_change(&change, self.now())?;
         Ok(self.act_for(context, Action::Access(change)).await?.index)
     }
 }

@@ -38,7 +38,7 @@ pub struct PollResponse {
 
 impl ManagerPoller<'_> {
     /// Polls an address with a short timeout. The caller must authenticate the responder.
-    pub fn ask(
+    pub fn poll_address(
         &self,
         addr: String,
     ) -> impl Future<Output = Result<PollResponse, Status>> + Send + use<> {
@@ -58,21 +58,21 @@ impl ManagerPoller<'_> {
 
     /// Polls all addresses concurrently, and returns the manager lists that known managers
     /// reported.
-    pub async fn ask_known(
+    pub async fn poll_known_managers(
         &self,
         trusted: &[ListedManager],
         addrs: BTreeSet<String>,
     ) -> Vec<Statement> {
         let mut calls = JoinSet::new();
         for addr in addrs {
-            let call = self.ask(addr.clone());
+            let call = self.poll_address(addr.clone());
             calls.spawn(async move { (addr, call.await) });
         }
         let mut statements: Vec<Statement> = Vec::new();
         while let Some(joined) = calls.join_next().await {
             let Ok((addr, response)) = joined else { continue };
             match response {
-                Ok(response) => match statement(response, self.cluster, trusted) {
+                Ok(response) => match authenticate_response(response, self.cluster, trusted) {
                     Some(statement)
                         if statements.iter().all(|other| other.from != statement.from) =>
                     {
@@ -97,7 +97,7 @@ fn is_manager(claim: &Claim, cluster: ClusterId) -> bool {
 
 /// Returns the manager list in a response, provided that the sender authenticated with a known key
 /// or with a newer key that a known key has signed.
-fn statement(
+fn authenticate_response(
     response: PollResponse,
     cluster: ClusterId,
     trusted: &[ListedManager],
@@ -108,6 +108,6 @@ fn statement(
     let keys: Vec<_> = manager.keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();
     let node = (cluster.as_str(), claim.node.as_str());
     let is_trusted =
-        is_manager(&claim, cluster) && rollover::follow(&keys, &rollovers, node, claim.key);
+        is_manager(&claim, cluster) && rollover::is_key_trusted(&keys, &rollovers, node, claim.key);
     is_trusted.then_some(Statement { from: manager.id, managers })
 }

@@ -49,8 +49,8 @@ pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipVie
 impl Manager {
     /// Returns the node ID of the Raft member that owns a peer key, unless `state` shows that the
     /// member was removed.
-    pub fn member_with(&self, key: KeyPin, state: &State) -> Option<NodeId> {
-        let (id, raft_id) = self.dialer.peer_with(key)?;
+    pub fn member_by_key(&self, key: KeyPin, state: &State) -> Option<NodeId> {
+        let (id, raft_id) = self.dialer.peer_by_key(key)?;
         (!state.has_removed(id, raft_id)).then_some(id)
     }
 
@@ -64,15 +64,15 @@ impl Manager {
         };
         // Any manager can tell whether there is an obstacle, but only the leader knows what it is.
         find_blocker(&self.consensus.raft_status())?;
-        let reports = self.reports.ask(self).await;
+        let reports = self.reports.get(self).await;
         find_blocker(&with_leaders_report(self.consensus.raft_status(), &reports))
     }
 
     /// Returns how long ago a new manager that is still catching up last received data.
     pub async fn copy_idle_time(&self, id: NodeId) -> Option<Duration> {
-        let reports = self.reports.ask(self).await;
+        let reports = self.reports.get(self).await;
         let status = with_leaders_report(self.consensus.raft_status(), &reports);
-        let learner = status.of_node(id.as_str()).filter(|member| !member.is_voter)?;
+        let learner = status.member_by_node_id(id.as_str()).filter(|member| !member.is_voter)?;
         learner.stuck_millis.map(Duration::from_millis)
     }
 
@@ -115,7 +115,8 @@ impl Manager {
         managers: &[NodeId],
         is_enough: impl Fn(usize) -> bool,
     ) -> Vec<NodeId> {
-        let mut calls: FuturesUnordered<_> = managers.iter().map(|id| self.reach(*id)).collect();
+        let mut calls: FuturesUnordered<_> =
+            managers.iter().map(|id| self.wait_until_reachable(*id)).collect();
         let mut reachable = Vec::new();
         let collecting = async {
             while !is_enough(reachable.len())
@@ -128,7 +129,7 @@ impl Manager {
         reachable
     }
 
-    async fn reach(&self, id: NodeId) -> NodeId {
+    async fn wait_until_reachable(&self, id: NodeId) -> NodeId {
         let hello = || client::peers::hello(&self.dialer, id.as_str());
         while id != self.node_id() && !hello().await.is_ok_and(|peer| !peer.has_conflict) {
             sleep(RETRY).await;

@@ -2,7 +2,7 @@
 
 use coffer_core::state::command::growth::CapacityError;
 use coffer_core::state::command::refusal_label;
-use coffer_os::counters::{Counter, CounterOf};
+use coffer_os::counters::{Counter, LabeledCounter};
 use coffer_raft::ProposeError;
 use parking_lot::Mutex;
 
@@ -16,12 +16,12 @@ pub struct Metrics {
     /// Commands proposed by this manager, regardless of outcome.
     pub proposals: Counter,
     /// Rejected or failed changes, by reason.
-    pub refusals: CounterOf<&'static str>,
+    pub refusals: LabeledCounter<&'static str>,
     /// Linearizable reads.
     pub reads: Counter,
     pub reads_failed: Counter,
     /// Calls to the local API socket, by gRPC status code.
-    pub calls: CounterOf<i32>,
+    pub calls: LabeledCounter<i32>,
     /// Forged certificates that have been seen.
     pub forged: ForgedCertificates,
     pub clients: Clients,
@@ -47,24 +47,24 @@ impl ForgedCertificates {
 
 impl Metrics {
     /// Counts a proposed change.
-    pub fn acted<T>(&self, result: &Result<T, CallError>) {
-        self.proposals.count();
+    pub fn record_change<T>(&self, result: &Result<T, CallError>) {
+        self.proposals.increment();
         if let Err(error) = result {
-            self.refusals.count(reason_of(error));
+            self.refusals.increment(failure_label(error));
         }
     }
 
     /// Counts a read.
-    pub fn read<T, E>(&self, result: &Result<T, E>) {
-        self.reads.count();
+    pub fn record_read<T, E>(&self, result: &Result<T, E>) {
+        self.reads.increment();
         if result.is_err() {
-            self.reads_failed.count();
+            self.reads_failed.increment();
         }
     }
 }
 
 /// Returns the metric label for a failed call.
-fn reason_of(error: &CallError) -> &'static str {
+fn failure_label(error: &CallError) -> &'static str {
     match error {
         CallError::Refused(refusal) => refusal_label::of(refusal),
         CallError::Propose(ProposeError::NoLeader) => "no_leader",

@@ -87,7 +87,7 @@ struct LeaderSessions {
 struct LiveSession {
     session: ObjectId,
     session_info: watch::Sender<NodeSessionInfo>,
-    assigned: Arc<watch::Sender<Assigned>>,
+    assigned: Arc<watch::Sender<NodeAssignments>>,
     /// The task that streams assignments to the node.
     stream_task: Option<StreamGuard>,
     /// The start of the current rate limit window, and the number of writes in it.
@@ -96,12 +96,12 @@ struct LiveSession {
 
 /// A node's assignments as of a given log index.
 #[derive(Clone, Default)]
-pub struct Assigned {
+pub struct NodeAssignments {
     index: u64,
     pub assignments: Arc<Assignments>,
 }
 
-impl Assigned {
+impl NodeAssignments {
     fn of(state: &State, id: NodeId) -> Self {
         Self { index: state.index(), assignments: Arc::new(state.assignments(id)) }
     }
@@ -161,11 +161,11 @@ impl Sessions {
     }
 
     /// Records a node's heartbeat.
-    pub fn beat(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
+    pub fn record_heartbeat(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         let now = self.now();
         let mut leader = self.leading.lock();
         let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
-        let is_registered = leader.presence.beat(id, session, now);
+        let is_registered = leader.presence.record_heartbeat(id, session, now);
         if is_registered { Ok(()) } else { Err(SessionError::NotRegistered) }
     }
 
@@ -183,7 +183,7 @@ impl Sessions {
     }
 
     /// Subscribes to a session's updates. The channel closes when the session ends.
-    pub fn of(
+    pub fn subscribe(
         &self,
         id: NodeId,
         session: ObjectId,
@@ -192,17 +192,21 @@ impl Sessions {
     }
 
     /// Returns the channel for a node's assignments.
-    fn assigned(
+    fn assignment_sender(
         &self,
         id: NodeId,
         session: ObjectId,
-    ) -> Result<Arc<watch::Sender<Assigned>>, SessionError> {
+    ) -> Result<Arc<watch::Sender<NodeAssignments>>, SessionError> {
         self.with_live(id, session, |live| Arc::clone(&live.assigned))
     }
 
     /// Waits until a node may cause another log write, so that no node can flood the log with
     /// changes.
-    pub async fn may_write(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
+    pub async fn wait_for_write_permit(
+        &self,
+        id: NodeId,
+        session: ObjectId,
+    ) -> Result<(), SessionError> {
         let window = self.with_live(id, session, |live| Arc::clone(&live.written))?;
         let mut window = window.lock().await;
         let (since, count) = *window;
@@ -230,7 +234,7 @@ impl Sessions {
     }
 
     /// Sends every listening node its current assignments.
-    fn assign(&self, state: &State) {
+    fn publish_assignments(&self, state: &State) {
         let subscribers: Vec<_> = {
             let leader = self.leading.lock();
             let live = leader.iter().flat_map(|leader| &leader.live);
@@ -240,7 +244,7 @@ impl Sessions {
         let mut orders = CanaryOrders::default();
         for (id, assigned) in subscribers {
             let assignments = Arc::new(state.assignments_with(id, &mut orders));
-            Assigned { index: state.index(), assignments }.notify(&assigned);
+            NodeAssignments { index: state.index(), assignments }.notify(&assigned);
         }
     }
 
@@ -262,7 +266,7 @@ impl Sessions {
         let roots = trust_bundle(state);
         let mut leader = self.leading.lock();
         let leader = leader.get_or_insert_with(|| LeaderSessions {
-            presence: Presence::from(now),
+            presence: Presence::new(now),
             live: BTreeMap::new(),
         });
         leader.live.retain(|id, live| {
@@ -270,19 +274,19 @@ impl Sessions {
                 state.node(*id).map(|node| session_info(state, node, &managers, &roots));
             if session_info.is_none() {
                 // Send the removed node an empty assignment list as its final message.
-                Assigned::of(state, *id).notify(&live.assigned);
+                NodeAssignments::of(state, *id).notify(&live.assigned);
             }
             session_info.is_some_and(|session_info| live.notify(session_info))
         });
-        leader.presence.keep(|id| state.node(id).is_some());
+        leader.presence.retain(|id| state.node(id).is_some());
         // Raft members are monitored through Raft's heartbeats instead of their sessions. A newly
         // promoted node is not a member yet, so its session still counts.
         let is_member = |node: &&Arc<Node>| {
-            node.role == Role::Manager && raft_status.of_node(node.id.as_str()).is_some()
+            node.role == Role::Manager && raft_status.member_by_node_id(node.id.as_str()).is_some()
         };
         let (members, others): (Vec<_>, Vec<_>) = state.nodes().partition(is_member);
         for node in members {
-            leader.presence.see_member(node.id, now);
+            leader.presence.record_member(node.id, now);
         }
         // A promoted node has no session while its unlock command stores a copy of the key.
         let has_autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
@@ -350,20 +354,24 @@ impl Manager {
             let now = sessions.now();
             let mut leader = sessions.leading.lock();
             let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
-            leader.presence.begin(id, session, now)?;
+            leader.presence.begin_session(id, session, now)?;
             let assigned = Arc::default();
             let window = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
             let live =
                 LiveSession { session, session_info, assigned, stream_task: None, written: window };
             leader.live.insert(id, live);
         }
-        self.describe(node, description).await?;
+        self.record_description(node, description).await?;
         self.acknowledge(&view, id, trusted).await?;
         Ok(NewSession { session, session_info: receiver })
     }
 
     /// Records a worker's description if it has changed.
-    async fn describe(&self, node: &Node, description: WorkerDescription) -> Result<(), CallError> {
+    async fn record_description(
+        &self,
+        node: &Node,
+        description: WorkerDescription,
+    ) -> Result<(), CallError> {
         let is_recorded = node.status == NodeStatus::Ready && description.matches_record(node);
         if node.role == Role::Manager || is_recorded {
             return Ok(());
@@ -379,11 +387,11 @@ impl Manager {
         session: ObjectId,
         description: WorkerDescription,
     ) -> Result<(), SessionError> {
-        self.sessions().beat(id, session)?;
-        self.sessions().may_write(id, session).await?;
+        self.sessions().record_heartbeat(id, session)?;
+        self.sessions().wait_for_write_permit(id, session).await?;
         let view = self.consensus().view();
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
-        if let Err(error) = self.describe(node, description).await {
+        if let Err(error) = self.record_description(node, description).await {
             // The node sends the description again with its next heartbeat.
             tracing::debug!(%error, "cannot record a worker's description yet");
         }
@@ -391,15 +399,15 @@ impl Manager {
     }
 
     /// Subscribes to a node's assignments for the rest of its session.
-    pub fn assigned(
+    pub fn subscribe_to_assignments(
         &self,
         id: NodeId,
         session: ObjectId,
-    ) -> Result<watch::Receiver<Assigned>, SessionError> {
-        let assigned = self.sessions().assigned(id, session)?;
+    ) -> Result<watch::Receiver<NodeAssignments>, SessionError> {
+        let assigned = self.sessions().assignment_sender(id, session)?;
         let receiver = assigned.subscribe();
         // The subscription covers all later changes, so send the current assignments now.
-        Assigned::of(&self.consensus().view().state, id).notify(&assigned);
+        NodeAssignments::of(&self.consensus().view().state, id).notify(&assigned);
         Ok(receiver)
     }
 
@@ -410,7 +418,7 @@ impl Manager {
         session: ObjectId,
         trusted: &[u8],
     ) -> Result<(), SessionError> {
-        self.sessions().beat(id, session)?;
+        self.sessions().record_heartbeat(id, session)?;
         Ok(self.acknowledge(&self.consensus().view(), id, trusted).await?)
     }
 
@@ -434,10 +442,10 @@ impl Manager {
 
     /// Handles a node that is leaving the cluster, marking it as down so that nothing waits for it.
     pub async fn end_session(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
-        self.sessions().beat(id, session)?;
+        self.sessions().record_heartbeat(id, session)?;
         if let Some(leader) = self.sessions().leading.lock().as_mut() {
             leader.live.remove(&id);
-            leader.presence.keep(|other| other != id);
+            leader.presence.retain(|other| other != id);
         }
         tracing::info!(node = %id, "a worker left");
         self.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
@@ -475,12 +483,12 @@ pub async fn send_assignments(manager: Arc<Manager>) {
         let throttle = Throttle::begin();
         if manager.sessions().count() > 0 {
             let manager = Arc::clone(&manager);
-            view.on_other_thread(move |state| manager.sessions().assign(state)).await;
+            view.run_blocking(move |state| manager.sessions().publish_assignments(state)).await;
         }
         let pause = throttle.end();
         let last_indexes = indexes(&view.state);
         drop(view);
-        pause.take().await;
+        pause.wait().await;
         if views.wait_for(|view| indexes(&view.state) != last_indexes).await.is_err() {
             return;
         }
@@ -490,7 +498,7 @@ pub async fn send_assignments(manager: Arc<Manager>) {
 /// Maintains node sessions until consensus stops.
 pub async fn maintain_sessions(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
-    let mut leadership = manager.consensus().leads();
+    let mut leadership = manager.consensus().watch_is_leader();
     loop {
         let view = views.borrow_and_update().clone();
         // A leader that has lost its quorum drops its sessions, so that nodes can find the new
@@ -505,7 +513,7 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
             if report(&manager, changed).await.is_err() {
                 break;
             }
-            pause.take().await;
+            pause.wait().await;
         } else {
             manager.sessions().end_all();
         }

@@ -45,9 +45,9 @@ pub enum RenewError {
 }
 
 /// Returns the claims in this manager's current certificate.
-pub fn in_use(manager: &Manager) -> Result<Claim, RenewError> {
+pub fn current_claim(manager: &Manager) -> Result<Claim, RenewError> {
     let chain = pem_to_der(&manager.tls().chain())?;
-    Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
+    Ok(Claim::from_der(chain.first().map_or(&[], Vec::as_slice))?)
 }
 
 /// Renews this manager's key and certificate. A crash before the identity file is replaced leaves
@@ -55,7 +55,7 @@ pub fn in_use(manager: &Manager) -> Result<Claim, RenewError> {
 /// record accepts the key in use as well as the newest one. If the file cannot be written, the next
 /// attempt reuses the new credentials.
 pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
-    let mut unwritten = manager.locking().renewing.lock().await;
+    let mut unwritten = manager.disk_lock().renewing.lock().await;
     let credentials = match unwritten.take() {
         Some(credentials) => credentials,
         None => Arc::new(issue(manager).await?),
@@ -70,7 +70,7 @@ pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
     let csr = KeyAndCsr::generate(&entropy::source())?;
     let id = manager.node_id();
-    let proven_key = KeyPin(*in_use(manager)?.key.bytes());
+    let proven_key = KeyPin(*current_claim(manager)?.key.bytes());
     match manager.renew(id, proven_key, csr.request.as_bytes()).await {
         Ok(_) => {}
         Err(AdmitError::External(_)) if renew_through_peer(manager, &csr, proven_key).await => {}
@@ -101,14 +101,14 @@ pub(crate) async fn replace_trusted_roots(
     manager: &Arc<Manager>,
     roots: String,
 ) -> Result<(), RenewError> {
-    let mut unwritten = manager.locking().renewing.lock().await;
+    let mut unwritten = manager.disk_lock().renewing.lock().await;
     let with_roots = |credentials: &Credentials| {
         let chain = credentials.chain.clone();
         let key = Zeroizing::new(credentials.key.to_vec());
         Arc::new(Credentials { chain, key, roots: roots.clone() })
     };
     *unwritten = unwritten.as_deref().map(with_roots);
-    let stored = manager.locking().read_identity()?;
+    let stored = manager.disk_lock().read_identity()?;
     write(manager, with_roots(&stored)).await
 }
 
@@ -118,8 +118,8 @@ async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<
         // Check that the certificate matches the key before writing anything. If it does not, the
         // old credentials stay in use.
         Tls::new(&credentials)?;
-        manager.locking().roll_over(manager.membership(), &credentials)?;
-        manager.locking().write_identity(&credentials)?;
+        manager.disk_lock().roll_over(manager.membership(), &credentials)?;
+        manager.disk_lock().write_identity(&credentials)?;
         manager.tls().replace_credentials(&credentials)?;
         Ok(())
     });

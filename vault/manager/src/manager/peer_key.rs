@@ -7,7 +7,7 @@ use coffer_core::node::KeyPin;
 use coffer_os::{entropy, simulation};
 use coffer_pki::key::KeyError;
 use coffer_storage::dir::replace_and_wipe;
-use coffer_storage::disk_key::with_any;
+use coffer_storage::disk_key::try_each_key;
 use coffer_storage::peer::{self, PeerKey, PeerKeys};
 use coffer_storage::seal::FileError;
 use coffer_tls::TlsError;
@@ -82,7 +82,7 @@ impl Manager {
     fn read_peer_keys(&self) -> Result<PeerKeys, PeerKeyError> {
         let file = Zeroizing::new(self.locking.dir.read(peer::NAME)?);
         let context = self.membership.context();
-        Ok(with_any(&self.locking.disk_key, |key| PeerKeys::parse(key, &context, &file))?)
+        Ok(try_each_key(&self.locking.disk_key, |key| PeerKeys::parse(key, &context, &file))?)
     }
 
     fn write_peer_keys(&self, keys: &PeerKeys) -> io::Result<()> {

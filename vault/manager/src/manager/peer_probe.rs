@@ -83,11 +83,11 @@ impl Manager {
     /// recovered without it.
     pub fn exclusion(&self) -> Option<Exclusion> {
         let replies = self.probes.0.lock().replies.values().cloned().collect();
-        exclusion(&self.credible(replies))
+        exclusion(&self.filter_trusted_replies(replies))
     }
 
     /// Drops replies from unknown keys and from managers that were reported as removed.
-    pub fn credible(&self, mut replies: Vec<ProbeReply>) -> Vec<ProbeReply> {
+    pub fn filter_trusted_replies(&self, mut replies: Vec<ProbeReply>) -> Vec<ProbeReply> {
         replies.retain(|reply| reply.peer.is_some_and(|id| self.dialer.is_credible(id)));
         replies
     }
@@ -191,7 +191,7 @@ impl Manager {
         };
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
             self.consensus.stamps().record_peer(peer, response.clock, start.elapsed());
-            self.learn(peer, addr, response);
+            self.apply_probe_result(peer, addr, response);
         }
         Some(reply.trusted_part())
     }
@@ -202,11 +202,11 @@ impl Manager {
         let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
         let trusted_keys: Vec<_> = peer.keys.iter().map(digest).collect();
         let names = (self.membership.cluster.as_str(), peer.id.as_str());
-        let is_successor = rollover::follow(&trusted_keys, chain, names, digest(&key));
+        let is_successor = rollover::is_key_trusted(&trusted_keys, chain, names, digest(&key));
         is_successor.then_some(peer.raft_id)
     }
 
-    fn learn(&self, peer: u64, addr: &str, response: ProbeResult) {
+    fn apply_probe_result(&self, peer: u64, addr: &str, response: ProbeResult) {
         let ProbeResult { node, addr: announced, removed, membership, .. } = response;
         if announced == addr {
             self.dialer.set_address(node, peer, addr);
@@ -217,7 +217,7 @@ impl Manager {
         self.dialer.update(|peers| {
             peers.report_removals(peer, removed);
             if !is_voter {
-                peers.offer(peer, membership);
+                peers.record_offer(peer, membership);
             }
         });
     }

@@ -22,7 +22,7 @@ pub(super) struct QueueSlot(Option<OwnedSemaphorePermit>);
 impl QueueSlots {
     /// Waits until the caller's earlier commands leave room for one of this cost.
     pub(super) async fn take(&self, key: LimitKey, cost: u16) -> QueueSlot {
-        let share = self.0.of(key, || Semaphore::new(COST_MAX.into()));
+        let share = self.0.get_or_create(key, || Semaphore::new(COST_MAX.into()));
         QueueSlot(share.acquire_many_owned(cost.into()).await.ok())
     }
 }

@@ -108,7 +108,7 @@ impl RateLimits {
         if !bucket.has_tokens(now_secs) {
             let burst = rate.burst;
             let secs = rate.every_secs;
-            return Err(RefusalKind::Full.because(format!(
+            return Err(RefusalKind::Full.with_message(format!(
                 "too many {operation}: the limit is a burst of {burst}, then one every {secs} s. Try again later"
             )));
         }
@@ -136,7 +136,7 @@ impl RateLimits {
     }
 
     /// Returns how many calls a caller can make right now.
-    pub(super) fn left(&self, kind: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
+    pub(super) fn remaining(&self, kind: RateLimitKind, key: LimitKey, now_secs: u64) -> u64 {
         let bucket = self.0.lock().buckets.get(&(kind, key)).copied();
         bucket.map_or_else(|| kind.rate().burst.into(), |bucket| bucket.available(now_secs))
     }

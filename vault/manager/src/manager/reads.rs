@@ -64,12 +64,12 @@ impl Manager {
         let action = Action::Secret(SecretAction::Read(versions));
         state.authorize(rights, &action, now).and(readable)?;
         let attribute = || {
-            let needs = state.needs(&action, now);
+            let needs = state.required_rights(&action, now);
             let binding = needs.first().and_then(|need| rights.binding_for(need));
             Attribution::of(rights, binding, String::new())
         };
         if !self.audit.count_repeat(&key, &actor, attribute) {
-            let queue = self.first_reads.of(key.clone(), Mutex::default);
+            let queue = self.first_reads.get_or_create(key.clone(), Mutex::default);
             let _guard = queue.lock().await;
             if !self.audit.count_repeat(&key, &actor, attribute) {
                 let allowance = self.charge_read(&context, rights, count)?;
@@ -93,8 +93,9 @@ impl Manager {
         values: usize,
     ) -> Result<Option<ReadAllowance>, CallError> {
         let Some(key) = limit_key(context, rights) else { return Ok(None) };
-        (0..=values / VALUES_PER_READ).try_for_each(|_| self.count(RateLimitKind::Reads, key))?;
-        let remaining = self.rate_limits.left(RateLimitKind::Reads, key, self.now().secs());
+        (0..=values / VALUES_PER_READ)
+            .try_for_each(|_| self.charge_rate_limit(RateLimitKind::Reads, key))?;
+        let remaining = self.rate_limits.remaining(RateLimitKind::Reads, key, self.now().secs());
         Ok(Some(ReadAllowance { caller: key, left: remaining }))
     }
 

@@ -40,7 +40,7 @@ impl Manager {
             return Ok(());
         }
         drop(view);
-        self.count(RateLimitKind::Registrations, LimitKey::Identity(new.owner.id))?;
+        self.charge_rate_limit(RateLimitKind::Registrations, LimitKey::Identity(new.owner.id))?;
         self.change_registrations(context, RegistrationAction::Register(Box::new(new))).await
     }
 

@@ -43,13 +43,13 @@ pub struct Reports {
 
 impl Reports {
     /// Returns the other managers' reports, which are at most a second old.
-    pub async fn ask(&self, manager: &Manager) -> Arc<PeerReports> {
-        self.newer_than(manager, REPORT_CACHE_TTL).await
+    pub async fn get(&self, manager: &Manager) -> Arc<PeerReports> {
+        self.get_with_max_age(manager, REPORT_CACHE_TTL).await
     }
 
     /// Returns the other managers' reports, and first requests new ones if they have reached
     /// `max_age`.
-    pub async fn newer_than(&self, manager: &Manager, max_age: Duration) -> Arc<PeerReports> {
+    pub async fn get_with_max_age(&self, manager: &Manager, max_age: Duration) -> Arc<PeerReports> {
         // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;
         let term = manager.consensus().raft_status().term;
@@ -120,13 +120,13 @@ pub fn with_leaders_report(mut raft_status: RaftStatus, reports: &PeerReports) -
 /// Requests reports from all peers concurrently.
 pub(super) async fn fetch_all(manager: &Manager) -> PeerReports {
     let calls = manager.peers().into_iter().map(|peer| async move {
-        let report = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
+        let report = timeout(PEER_REPORT_TIMEOUT, fetch_report(manager, peer.id.as_str())).await;
         (peer.id.to_string(), report.unwrap_or(PeerReport::Silence))
     });
     join_all(calls).await.into_iter().collect()
 }
 
-async fn ask(manager: &Manager, node_id: &str) -> PeerReport {
+async fn fetch_report(manager: &Manager, node_id: &str) -> PeerReport {
     if let Ok(report) = peers::report(manager.dialer(), node_id).await {
         return PeerReport::Report(report);
     }

@@ -7,12 +7,12 @@ use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
 use coffer_os::entropy;
 use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
-use coffer_pki::external::{RequestedIdentity, cross_sign_request};
-use coffer_pki::import::{Import, ImportError, import};
+use coffer_pki::external::{RequestedIdentity, build_cross_sign_request};
+use coffer_pki::import::{ImportError, ImportRequest, import};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
 use coffer_pki::leaf::{LIFETIME_MIN_SECS, Role};
 use coffer_pki::root::{RootPlan, issue_printable_root, issue_root};
-use coffer_pki::rotation::{Finish, Generation, Options, Phase, RotationMode};
+use coffer_pki::rotation::{Generation, Options, Phase, RotationMode, RotationOutcome};
 use coffer_pki::token::TokenSecret;
 use coffer_pki::url::{HttpsUrl, UrlError};
 use coffer_raft::View;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 use super::admission::IssueError;
 use super::external_ca::{self, ExternalError};
-use super::init::request;
+use super::init::create_csr;
 use super::{CallError, Changed, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 
 /// The options for a root CA rotation.
@@ -202,7 +202,7 @@ impl Manager {
         let (link, back_link) = if options.is_compromised {
             Default::default()
         } else {
-            let (link, back_link) = self.cross(cluster, &new)?;
+            let (link, back_link) = self.cross_sign(cluster, &new)?;
             let link = if link.is_empty() {
                 self.cross_sign_externally(cluster, &new).await?
             } else {
@@ -230,7 +230,7 @@ impl Manager {
 
     /// Signs the new root with the old root's key, and the old root with the new root's key. Either
     /// certificate is an empty string if only an external CA has the key needed to sign it.
-    fn cross(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
+    fn cross_sign(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
         let random = entropy::source();
         let old_pem = cluster.root_certificate.as_str();
         let new_pem = new.certificate.as_str();
@@ -260,7 +260,10 @@ impl Manager {
         let body = match &new.key {
             Some(key) => {
                 let random = entropy::source();
-                cross_sign_request(&new.certificate, &SigningKey::parse(key.expose(), &random)?)
+                build_cross_sign_request(
+                    &new.certificate,
+                    &SigningKey::parse(key.expose(), &random)?,
+                )
             }
             None => None,
         };
@@ -274,18 +277,21 @@ impl Manager {
 
     /// Sets the external CAs that issue certificates for the current root. With an empty list, the
     /// managers issue certificates themselves again, provided that they have the root key.
-    pub async fn sign_by(
+    pub async fn set_external_cas(
         &self,
         context: RequestContext,
-        external: Vec<HttpsUrl>,
+        external_cas: Vec<HttpsUrl>,
     ) -> Result<Changed, RootError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
-        if !external.is_empty() {
-            self.try_external(&cluster.root_certificate, &external).await?;
+        if !external_cas.is_empty() {
+            self.try_external(&cluster.root_certificate, &external_cas).await?;
         }
         Ok(self
-            .act_for(context, Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external))))
+            .act_for(
+                context,
+                Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external_cas))),
+            )
             .await?)
     }
 
@@ -294,24 +300,30 @@ impl Manager {
     async fn try_external(
         &self,
         certificate: &str,
-        external: &[HttpsUrl],
+        external_cas: &[HttpsUrl],
     ) -> Result<(), RootError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
-        let signer = Signer { certificate, key: None, external, ..cluster.signer() };
+        let signer = Signer { certificate, key: None, external: external_cas, ..cluster.signer() };
         let document = KeyDocument::generate(&entropy::source())?;
-        let (request, public) = request(&document)?;
+        let (request, public_key) = create_csr(&document)?;
         let cluster = cluster.id.as_str();
         let node = self.node_id();
         let role = Role::Worker;
         let identity = RequestedIdentity { cluster, node: node.as_str(), role };
-        external_ca::sign(&signer, Some(self.tls.as_ref()), &identity, request.as_bytes(), &public)
-            .await?;
+        external_ca::sign(
+            &signer,
+            Some(self.tls.as_ref()),
+            &identity,
+            request.as_bytes(),
+            &public_key,
+        )
+        .await?;
         Ok(())
     }
 
     /// Aborts the rotation in progress and returns its ID.
-    pub async fn abort_root(&self, context: RequestContext) -> Result<u64, CallError> {
+    pub async fn abort_root_rotation(&self, context: RequestContext) -> Result<u64, CallError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let change = cluster.roots.change.as_ref();
@@ -323,11 +335,11 @@ impl Manager {
 
     /// Finishes a rotation by removing the old key from the state. If the root changed, the join
     /// tokens are rotated too.
-    pub(crate) async fn finish_root(
+    pub(crate) async fn finish_root_rotation(
         &self,
         id: u64,
         phase: Phase,
-        finish: Finish,
+        finish: RotationOutcome,
     ) -> Result<(), CallError> {
         let mut tries_left = SEAL_ATTEMPTS;
         loop {
@@ -361,7 +373,7 @@ impl Manager {
         value: &[u8],
     ) -> Sealed {
         let ring = self.keys.ring();
-        let key = ring.in_use(view.state.key_in_use());
+        let key = ring.sealing_key(view.state.key_in_use());
         seal(key, seal_context, entropy::random(), &Plaintext::new(value.to_vec()))
     }
 }
@@ -376,7 +388,7 @@ fn new_root(
     if let Some(SuppliedRoot { certificate, key }) = &options.supplied {
         let current_pem = cluster.root_certificate.as_str();
         let key_pem = key.as_ref().map(|key| key.as_str());
-        let params = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };
+        let params = ImportRequest { certificate_pem: certificate, key_pem, current_pem, now_secs };
         let key = import(&params, &random)?;
         return Ok(NewRoot { certificate: certificate.clone(), key });
     }

@@ -90,7 +90,7 @@ impl Manager {
 
     fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Result<Vec<NewObject>, CallError> {
         let ring = self.keys.ring();
-        let key = ring.in_use(self.consensus.with_state(State::key_in_use));
+        let key = ring.sealing_key(self.consensus.with_state(State::key_in_use));
         // Get all the randomness with a single system call.
         let mut random = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(random.as_flattened_mut());
@@ -129,7 +129,7 @@ impl Manager {
             {
                 // This is a retry. Return the original outcome, even if the objects have changed
                 // since.
-                return Changed::of(view.state.index(), outcome.clone());
+                return Changed::from_outcome(view.state.index(), outcome.clone());
             }
             let sealed =
                 self.seal_next(&view.state, &context, class, &versions, readers, label.as_ref())?;
@@ -154,7 +154,7 @@ impl Manager {
         label: Option<&VersionLabel>,
     ) -> Result<Vec<NewVersion>, CallError> {
         let ring = self.keys.ring();
-        let key = ring.in_use(state.key_in_use());
+        let key = ring.sealing_key(state.key_in_use());
         let (activate, canary) = match readers {
             Readers::All => (true, 0),
             Readers::First(tasks) => (false, tasks),

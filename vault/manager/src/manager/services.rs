@@ -82,7 +82,7 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         let action = Action::Service(ServiceAction::Remove(service.id));
         if !is_forced {
-            self.judge(&context, &action).await?;
+            self.check_permission(&context, &action).await?;
             self.consensus.with_state(|state| state.require_unused(&service))?;
         }
         self.change(context, vec![service.id.object()], action).await
@@ -130,7 +130,7 @@ impl Manager {
 
     /// Applies the action from `volume_report_action`, if there is one, and returns the volumes
     /// whose consumers the node may restart now.
-    pub async fn restart_turns(
+    pub async fn claim_volume_restarts(
         &self,
         node: NodeId,
         action: Option<Action>,

@@ -19,7 +19,7 @@ pub struct StoredCertificates(Mutex<BTreeMap<(Class, ObjectId), Finding>>);
 
 impl StoredCertificates {
     /// Records the result of inspecting an object's current version.
-    pub fn note(&self, class: Class, id: ObjectId, finding: Option<Finding>) {
+    pub fn record(&self, class: Class, id: ObjectId, finding: Option<Finding>) {
         let mut findings = self.0.lock();
         match finding {
             Some(finding) => findings.insert((class, id), finding),
@@ -42,7 +42,7 @@ impl StoredCertificates {
     }
 
     /// Returns all entries with their objects' names.
-    pub fn named(&self, state: &State) -> Vec<StoredCertificate> {
+    pub fn list_with_names(&self, state: &State) -> Vec<StoredCertificate> {
         let findings = self.0.lock();
         let certificates = findings.iter().filter_map(|((class, id), (_, validity))| {
             let name = &state.of_class(*class).get(*id)?.name;

@@ -82,7 +82,10 @@ impl UnlockCommand {
     }
 
     /// Decrypts the copy that a locked disk needs, and returns the key with its version.
-    pub async fn recover(&self, state_dir: &Path) -> Result<disk_key::Locked, UnlockCommandError> {
+    pub async fn recover(
+        &self,
+        state_dir: &Path,
+    ) -> Result<disk_key::OpenedUnlockKey, UnlockCommandError> {
         let state_dir = state_dir.to_owned();
         let find = move || {
             let dir = home::at(&state_dir).existing(CLUSTER)?;
@@ -91,7 +94,7 @@ impl UnlockCommand {
         };
         let (dir, version) = simulation::blocking(find).await??;
         let version = version.ok_or(UnlockCommandError::NoCopy)?;
-        Ok(disk_key::Locked { key: self.decrypt_stored(dir, version).await?, version })
+        Ok(disk_key::OpenedUnlockKey { key: self.decrypt_stored(dir, version).await?, version })
     }
 
     pub(super) async fn decrypt_stored(
@@ -111,7 +114,7 @@ impl UnlockCommand {
     pub async fn store(
         &self,
         dir: Arc<dyn Dir>,
-        disk_key::Locked { key, version }: &disk_key::Locked,
+        disk_key::OpenedUnlockKey { key, version }: &disk_key::OpenedUnlockKey,
     ) -> Result<(), UnlockCommandError> {
         let copy = self.encrypt(key).await?;
         let name = unlock_copies::name(*version);

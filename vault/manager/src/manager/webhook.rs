@@ -6,7 +6,7 @@ use coffer_core::cluster::Cluster;
 use coffer_core::keys::seal::{Kind, OpenError};
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::webhook::{Attempt, Endpoint, Message, WebhookChange};
-use coffer_tls::{TlsError, to_issuer};
+use coffer_tls::{TlsError, issuer_client_config};
 use tokio::time::timeout;
 
 use super::https::{self, HttpsError};
@@ -71,7 +71,7 @@ impl Manager {
 async fn post(endpoint: &Endpoint, message: &Message, now_secs: u64) -> Result<(), PostError> {
     let url = endpoint.expose();
     let addrs = https::addrs_of(url).await?;
-    let tls = endpoint.has_tls().then(|| to_issuer(endpoint.ca())).transpose()?;
+    let tls = endpoint.has_tls().then(|| issuer_client_config(endpoint.ca())).transpose()?;
     let headers = endpoint.sign(message, now_secs);
     https::start_request(url, &addrs, tls, &headers, Some(message.body().to_owned())).await?;
     Ok(())

@@ -18,7 +18,7 @@ use coffer_core::workload::{
 };
 use coffer_memory::Guarded;
 use coffer_os::per_key::PerKey;
-use coffer_os::{counted_as, entropy};
+use coffer_os::{accounting_uid, entropy};
 use coffer_pki::acme::Problem;
 use coffer_pki::key::KeyError;
 use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
@@ -76,12 +76,12 @@ pub struct SignRequest {
     pub service: Option<String>,
     pub usage: Option<Usage>,
     pub ttl_secs: Option<u64>,
-    /// Whether to adjust the request with `Profile::fit`.
+    /// Whether to adjust the request with `Profile::clamp_request`.
     pub fit_to_profile: bool,
 }
 
 /// A signed certificate. It must not leave the manager until its record is committed.
-pub struct Signed {
+pub struct SignedCertificate {
     pub record: Record,
     pub leaf: String,
     /// The certificate followed by its chain.
@@ -95,7 +95,7 @@ pub struct Signed {
 
 /// The workload CA's state that is local to this manager.
 #[derive(Default)]
-pub(super) struct Signing {
+pub(super) struct SigningState {
     rates: SigningRates,
     nonces: acme::SeenNonces,
     /// Held while a service's shared certificate is renewed, which all its tasks ask for at once.
@@ -107,7 +107,7 @@ pub(super) struct Signing {
 }
 
 /// Repeats an operation for as long as concurrent changes invalidate it, up to a limit.
-pub(super) async fn retrying<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, CertError>
+pub(super) async fn retry_on_conflict<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, CertError>
 where
     F: Future<Output = Result<T, CertError>>,
 {
@@ -121,14 +121,15 @@ where
     }
 }
 
-fn authority_of(state: &State) -> Result<&Authority, AccessRefusal> {
+fn require_authority(state: &State) -> Result<&Authority, AccessRefusal> {
     let authority = state.workload().authority.as_deref();
-    authority
-        .ok_or_else(|| RefusalKind::NotFound.because("the workload CA has not been created yet"))
+    authority.ok_or_else(|| {
+        RefusalKind::NotFound.with_message("the workload CA has not been created yet")
+    })
 }
 
 fn invalid(error: impl ToString) -> AccessRefusal {
-    RefusalKind::Invalid.because(error.to_string())
+    RefusalKind::Invalid.with_message(error.to_string())
 }
 
 impl Manager {
@@ -148,9 +149,10 @@ impl Manager {
         &self,
         context: &RequestContext,
         params: &SignRequest,
-    ) -> Result<Signed, CertError> {
+    ) -> Result<SignedCertificate, CertError> {
         let mut is_first = true;
-        retrying(|| self.try_sign_for_user(context, params, std::mem::take(&mut is_first))).await
+        retry_on_conflict(|| self.try_sign_for_user(context, params, std::mem::take(&mut is_first)))
+            .await
     }
 
     async fn try_sign_for_user(
@@ -158,9 +160,9 @@ impl Manager {
         context: &RequestContext,
         params: &SignRequest,
         may_be_stale: bool,
-    ) -> Result<Signed, CertError> {
+    ) -> Result<SignedCertificate, CertError> {
         let sign = |view: View| {
-            let request = self.request_of_user(&view.state, context, params)?;
+            let request = self.build_user_request(&view.state, context, params)?;
             self.sign_certificate(&view.state, &request, &params.key)
         };
         // Applying the record checks everything again, so only a refusal needs the latest state.
@@ -173,7 +175,7 @@ impl Manager {
         Ok(signed)
     }
 
-    fn request_of_user(
+    fn build_user_request(
         &self,
         state: &State,
         context: &RequestContext,
@@ -194,7 +196,9 @@ impl Manager {
         let owner = match (rights.identity(), &context.actor) {
             (Some(identity), _) => format!("user {}", identity.name),
             (None, Some(actor)) if actor.client.is_some() => "user tls-ca".to_owned(),
-            (None, Some(actor)) if !rights.is_root() => format!("user #{}", counted_as(actor.uid)),
+            (None, Some(actor)) if !rights.is_root() => {
+                format!("user #{}", accounting_uid(actor.uid))
+            }
             (None, _) => String::new(),
         };
         let request = CertificateRequest {
@@ -211,10 +215,10 @@ impl Manager {
             ttl_secs: params.ttl_secs,
             replaces: None,
         };
-        let request = if params.fit_to_profile { profile.fit(request) } else { request };
+        let request = if params.fit_to_profile { profile.clamp_request(request) } else { request };
         match allowed {
             Ok(()) => Ok(request),
-            Err(denied) => Err(profile.allow(&request).err().unwrap_or(denied)),
+            Err(denied) => Err(profile.check_request(&request).err().unwrap_or(denied)),
         }
     }
 
@@ -224,11 +228,11 @@ impl Manager {
         state: &State,
         request: &CertificateRequest,
         key: &SubjectKey,
-    ) -> Result<Signed, CertError> {
-        let authority = authority_of(state)?;
+    ) -> Result<SignedCertificate, CertError> {
+        let authority = require_authority(state)?;
         let now = self.wall_time();
         let profile = state.workload().profile(&request.profile)?;
-        let terms = profile.allow(request)?;
+        let terms = profile.check_request(request)?;
         let mut record = Record {
             serial: Serial::for_workload(entropy::random()),
             issuer: authority.active,
@@ -251,13 +255,14 @@ impl Manager {
             ttl_secs: terms.ttl_secs + u64::from(has_not_after),
             ..leaf_plan(&record, &terms)
         };
-        let leaf = self.with_signer(state, authority.signer(), |signer| signer.leaf(&plan, key))?;
+        let leaf =
+            self.with_signer(state, authority.signer(), |signer| signer.issue_leaf(&plan, key))?;
         record.expiry_secs = leaf.not_after_secs;
         let chain = authority.chain(&leaf.pem, authority.signer());
         let roots = authority.bundle();
         let issuer_path = authority.path(authority.signer());
         let is_shortened = leaf.is_shortened;
-        Ok(Signed { record, leaf: leaf.pem, chain, roots, issuer_path, is_shortened })
+        Ok(SignedCertificate { record, leaf: leaf.pem, chain, roots, issuer_path, is_shortened })
     }
 
     fn with_signer<T>(
@@ -267,7 +272,7 @@ impl Manager {
         sign: impl FnOnce(&Signer<'_>) -> Result<T, SignError>,
     ) -> Result<T, CertError> {
         let key = self.open_workload_key(state, ca.id)?;
-        Ok(sign_with(&authority_of(state)?.path(ca), key.expose(), sign)?)
+        Ok(sign_with(&require_authority(state)?.path(ca), key.expose(), sign)?)
     }
 
     /// Seals a key for `Workload::keys`, under a new ID.
@@ -276,7 +281,7 @@ impl Manager {
         let ring = self.keys.ring();
         let context = Workload::seal_context(self.membership.cluster, id);
         let value = Plaintext::new(key.to_vec());
-        (id, seal(ring.in_use(state.key_in_use()), &context, entropy::random(), &value))
+        (id, seal(ring.sealing_key(state.key_in_use()), &context, entropy::random(), &value))
     }
 
     pub(super) fn open_workload_key(

@@ -80,7 +80,7 @@ pub async fn force_new_cluster(
     remove_draft(state_dir)?;
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
     let manager = manager.ok_or(ForceNewClusterError::NoCluster)?;
-    manager.consensus().lead().await.map_err(CallError::from)?;
+    manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
     Ok((manager, recovered))
 }
 
@@ -97,7 +97,7 @@ async fn build_draft(
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
     let salvaged = {
-        let store = store(&files, Files::read(&path, unlock)?, &limits)?;
+        let store = build_store(&files, Files::read(&path, unlock)?, &limits)?;
         store.salvage().await?
     };
     let recovered = RecoveredState {
@@ -107,7 +107,7 @@ async fn build_draft(
         members: salvaged.members.clone(),
     };
     let draft = parent_dir.subdir(DRAFT)?;
-    keep_records(&path, &state_dir.join(DRAFT))?;
+    link_inherited_files(&path, &state_dir.join(DRAFT))?;
     files.dir = draft;
     files.membership = Membership {
         recovery_epoch: next_epoch(before.recovery_epoch, clock::now().secs()),
@@ -117,13 +117,13 @@ async fn build_draft(
     files.peer.joined = MemberList::default();
     files.write()?;
     let reloaded = Files::read(&state_dir.join(DRAFT), unlock)?;
-    let store = store(&files, reloaded, &limits)?;
+    let store = build_store(&files, reloaded, &limits)?;
     salvaged.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;
     Ok(recovered)
 }
 
 /// Hard-links the files that the new cluster inherits unchanged, including the audit log.
-fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
+fn link_inherited_files(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
     for name in unlock_copies::list(&RealDir::open(from)?)? {
@@ -152,7 +152,11 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Builds the Raft store for a cluster directory. The store takes its own copy of the keys from
 /// `key_source`, so that they are dropped together with it.
-fn store(files: &Files, key_source: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
+fn build_store(
+    files: &Files,
+    key_source: Files,
+    limits: &Limits,
+) -> Result<Store, ForceNewClusterError> {
     let dir = &files.dir;
     let context = files.membership.context();
     let disk_key = Arc::new(key_source.disk_key);

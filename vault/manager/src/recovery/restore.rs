@@ -26,8 +26,8 @@ use crate::manager::init::{
     generate_identity, identity_from_external_ca, local_member, local_node, remove_draft,
 };
 use crate::manager::{
-    CLUSTER, CallError, ClusterInitOptions, DRAFT, Files, Limits, Locked, LockingError, Manager,
-    ManagerError, RequestContext, SNAPSHOTS,
+    CLUSTER, CallError, ClusterInitOptions, DRAFT, Files, Limits, LockingError, Manager,
+    ManagerError, OpenedUnlockKey, RequestContext, SNAPSHOTS,
 };
 
 /// An error from restoring a cluster. No files are left behind.
@@ -63,7 +63,7 @@ pub async fn restore(
     contents: Contents,
     options: ClusterInitOptions,
     limits: Limits,
-) -> Result<(Manager, Option<Locked>), RestoreError> {
+) -> Result<(Manager, Option<OpenedUnlockKey>), RestoreError> {
     remove_draft(state_dir)?;
     let result = Box::pin(build_cluster(state_dir, contents, options, limits)).await;
     if result.is_err() {
@@ -77,7 +77,7 @@ async fn build_cluster(
     contents: Contents,
     options: ClusterInitOptions,
     limits: Limits,
-) -> Result<(Manager, Option<Locked>), RestoreError> {
+) -> Result<(Manager, Option<OpenedUnlockKey>), RestoreError> {
     let Contents { header, keyring, mut view, .. } = contents;
     let parent_dir = RealDir::open(state_dir)?;
     let dir = parent_dir.subdir(DRAFT)?;
@@ -105,14 +105,14 @@ async fn build_cluster(
     let member = local_member(membership, &node);
     view.state = view.state.into_single_node(node);
     let view = adopt(view, member);
-    let key = keyring.in_use(view.state.key_in_use());
+    let key = keyring.sealing_key(view.state.key_in_use());
     view.write_snapshot(dir.subdir(SNAPSHOTS)?, key, membership.cluster)?;
     drop(view);
-    let disk_key = DiskKey::filled(entropy::fill)?;
+    let disk_key = DiskKey::generate(entropy::fill)?;
     let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
-    manager.consensus().lead().await.map_err(CallError::from)?;
+    manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
     // The old tokens may be known to anyone who had access to the old cluster.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;

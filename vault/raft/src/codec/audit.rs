@@ -9,32 +9,32 @@ use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 
 use super::CodecError;
-use super::common::{sealed_from, sealed_to};
+use super::common::{decode_sealed, encode_sealed};
 
-pub(super) fn step_to(step: &AuditChange) -> Stored {
+pub(super) fn encode_step(step: &AuditChange) -> Stored {
     match step {
-        AuditChange::SetKey(key) => Stored::SetAuditKey(sealed_to(key)),
+        AuditChange::SetKey(key) => Stored::SetAuditKey(encode_sealed(key)),
         AuditChange::Publish { node, keep_secs, reports } => {
             Stored::PublishAudit(stored::AuditManager {
                 node: node.to_string(),
                 keep_secs: *keep_secs,
-                chains: reports.iter().map(report_to).collect(),
+                chains: reports.iter().map(encode_report).collect(),
                 ..stored::AuditManager::default()
             })
         }
     }
 }
 
-pub(super) fn publish_from(manager: stored::AuditManager) -> Result<AuditChange, CodecError> {
+pub(super) fn decode_publish(manager: stored::AuditManager) -> Result<AuditChange, CodecError> {
     let node = NodeId::parse(&manager.node)?;
-    let reports = Box::new(reports_from(&manager.chains)?);
+    let reports = Box::new(decode_reports(&manager.chains)?);
     Ok(AuditChange::Publish { node, keep_secs: manager.keep_secs, reports })
 }
 
 /// Encodes the audit heads. Returns `None` if the cluster has no audit key and no published heads
 /// yet.
-pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
-    let chain = |chain: &Chain| report_to(&Report { chain: *chain, earlier: Head::default() });
+pub(super) fn encode_heads(heads: &Heads) -> Option<stored::AuditHeads> {
+    let chain = |chain: &Chain| encode_report(&Report { chain: *chain, earlier: Head::default() });
     let managers = heads.managers.iter().map(|(node, published)| stored::AuditManager {
         node: node.to_string(),
         keep_secs: published.keep_secs,
@@ -43,27 +43,27 @@ pub(super) fn heads_to(heads: &Heads) -> Option<stored::AuditHeads> {
         at: published.at.nanos(),
     });
     (*heads != Heads::default()).then(|| stored::AuditHeads {
-        key: heads.key.as_ref().map(sealed_to),
+        key: heads.key.as_ref().map(encode_sealed),
         managers: managers.collect(),
-        findings: heads.findings.iter().map(finding_to).collect(),
+        findings: heads.findings.iter().map(encode_finding).collect(),
     })
 }
 
-pub(super) fn heads_from(heads: stored::AuditHeads) -> Result<Heads, CodecError> {
+pub(super) fn decode_heads(heads: stored::AuditHeads) -> Result<Heads, CodecError> {
     let managers = heads.managers.into_iter().map(|manager| {
         let stored::AuditManager { node, keep_secs, chains, raft_id, at: timestamp } = manager;
-        let chains = reports_from(&chains)?.map(|report| report.chain);
+        let chains = decode_reports(&chains)?.map(|report| report.chain);
         let timestamp = Timestamp::from_nanos(timestamp);
         Ok((NodeId::parse(&node)?, PublishedHeads { raft_id, at: timestamp, keep_secs, chains }))
     });
     Ok(Heads {
-        key: heads.key.map(|key| sealed_from(Some(key))).transpose()?,
+        key: heads.key.map(|key| decode_sealed(Some(key))).transpose()?,
         managers: managers.collect::<Result<_, CodecError>>()?,
-        findings: heads.findings.into_iter().map(finding_from).collect::<Result<_, _>>()?,
+        findings: heads.findings.into_iter().map(decode_finding).collect::<Result<_, _>>()?,
     })
 }
 
-pub fn report_to(Report { chain, earlier }: &Report) -> stored::AuditChain {
+pub fn encode_report(Report { chain, earlier }: &Report) -> stored::AuditChain {
     stored::AuditChain {
         first: chain.first,
         first_at: chain.first_at.nanos(),
@@ -75,7 +75,7 @@ pub fn report_to(Report { chain, earlier }: &Report) -> stored::AuditChain {
     }
 }
 
-pub fn report_from(stored: &stored::AuditChain) -> Option<Report> {
+pub fn decode_report(stored: &stored::AuditChain) -> Option<Report> {
     let head = |number, digest: &[u8]| Some(Head { number, digest: digest.try_into().ok()? });
     let chain = Chain {
         first: stored.first,
@@ -86,12 +86,12 @@ pub fn report_from(stored: &stored::AuditChain) -> Option<Report> {
     Some(Report { chain, earlier: head(stored.earlier, &stored.earlier_digest)? })
 }
 
-fn reports_from(chains: &[stored::AuditChain]) -> Result<[Report; 3], CodecError> {
-    let reports: Option<Vec<Report>> = chains.iter().map(report_from).collect();
+fn decode_reports(chains: &[stored::AuditChain]) -> Result<[Report; 3], CodecError> {
+    let reports: Option<Vec<Report>> = chains.iter().map(decode_report).collect();
     reports.and_then(|reports| reports.try_into().ok()).ok_or(CodecError::Range { field: "chains" })
 }
 
-fn finding_to(finding: &Finding) -> stored::AuditFinding {
+fn encode_finding(finding: &Finding) -> stored::AuditFinding {
     let (loss, number) = match finding.loss {
         Loss::Cut(number) => (1, number),
         Loss::Rewritten(number) => (2, number),
@@ -104,7 +104,7 @@ fn finding_to(finding: &Finding) -> stored::AuditFinding {
     stored::AuditFinding { node, hostname, log, loss, number, at: timestamp }
 }
 
-fn finding_from(finding: stored::AuditFinding) -> Result<Finding, CodecError> {
+fn decode_finding(finding: stored::AuditFinding) -> Result<Finding, CodecError> {
     let loss = match finding.loss {
         1 => Loss::Cut(finding.number),
         2 => Loss::Rewritten(finding.number),
@@ -140,15 +140,15 @@ mod tests {
             .into(),
             findings: [Loss::Cut(1), Loss::Rewritten(2), Loss::Dropped(3)].map(finding).into(),
         };
-        let stored = heads_to(&heads).unwrap();
+        let stored = encode_heads(&heads).unwrap();
         coffer_testkit::assert_golden("audit-heads", &stored.encode_to_vec());
-        assert_eq!(heads_from(stored).unwrap(), heads);
+        assert_eq!(decode_heads(stored).unwrap(), heads);
         let reports = Box::new([Report { chain, earlier: Head { number: 4, digest: [8; 32] } }; 3]);
         let step = AuditChange::Publish { node, keep_secs: 7, reports };
-        let Stored::PublishAudit(stored) = step_to(&step) else {
+        let Stored::PublishAudit(stored) = encode_step(&step) else {
             panic!("expected a PublishAudit command")
         };
         coffer_testkit::assert_golden("audit-publish", &stored.encode_to_vec());
-        assert_eq!(publish_from(stored).unwrap(), step);
+        assert_eq!(decode_publish(stored).unwrap(), step);
     }
 }

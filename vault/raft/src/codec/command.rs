@@ -22,19 +22,21 @@ use coffer_pki::client::Holder;
 use coffer_pki::rotation::Generation;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
-use coffer_service_spec::volume_report::{held_from, held_to};
+use coffer_service_spec::volume_report::{decode_held, encode_held};
 
 use super::common::{
-    class_from, class_to, role_from, sealed_from, sealed_to, state_from, status_from, status_to,
-    versions_from, versions_to,
+    decode_class, decode_role, decode_sealed, decode_state, decode_status, decode_versions,
+    encode_class, encode_sealed, encode_status, encode_versions,
 };
-use super::new_value::{new_object_from, new_object_to, new_version_from, new_version_to};
-use super::node::{self, node_from, node_to, required_node};
-use super::object::{cluster_from, cluster_to, unlock_key_from, unlock_key_to};
+use super::new_value::{
+    decode_new_object, decode_new_version, encode_new_object, encode_new_version,
+};
+use super::node::{self, decode_node, encode_node, required_node};
+use super::object::{decode_cluster, decode_unlock_key, encode_cluster, encode_unlock_key};
 use super::{
-    CodecError, access, acme, audit, backup, consul_kv, delivery, digest_from, digest_to, kv,
-    level_from, level_to, registration, required, root, rotation, seat, service, token, trash,
-    webhook, workload,
+    CodecError, access, acme, audit, backup, consul_kv, decode_digest, decode_level, delivery,
+    encode_digest, encode_level, kv, registration, required, root, rotation, seat, service, token,
+    trash, webhook, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -42,20 +44,20 @@ pub(crate) fn to_stored(command: &Command) -> stored::Command {
         at: command.at.nanos(),
         era: command.era,
         request: command.request.map_or_else(Vec::new, |RequestId(id)| id.to_vec()),
-        actor: command.actor.as_ref().map(actor_to),
-        level: level_to(needed_to_apply(&command.action)),
-        action: Some(action_to(&command.action)),
+        actor: command.actor.as_ref().map(encode_actor),
+        level: encode_level(needed_to_apply(&command.action)),
+        action: Some(encode_action(&command.action)),
     }
 }
 
-fn actor_to(actor: &Actor) -> stored::Actor {
+fn encode_actor(actor: &Actor) -> stored::Actor {
     let client = actor.client.as_deref();
     stored::Actor {
         uid: actor.uid,
         pid: actor.pid,
         call: u32::from(actor.call),
         node: actor.node.map_or_else(String::new, |node| node.to_string()),
-        caller: caller_to(actor.caller),
+        caller: encode_caller(actor.caller),
         client: client.map_or_else(String::new, |client| client.name().to_owned()),
         serial: client.map_or_else(Vec::new, |client| client.serial().to_vec()),
         key: actor.key.map_or_else(Vec::new, |key| key.bytes().to_vec()),
@@ -65,7 +67,7 @@ fn actor_to(actor: &Actor) -> stored::Actor {
     }
 }
 
-fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
+fn decode_actor(actor: stored::Actor) -> Result<Actor, CodecError> {
     let stored::Actor {
         uid,
         pid,
@@ -85,16 +87,16 @@ fn actor_from(actor: stored::Actor) -> Result<Actor, CodecError> {
         pid,
         call: call.try_into().map_err(|_| CodecError::Range { field: "call" })?,
         node: (!node.is_empty()).then(|| NodeId::parse(&node)).transpose()?,
-        caller: caller_from(caller),
+        caller: decode_caller(caller),
         client: is_remote.then(|| Arc::new(Holder::new(&client, &serial))),
-        key: (!key.is_empty()).then(|| access::key_from(&key)).transpose()?,
+        key: (!key.is_empty()).then(|| access::decode_key(&key)).transpose()?,
         address: address.parse().ok(),
         note: Note::new(&note),
         login_user: (!login_user.is_empty()).then(|| Note::new(&login_user).as_str().into()),
     })
 }
 
-fn caller_to(caller: Option<Caller>) -> u32 {
+fn encode_caller(caller: Option<Caller>) -> u32 {
     match caller {
         Some(Caller::Operator) => 1,
         Some(Caller::Root) => 2,
@@ -105,7 +107,7 @@ fn caller_to(caller: Option<Caller>) -> u32 {
 }
 
 /// Decodes the kind of caller. An unknown number maps to `None`, which has no rights.
-fn caller_from(number: u32) -> Option<Caller> {
+fn decode_caller(number: u32) -> Option<Caller> {
     match number {
         1 => Some(Caller::Operator),
         2 => Some(Caller::Root),
@@ -115,132 +117,134 @@ fn caller_from(number: u32) -> Option<Caller> {
     }
 }
 
-fn action_to(action: &Action) -> Stored {
+fn encode_action(action: &Action) -> Stored {
     match action {
-        Action::Secret(action) => secret_action_to(action),
-        Action::Service(action) => service_action_to(action),
-        Action::Node(action) => node_action_to(action),
-        Action::Keys(action) => keys_action_to(action),
-        Action::Cluster(action) => cluster_action_to(action),
-        Action::Cert(action) => Stored::Cert(workload::action_to(action)),
-        Action::Acme(action) => Stored::Acme(acme::action_to(action)),
-        Action::Audit(step) => audit::step_to(step),
-        Action::Access(step) => Stored::Access(access::step_to(step)),
+        Action::Secret(action) => encode_secret_action(action),
+        Action::Service(action) => encode_service_action(action),
+        Action::Node(action) => encode_node_action(action),
+        Action::Keys(action) => encode_keys_action(action),
+        Action::Cluster(action) => encode_cluster_action(action),
+        Action::Cert(action) => Stored::Cert(workload::encode_action(action)),
+        Action::Acme(action) => Stored::Acme(acme::encode_action(action)),
+        Action::Audit(step) => audit::encode_step(step),
+        Action::Access(step) => Stored::Access(access::encode_step(step)),
     }
 }
 
-fn secret_action_to(action: &SecretAction) -> Stored {
+fn encode_secret_action(action: &SecretAction) -> Stored {
     match action {
         SecretAction::Create(class, objects) => Stored::Create(stored::CreateSecrets {
-            class: class_to(*class),
-            values: objects.iter().map(new_object_to).collect(),
+            class: encode_class(*class),
+            values: objects.iter().map(encode_new_object).collect(),
         }),
         SecretAction::Remove(class, id) => {
-            Stored::Remove(stored::SecretId { class: class_to(*class), id: id.to_string() })
+            Stored::Remove(stored::SecretId { class: encode_class(*class), id: id.to_string() })
         }
         SecretAction::Purge(id) => Stored::PurgeSecret(id.to_string()),
-        SecretAction::Trash(change) => trash::change_to(change),
-        SecretAction::Rename(id, name) => trash::rename_to(*id, name),
-        SecretAction::Copy(source, copy) => trash::copy_to(*source, copy),
+        SecretAction::Trash(change) => trash::encode_change(change),
+        SecretAction::Rename(id, name) => trash::encode_rename(*id, name),
+        SecretAction::Copy(source, copy) => trash::encode_copy(*source, copy),
         SecretAction::Rotate(class, versions) => Stored::Rotate(stored::Rotate {
-            class: class_to(*class),
-            versions: versions.iter().map(new_version_to).collect(),
+            class: encode_class(*class),
+            versions: versions.iter().map(encode_new_version).collect(),
         }),
-        SecretAction::Activate(class, targets, canary) => activate_to(*class, targets, *canary),
-        SecretAction::Rollback(class, ids) => Stored::Rollback(rollback_to(*class, ids)),
-        SecretAction::Rotation(action) => Stored::Rotation(rotation::action_to(action)),
-        SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::action_to(action)),
-        SecretAction::Kv(action) => Stored::Kv(kv::action_to(action)),
-        SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::decision_to(decision)),
+        SecretAction::Activate(class, targets, canary) => encode_activate(*class, targets, *canary),
+        SecretAction::Rollback(class, ids) => Stored::Rollback(encode_rollback(*class, ids)),
+        SecretAction::Rotation(action) => Stored::Rotation(rotation::encode_action(action)),
+        SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::encode_action(action)),
+        SecretAction::Kv(action) => Stored::Kv(kv::encode_action(action)),
+        SecretAction::EndCanary(decision) => Stored::EndCanary(delivery::encode_decision(decision)),
         SecretAction::DestroyVersion(class, destroy) => {
-            Stored::DestroyVersion(destroy_to(*class, destroy))
+            Stored::DestroyVersion(encode_destroy(*class, destroy))
         }
-        SecretAction::Update(class, update) => Stored::Update(update_to(*class, update)),
-        SecretAction::Read(versions) => Stored::Read(versions_to(versions)),
+        SecretAction::Update(class, update) => Stored::Update(encode_update(*class, update)),
+        SecretAction::Read(versions) => Stored::Read(encode_versions(versions)),
     }
 }
 
-fn service_action_to(action: &ServiceAction) -> Stored {
+fn encode_service_action(action: &ServiceAction) -> Stored {
     match action {
-        ServiceAction::Create(id, spec) => Stored::CreateService(service::create_to(*id, spec)),
-        ServiceAction::Update(update) => Stored::UpdateService(service::update_to(update)),
-        ServiceAction::Rollback(id, expected) => service::rollback_to(*id, *expected),
+        ServiceAction::Create(id, spec) => Stored::CreateService(service::encode_create(*id, spec)),
+        ServiceAction::Update(update) => Stored::UpdateService(service::encode_update(update)),
+        ServiceAction::Rollback(id, expected) => service::encode_rollback(*id, *expected),
         ServiceAction::Remove(id) => Stored::RemoveService(id.to_string()),
         ServiceAction::ChangeTasks(changes) => Stored::ChangeTasks(stored::ChangeTasks {
-            changes: changes.iter().map(change_to).collect(),
+            changes: changes.iter().map(encode_change).collect(),
         }),
         ServiceAction::ReportTasks(node, reports) => Stored::ReportTasks(stored::ReportTasks {
             node: node.to_string(),
-            reports: reports.iter().map(report_to).collect(),
+            reports: reports.iter().map(encode_report).collect(),
         }),
         ServiceAction::Registration(action) => {
-            Stored::Registration(registration::action_to(action))
+            Stored::Registration(registration::encode_action(action))
         }
         ServiceAction::ReportVolumes(id, report) => {
-            Stored::ReportVolumes(delivery::volumes_to(*id, report))
+            Stored::ReportVolumes(delivery::encode_volumes(*id, report))
         }
     }
 }
 
-fn node_action_to(action: &NodeAction) -> Stored {
+fn encode_node_action(action: &NodeAction) -> Stored {
     match action {
-        NodeAction::Admit(node) => Stored::AdmitNode(node_to(node)),
-        NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
-        NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::proven_to(*id, *pin)),
+        NodeAction::Admit(node) => Stored::AdmitNode(encode_node(node)),
+        NodeAction::Renew(id, issued, proven) => node::encode_renewal(*id, issued, *proven),
+        NodeAction::RetireOldKeys(id, pin) => Stored::RetireOldKeys(node::encode_proven(*id, *pin)),
         NodeAction::DescribeManager(id, description) => {
-            Stored::DescribeManager(node::manager_description_to(*id, description))
+            Stored::DescribeManager(node::encode_manager_description(*id, description))
         }
         NodeAction::Describe(id, description) => {
-            Stored::DescribeNode(node::description_to(*id, description))
+            Stored::DescribeNode(node::encode_description(*id, description))
         }
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
-            Stored::Reenroll(node::reenroll_to(*id, *until_secs))
+            Stored::Reenroll(node::encode_reenroll(*id, *until_secs))
         }
         NodeAction::ChangeSeat(id, raft_id, step) => {
-            Stored::ChangeSeat(seat::change_to(*id, *raft_id, *step))
+            Stored::ChangeSeat(seat::encode_change(*id, *raft_id, *step))
         }
-        NodeAction::Update(update) => Stored::UpdateNode(node::update_to(update)),
+        NodeAction::Update(update) => Stored::UpdateNode(node::encode_update(update)),
         NodeAction::Confirm(id, attributes) => {
-            Stored::ConfirmNode(node::confirmation_to(*id, attributes))
+            Stored::ConfirmNode(node::encode_confirmation(*id, attributes))
         }
-        NodeAction::Remove(id, force) => Stored::RemoveNode(node::removal_to(*id, *force)),
-        NodeAction::Report(reports) => Stored::ReportNodes(node::reports_to(reports)),
+        NodeAction::Remove(id, force) => Stored::RemoveNode(node::encode_removal(*id, *force)),
+        NodeAction::Report(reports) => Stored::ReportNodes(node::encode_reports(reports)),
     }
 }
 
-fn keys_action_to(action: &KeysAction) -> Stored {
+fn encode_keys_action(action: &KeysAction) -> Stored {
     match action {
         KeysAction::WantEpochAfter(epoch) => Stored::WantEpochAfter(epoch.0),
-        KeysAction::UseEpoch(next) => use_epoch_to(next),
+        KeysAction::UseEpoch(next) => encode_use_epoch(next),
         KeysAction::DropEpochsBefore(epoch) => Stored::DropEpochsBefore(epoch.0),
         KeysAction::Reseal(values) => {
-            Stored::Reseal(stored::Reseal { values: values.iter().map(resealed_to).collect() })
+            Stored::Reseal(stored::Reseal { values: values.iter().map(encode_resealed).collect() })
         }
-        KeysAction::SetAutolock(key) => Stored::SetAutolock(autolock_to(key.as_ref())),
-        KeysAction::RotateUnlockKey(key) => Stored::RotateUnlockKey(sealed_to(key)),
-        KeysAction::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(unlock_key_to(key)),
+        KeysAction::SetAutolock(key) => Stored::SetAutolock(encode_autolock(key.as_ref())),
+        KeysAction::RotateUnlockKey(key) => Stored::RotateUnlockKey(encode_sealed(key)),
+        KeysAction::ActivateUnlockKey(key) => Stored::ActivateUnlockKey(encode_unlock_key(key)),
     }
 }
 
-fn cluster_action_to(action: &ClusterAction) -> Stored {
+fn encode_cluster_action(action: &ClusterAction) -> Stored {
     match action {
         ClusterAction::Create(initial) => Stored::CreateCluster(stored::CreateCluster {
-            cluster: Some(cluster_to(&initial.cluster)),
-            node: Some(node_to(&initial.node)),
+            cluster: Some(encode_cluster(&initial.cluster)),
+            node: Some(encode_node(&initial.node)),
         }),
-        ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(raise_to(raise)),
+        ClusterAction::RaiseLevel(raise) => Stored::RaiseLevel(encode_raise(raise)),
         ClusterAction::ForceNewCluster(id) => Stored::ForceNewCluster(id.to_string()),
         ClusterAction::RotateToken(role, sealed) => {
-            Stored::RotateToken(node::token_to(*role, sealed))
+            Stored::RotateToken(node::encode_token(*role, sealed))
         }
-        ClusterAction::CreateToken(new_token) => Stored::CreateToken(token::new_to(new_token)),
+        ClusterAction::CreateToken(new_token) => Stored::CreateToken(token::encode_new(new_token)),
         ClusterAction::RevokeToken(id) => Stored::RevokeToken(id.to_string()),
-        ClusterAction::Configure(change) => Stored::Configure(super::settings::change_to(change)),
-        ClusterAction::Backup(step) => backup::step_to(step),
-        ClusterAction::Root(step) => Stored::Root(root::step_to(step)),
-        ClusterAction::SetApiRoot(root, replaces) => access::set_api_root_to(root, *replaces),
-        ClusterAction::Webhook(change) => Stored::Webhook(webhook::change_to(change)),
+        ClusterAction::Configure(change) => {
+            Stored::Configure(super::settings::encode_change(change))
+        }
+        ClusterAction::Backup(step) => backup::encode_step(step),
+        ClusterAction::Root(step) => Stored::Root(root::encode_step(step)),
+        ClusterAction::SetApiRoot(root, replaces) => access::encode_set_api_root(root, *replaces),
+        ClusterAction::Webhook(change) => Stored::Webhook(webhook::encode_change(change)),
         ClusterAction::Time(TimeChange::Tick { lead_ns, compares_states }) => {
             Stored::Tick(stored::Tick { lead_ns: *lead_ns, compares_states: *compares_states })
         }
@@ -249,70 +253,77 @@ fn cluster_action_to(action: &ClusterAction) -> Stored {
     }
 }
 
-fn rollback_to(class: Class, ids: &[ObjectId]) -> stored::Rollback {
-    stored::Rollback { class: class_to(class), ids: ids.iter().map(ObjectId::to_string).collect() }
+fn encode_rollback(class: Class, ids: &[ObjectId]) -> stored::Rollback {
+    stored::Rollback {
+        class: encode_class(class),
+        ids: ids.iter().map(ObjectId::to_string).collect(),
+    }
 }
 
-fn rollback_from(rollback: stored::Rollback) -> Result<Action, CodecError> {
+fn decode_rollback(rollback: stored::Rollback) -> Result<Action, CodecError> {
     let ids = decode_all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
-    Ok(Action::Secret(SecretAction::Rollback(class_from(rollback.class)?, ids)))
+    Ok(Action::Secret(SecretAction::Rollback(decode_class(rollback.class)?, ids)))
 }
 
-fn volumes_from(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
-    let (node, report) = delivery::volumes_from(volumes)?;
+fn decode_volumes(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
+    let (node, report) = delivery::decode_volumes(volumes)?;
     Ok(Action::Service(ServiceAction::ReportVolumes(node, Box::new(report))))
 }
 
-fn destroy_to(class: Class, destroy: &DestroyVersion) -> stored::DestroyVersion {
+fn encode_destroy(class: Class, destroy: &DestroyVersion) -> stored::DestroyVersion {
     let DestroyVersion { id, number, is_forced } = destroy;
-    let class = class_to(class);
+    let class = encode_class(class);
     let id = id.to_string();
     stored::DestroyVersion { class, id, number: *number, force: *is_forced }
 }
 
-fn activate_to(class: Class, targets: &[(ObjectId, VersionRef)], canary: u8) -> Stored {
+fn encode_activate(class: Class, targets: &[(ObjectId, VersionRef)], canary: u8) -> Stored {
     let convert = |(id, version): &(ObjectId, VersionRef)| stored::ActivateOne {
         id: id.to_string(),
         version: version.to_string(),
     };
     let targets = targets.iter().map(convert).collect();
-    Stored::Activate(stored::Activate { class: class_to(class), targets, canary: canary.into() })
+    Stored::Activate(stored::Activate {
+        class: encode_class(class),
+        targets,
+        canary: canary.into(),
+    })
 }
 
-fn activate_from(activate: stored::Activate) -> Result<Action, CodecError> {
+fn decode_activate(activate: stored::Activate) -> Result<Action, CodecError> {
     let convert = |target: stored::ActivateOne| {
         Ok((ObjectId::parse(&target.id)?, VersionRef::parse(&target.version)?))
     };
     Ok(Action::Secret(SecretAction::Activate(
-        class_from(activate.class)?,
+        decode_class(activate.class)?,
         decode_all(activate.targets, convert)?,
-        super::common::canary_from(activate.canary)?,
+        super::common::decode_canary(activate.canary)?,
     )))
 }
 
-fn use_epoch_to(next: &UseEpoch) -> Stored {
+fn encode_use_epoch(next: &UseEpoch) -> Stored {
     let UseEpoch { epoch, digest, fulfils } = next;
-    let digest = digest_to(*digest);
+    let digest = encode_digest(*digest);
     let fulfils = fulfils.clone();
     Stored::UseKey(stored::UseKey { epoch: epoch.0, digest, fulfils })
 }
 
-fn use_key_from(key: stored::UseKey) -> Result<UseEpoch, CodecError> {
+fn decode_use_key(key: stored::UseKey) -> Result<UseEpoch, CodecError> {
     let epoch = Epoch(key.epoch);
-    let digest = digest_from(&key.digest)?;
+    let digest = decode_digest(&key.digest)?;
     Ok(UseEpoch { epoch, digest, fulfils: key.fulfils })
 }
 
-fn raise_to(raise: &RaiseLevel) -> stored::RaiseLevel {
+fn encode_raise(raise: &RaiseLevel) -> stored::RaiseLevel {
     stored::RaiseLevel { level: raise.level.0, version: raise.version.clone() }
 }
 
-fn autolock_from(change: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
-    change.unlock_key.map(|key| sealed_from(Some(key))).transpose()
+fn decode_autolock(change: stored::SetAutolock) -> Result<Option<Sealed>, CodecError> {
+    change.unlock_key.map(|key| decode_sealed(Some(key))).transpose()
 }
 
-fn autolock_to(key: Option<&Sealed>) -> stored::SetAutolock {
-    stored::SetAutolock { unlock_key: key.map(sealed_to) }
+fn encode_autolock(key: Option<&Sealed>) -> stored::SetAutolock {
+    stored::SetAutolock { unlock_key: key.map(encode_sealed) }
 }
 
 /// Decodes a command. Fails if it requires a feature level higher than `supported`.
@@ -325,95 +336,98 @@ pub(crate) fn from_stored(
         _ => "",
     };
     // Check the level first, because the other fields may only make sense at that level.
-    level_from(command.level, raised_by, supported)?;
+    decode_level(command.level, raised_by, supported)?;
     Ok(Command {
         at: Timestamp::from_nanos(command.at),
         era: command.era,
-        request: request_from(&command.request)?,
-        actor: command.actor.map(actor_from).transpose()?,
-        action: action_from(command.action.ok_or(CodecError::UnknownAction)?, supported)?,
+        request: decode_request(&command.request)?,
+        actor: command.actor.map(decode_actor).transpose()?,
+        action: decode_action(command.action.ok_or(CodecError::UnknownAction)?, supported)?,
     })
 }
 
-fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
+fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError> {
     Ok(match action {
         Stored::CreateCluster(initial) => {
             Action::Cluster(ClusterAction::Create(Box::new(CreateCluster {
-                cluster: cluster_from(required("cluster", initial.cluster)?)?,
+                cluster: decode_cluster(required("cluster", initial.cluster)?)?,
                 node: required_node(initial.node)?,
             })))
         }
         Stored::Create(creation) => Action::Secret(SecretAction::Create(
-            class_from(creation.class)?,
-            decode_all(creation.values, new_object_from)?,
+            decode_class(creation.class)?,
+            decode_all(creation.values, decode_new_object)?,
         )),
         Stored::Remove(removal) => Action::Secret(SecretAction::Remove(
-            class_from(removal.class)?,
+            decode_class(removal.class)?,
             ObjectId::parse(&removal.id)?,
         )),
         Stored::PurgeSecret(id) => Action::Secret(SecretAction::Purge(ObjectId::parse(&id)?)),
-        Stored::ChangeTrash(change) => Action::Secret(trash::change_from(change)?),
-        Stored::RenameSecret(rename) => Action::Secret(trash::rename_from(&rename)?),
-        Stored::CopySecret(copy) => Action::Secret(trash::copy_from(copy)?),
+        Stored::ChangeTrash(change) => Action::Secret(trash::decode_change(change)?),
+        Stored::RenameSecret(rename) => Action::Secret(trash::decode_rename(&rename)?),
+        Stored::CopySecret(copy) => Action::Secret(trash::decode_copy(copy)?),
         Stored::Rotate(rotation) => Action::Secret(SecretAction::Rotate(
-            class_from(rotation.class)?,
-            decode_all(rotation.versions, new_version_from)?,
+            decode_class(rotation.class)?,
+            decode_all(rotation.versions, decode_new_version)?,
         )),
-        Stored::Acme(action) => Action::Acme(acme::action_from(action)?),
-        Stored::Cert(action) => Action::Cert(workload::action_from(action)?),
-        Stored::Rotation(action) => Action::Secret(rotation::action_from(action)?),
-        Stored::ConsulKey(action) => Action::Secret(consul_kv::action_from(action)?),
-        Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::action_from(action)?)),
-        Stored::Activate(activate) => activate_from(activate)?,
-        Stored::Rollback(rollback) => rollback_from(rollback)?,
+        Stored::Acme(action) => Action::Acme(acme::decode_action(action)?),
+        Stored::Cert(action) => Action::Cert(workload::decode_action(action)?),
+        Stored::Rotation(action) => Action::Secret(rotation::decode_action(action)?),
+        Stored::ConsulKey(action) => Action::Secret(consul_kv::decode_action(action)?),
+        Stored::Kv(action) => Action::Secret(SecretAction::Kv(kv::decode_action(action)?)),
+        Stored::Activate(activate) => decode_activate(activate)?,
+        Stored::Rollback(rollback) => decode_rollback(rollback)?,
         Stored::EndCanary(decision) => {
-            Action::Secret(SecretAction::EndCanary(delivery::decision_from(decision)?))
+            Action::Secret(SecretAction::EndCanary(delivery::decode_decision(decision)?))
         }
-        Stored::DestroyVersion(destroy) => destroy_from(destroy)?,
-        Stored::Update(update) => {
-            Action::Secret(SecretAction::Update(class_from(update.class)?, update_from(update)?))
-        }
-        Stored::CreateService(service) => service::create_from(service)?,
+        Stored::DestroyVersion(destroy) => decode_destroy(destroy)?,
+        Stored::Update(update) => Action::Secret(SecretAction::Update(
+            decode_class(update.class)?,
+            decode_update(update)?,
+        )),
+        Stored::CreateService(service) => service::decode_create(service)?,
         Stored::UpdateService(update) => {
-            Action::Service(ServiceAction::Update(service::update_from(update)?))
+            Action::Service(ServiceAction::Update(service::decode_update(update)?))
         }
-        Stored::RollbackService(rollback) => service::rollback_from(rollback)?,
+        Stored::RollbackService(rollback) => service::decode_rollback(rollback)?,
         Stored::RemoveService(id) => Action::Service(ServiceAction::Remove(ServiceId::parse(&id)?)),
         Stored::ChangeTasks(changes) => {
-            Action::Service(ServiceAction::ChangeTasks(decode_all(changes.changes, change_from)?))
+            Action::Service(ServiceAction::ChangeTasks(decode_all(changes.changes, decode_change)?))
         }
         Stored::ReportTasks(reports) => {
             let node = NodeId::parse(&reports.node)?;
             Action::Service(ServiceAction::ReportTasks(
                 node,
-                decode_all(reports.reports, report_from)?,
+                decode_all(reports.reports, decode_report)?,
             ))
         }
-        Stored::Registration(action) => registration::action_from(action)?,
-        Stored::ReportVolumes(volumes) => volumes_from(volumes)?,
+        Stored::Registration(action) => registration::decode_action(action)?,
+        Stored::ReportVolumes(volumes) => decode_volumes(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
-        Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(use_key_from(key)?)),
+        Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(decode_use_key(key)?)),
         Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),
         Stored::Reseal(reseal) => {
-            Action::Keys(KeysAction::Reseal(decode_all(reseal.values, resealed_from)?))
+            Action::Keys(KeysAction::Reseal(decode_all(reseal.values, decode_resealed)?))
         }
         Stored::RaiseLevel(raise) => {
-            let level = level_from(raise.level, &raise.version, supported)?;
+            let level = decode_level(raise.level, &raise.version, supported)?;
             Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: raise.version }))
         }
-        Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(node_from(node)?))),
-        Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
-        Stored::RetireOldKeys(proven) => node::proven_from(&proven)?,
-        Stored::DescribeManager(description) => node::manager_description_from(description)?,
-        Stored::DescribeNode(description) => node::description_from(description)?,
+        Stored::AdmitNode(node) => Action::Node(NodeAction::Admit(Box::new(decode_node(node)?))),
+        Stored::RenewNode(renewal) => node::decode_renewal(renewal)?,
+        Stored::RetireOldKeys(proven) => node::decode_proven(&proven)?,
+        Stored::DescribeManager(description) => node::decode_manager_description(description)?,
+        Stored::DescribeNode(description) => node::decode_description(description)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
         Stored::Reenroll(reenrollment) => Action::Node(NodeAction::Reenroll(
             NodeId::parse(&reenrollment.id)?,
             reenrollment.until_secs,
         )),
-        Stored::ChangeSeat(change) => seat::change_from(change)?,
-        Stored::UpdateNode(update) => Action::Node(NodeAction::Update(node::update_from(update)?)),
-        Stored::ConfirmNode(confirmation) => node::confirmation_from(confirmation)?,
+        Stored::ChangeSeat(change) => seat::decode_change(change)?,
+        Stored::UpdateNode(update) => {
+            Action::Node(NodeAction::Update(node::decode_update(update)?))
+        }
+        Stored::ConfirmNode(confirmation) => node::decode_confirmation(confirmation)?,
         Stored::RemoveNode(removal) => {
             Action::Node(NodeAction::Remove(NodeId::parse(&removal.id)?, removal.force))
         }
@@ -421,65 +435,65 @@ fn action_from(action: Stored, supported: Level) -> Result<Action, CodecError> {
             Action::Cluster(ClusterAction::ForceNewCluster(NodeId::parse(&id)?))
         }
         Stored::ReportNodes(reports) => {
-            Action::Node(NodeAction::Report(decode_all(reports.nodes, node::report_from)?))
+            Action::Node(NodeAction::Report(decode_all(reports.nodes, node::decode_report)?))
         }
         Stored::RotateToken(rotation) => Action::Cluster(ClusterAction::RotateToken(
-            role_from(rotation.role)?,
-            sealed_from(rotation.sealed)?,
+            decode_role(rotation.role)?,
+            decode_sealed(rotation.sealed)?,
         )),
         Stored::CreateToken(new_token) => {
-            Action::Cluster(ClusterAction::CreateToken(token::new_from(new_token)?))
+            Action::Cluster(ClusterAction::CreateToken(token::decode_new(new_token)?))
         }
         Stored::RevokeToken(id) => {
             Action::Cluster(ClusterAction::RevokeToken(TokenId::parse(&id)?))
         }
         Stored::SetAutolock(change) => {
-            Action::Keys(KeysAction::SetAutolock(autolock_from(change)?))
+            Action::Keys(KeysAction::SetAutolock(decode_autolock(change)?))
         }
         Stored::RotateUnlockKey(key) => {
-            Action::Keys(KeysAction::RotateUnlockKey(sealed_from(Some(key))?))
+            Action::Keys(KeysAction::RotateUnlockKey(decode_sealed(Some(key))?))
         }
         Stored::ActivateUnlockKey(key) => {
-            Action::Keys(KeysAction::ActivateUnlockKey(unlock_key_from(key)?))
+            Action::Keys(KeysAction::ActivateUnlockKey(decode_unlock_key(key)?))
         }
         Stored::Configure(change) => {
-            Action::Cluster(ClusterAction::Configure(super::settings::change_from(change)?))
+            Action::Cluster(ClusterAction::Configure(super::settings::decode_change(change)?))
         }
-        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(sealed_from(Some(key))?)),
-        Stored::PublishAudit(heads) => Action::Audit(audit::publish_from(heads)?),
+        Stored::SetAuditKey(key) => Action::Audit(AuditStep::SetKey(decode_sealed(Some(key))?)),
+        Stored::PublishAudit(heads) => Action::Audit(audit::decode_publish(heads)?),
         Stored::SetBackups(change) => {
-            Action::Cluster(ClusterAction::Backup(backup::set_from(change)?))
+            Action::Cluster(ClusterAction::Backup(backup::decode_set(change)?))
         }
         Stored::RequestBackup(node) => {
-            Action::Cluster(ClusterAction::Backup(backup::request_from(&node)?))
+            Action::Cluster(ClusterAction::Backup(backup::decode_request(&node)?))
         }
         Stored::ReportBackup(report) => {
-            Action::Cluster(ClusterAction::Backup(backup::report_from(report)?))
+            Action::Cluster(ClusterAction::Backup(backup::decode_report(report)?))
         }
-        Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::step_from(step)?)),
-        Stored::Access(step) => Action::Access(access::step_from(step)?),
+        Stored::Root(step) => Action::Cluster(ClusterAction::Root(root::decode_step(step)?)),
+        Stored::Access(step) => Action::Access(access::decode_step(step)?),
         Stored::Tick(stored::Tick { lead_ns, compares_states }) => {
             TimeChange::Tick { lead_ns, compares_states }.into()
         }
         Stored::SetTimeBack(to) => TimeChange::SetBack(Timestamp::from_nanos(to)).into(),
         Stored::EndHold(_) => TimeChange::EndHold.into(),
         Stored::Webhook(change) => {
-            Action::Cluster(ClusterAction::Webhook(webhook::change_from(change)?))
+            Action::Cluster(ClusterAction::Webhook(webhook::decode_change(change)?))
         }
         Stored::SetApiRoot(change) => Action::Cluster(ClusterAction::SetApiRoot(
-            access::api_root_from(change.root)?,
+            access::decode_api_root(change.root)?,
             change.replaces,
         )),
-        Stored::Read(versions) => Action::Secret(SecretAction::Read(versions_from(versions)?)),
+        Stored::Read(versions) => Action::Secret(SecretAction::Read(decode_versions(versions)?)),
     })
 }
 
-fn destroy_from(destroy: stored::DestroyVersion) -> Result<Action, CodecError> {
+fn decode_destroy(destroy: stored::DestroyVersion) -> Result<Action, CodecError> {
     let id = ObjectId::parse(&destroy.id)?;
     let number = destroy.number;
     let is_forced = destroy.force;
     Ok(Action::Secret(SecretAction::DestroyVersion(
-        class_from(destroy.class)?,
+        decode_class(destroy.class)?,
         DestroyVersion { id, number, is_forced },
     )))
 }
@@ -492,9 +506,9 @@ fn decode_all<S, T>(
     stored.into_iter().map(decode).collect()
 }
 
-fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
+fn encode_update(class: Class, update: &UpdateObject) -> stored::Update {
     stored::Update {
-        class: class_to(class),
+        class: encode_class(class),
         id: update.id.to_string(),
         expected: update.expected,
         labels: update
@@ -502,26 +516,26 @@ fn update_to(class: Class, update: &UpdateObject) -> stored::Update {
             .as_ref()
             .map(|labels| stored::Labels { labels: labels.as_map().clone() }),
         limit: update.limit.map(VersionLimit::versions),
-        expiry: super::new_value::expiry_to(update.expiry),
+        expiry: super::new_value::encode_expiry(update.expiry),
     }
 }
 
-fn update_from(update: stored::Update) -> Result<UpdateObject, CodecError> {
+fn decode_update(update: stored::Update) -> Result<UpdateObject, CodecError> {
     let labels = update.labels.map(|labels| Labels::parse(labels.labels));
     Ok(UpdateObject {
         id: ObjectId::parse(&update.id)?,
         expected: update.expected,
         labels: labels.transpose()?,
         limit: update.limit.map(VersionLimit::parse).transpose()?,
-        expiry: super::new_value::expiry_from(update.expiry),
+        expiry: super::new_value::decode_expiry(update.expiry),
     })
 }
 
-fn resealed_to(value: &Resealed) -> stored::Resealed {
+fn encode_resealed(value: &Resealed) -> stored::Resealed {
     use stored::resealed::What;
     let location = match value.location {
         SealedAt::Version(class, id, number) => {
-            let class = class_to(class);
+            let class = encode_class(class);
             let id = id.to_string();
             What::Version(stored::VersionAt { class, id, number })
         }
@@ -529,14 +543,14 @@ fn resealed_to(value: &Resealed) -> stored::Resealed {
         SealedAt::Root(generation) => What::Root(generation.0),
         SealedAt::Workload(id) => What::Workload(id.to_string()),
     };
-    stored::Resealed { what: Some(location), sealed: Some(sealed_to(&value.sealed)) }
+    stored::Resealed { what: Some(location), sealed: Some(encode_sealed(&value.sealed)) }
 }
 
-fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
+fn decode_resealed(value: stored::Resealed) -> Result<Resealed, CodecError> {
     use stored::resealed::What;
     let location = match value.what.ok_or(CodecError::UnknownAction)? {
         What::Version(version) => SealedAt::Version(
-            class_from(version.class)?,
+            decode_class(version.class)?,
             ObjectId::parse(&version.id)?,
             version.number,
         ),
@@ -548,10 +562,10 @@ fn resealed_from(value: stored::Resealed) -> Result<Resealed, CodecError> {
             SealedAt::Own(kind.ok_or(CodecError::Range { field: "kind" })?)
         }
     };
-    Ok(Resealed { location, sealed: sealed_from(value.sealed)? })
+    Ok(Resealed { location, sealed: decode_sealed(value.sealed)? })
 }
 
-fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
+fn decode_request(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
     if bytes.is_empty() {
         return Ok(None);
     }
@@ -559,10 +573,10 @@ fn request_from(bytes: &[u8]) -> Result<Option<RequestId>, CodecError> {
     Ok(Some(RequestId(id)))
 }
 
-fn change_to(change: &TaskChange) -> stored::TaskChange {
+fn encode_change(change: &TaskChange) -> stored::TaskChange {
     use stored::task_change::Change;
     let change = match change {
-        TaskChange::Create(task) => Change::Create(service::new_task_to(task)),
+        TaskChange::Create(task) => Change::Create(service::encode_new_task(task)),
         TaskChange::Desire(id, state) => {
             Change::Desire(stored::DesireTask { id: id.to_string(), state: state.number() })
         }
@@ -570,39 +584,40 @@ fn change_to(change: &TaskChange) -> stored::TaskChange {
         TaskChange::Forget(id) => Change::Forget(id.to_string()),
         TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
         TaskChange::UpdateTransition(id, since, transition) => {
-            Change::Turn(service::transition_to(*id, *since, *transition))
+            Change::Turn(service::encode_transition(*id, *since, *transition))
         }
     };
     stored::TaskChange { change: Some(change) }
 }
 
-fn change_from(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
+fn decode_change(change: stored::TaskChange) -> Result<TaskChange, CodecError> {
     use stored::task_change::Change;
     Ok(match change.change.ok_or(CodecError::UnknownAction)? {
-        Change::Create(task) => TaskChange::Create(service::new_task_from(task)?),
+        Change::Create(task) => TaskChange::Create(service::decode_new_task(task)?),
         Change::Desire(desire) => {
-            TaskChange::Desire(TaskId::parse(&desire.id)?, state_from(desire.state)?)
+            TaskChange::Desire(TaskId::parse(&desire.id)?, decode_state(desire.state)?)
         }
         Change::EndDrain(id) => TaskChange::EndDrain(TaskId::parse(&id)?),
         Change::Forget(id) => TaskChange::Forget(TaskId::parse(&id)?),
         Change::Orphan(id) => TaskChange::Orphan(TaskId::parse(&id)?),
-        Change::Turn(transition) => service::transition_from(transition)?,
+        Change::Turn(transition) => service::decode_transition(transition)?,
     })
 }
 
-fn report_to(report: &TaskReport) -> stored::TaskReport {
+fn encode_report(report: &TaskReport) -> stored::TaskReport {
     let held = report.held.as_ref();
     stored::TaskReport {
         id: report.task.to_string(),
-        status: Some(status_to(&report.status)),
-        held: held.map(|held| stored::HeldVersions { versions: held_to(held), seen: report.seen }),
+        status: Some(encode_status(&report.status)),
+        held: held
+            .map(|held| stored::HeldVersions { versions: encode_held(held), seen: report.seen }),
     }
 }
 
-fn report_from(report: stored::TaskReport) -> Result<TaskReport, CodecError> {
-    let status = status_from(required("status", report.status)?)?;
+fn decode_report(report: stored::TaskReport) -> Result<TaskReport, CodecError> {
+    let status = decode_status(required("status", report.status)?)?;
     let seen = report.held.as_ref().map_or(0, |held| held.seen);
-    let held = report.held.map(|held| held_from(held.versions)).transpose()?;
+    let held = report.held.map(|held| decode_held(held.versions)).transpose()?;
     Ok(TaskReport { task: TaskId::parse(&report.id)?, status, held, seen })
 }
 
@@ -614,7 +629,7 @@ mod tests {
     fn actor_round_trip_preserves_client_certificate() {
         for client in [Some(Holder::new("laptop", &[0x4a])), Some(Holder::new("", &[0])), None] {
             let actor = Actor { client: client.map(Arc::new), ..Actor::CLUSTER };
-            assert_eq!(actor_from(actor_to(&actor)).ok(), Some(actor));
+            assert_eq!(decode_actor(encode_actor(&actor)).ok(), Some(actor));
         }
     }
 }

@@ -14,7 +14,7 @@ use prost::bytes::Bytes;
 
 use super::{CodecError, required};
 
-pub(super) fn meta_to(meta: Meta) -> stored::Meta {
+pub(super) fn encode_meta(meta: Meta) -> stored::Meta {
     stored::Meta {
         version_index: meta.version_index,
         created_at: meta.created_at.nanos(),
@@ -22,7 +22,7 @@ pub(super) fn meta_to(meta: Meta) -> stored::Meta {
     }
 }
 
-pub(super) fn meta_from(meta: Option<stored::Meta>) -> Result<Meta, CodecError> {
+pub(super) fn decode_meta(meta: Option<stored::Meta>) -> Result<Meta, CodecError> {
     let meta = required("meta", meta)?;
     Ok(Meta {
         version_index: meta.version_index,
@@ -31,7 +31,7 @@ pub(super) fn meta_from(meta: Option<stored::Meta>) -> Result<Meta, CodecError> 
     })
 }
 
-pub(super) fn sealed_to(sealed: &Sealed) -> stored::Sealed {
+pub(super) fn encode_sealed(sealed: &Sealed) -> stored::Sealed {
     stored::Sealed {
         epoch: sealed.epoch.0,
         nonce: sealed.nonce.to_vec(),
@@ -39,21 +39,21 @@ pub(super) fn sealed_to(sealed: &Sealed) -> stored::Sealed {
     }
 }
 
-pub(super) fn sealed_from(sealed: Option<stored::Sealed>) -> Result<Sealed, CodecError> {
+pub(super) fn decode_sealed(sealed: Option<stored::Sealed>) -> Result<Sealed, CodecError> {
     let sealed = required("sealed value", sealed)?;
     let nonce = sealed.nonce.as_slice().try_into();
     let nonce = nonce.map_err(|_| CodecError::Range { field: "nonce" })?;
     Ok(Sealed { epoch: Epoch(sealed.epoch), nonce, text: sealed.text.as_ref().into() })
 }
 
-pub(super) fn class_to(class: Class) -> u32 {
+pub(super) fn encode_class(class: Class) -> u32 {
     match class {
         Class::Secret => 0,
         Class::Config => 1,
     }
 }
 
-pub(super) fn class_from(number: u32) -> Result<Class, CodecError> {
+pub(super) fn decode_class(number: u32) -> Result<Class, CodecError> {
     match number {
         0 => Ok(Class::Secret),
         1 => Ok(Class::Config),
@@ -61,21 +61,21 @@ pub(super) fn class_from(number: u32) -> Result<Class, CodecError> {
     }
 }
 
-pub(super) fn status_to(status: &TaskStatus) -> stored::TaskStatus {
+pub(super) fn encode_status(status: &TaskStatus) -> stored::TaskStatus {
     stored::TaskStatus {
         state: status.state.number(),
         at: status.at.nanos(),
         error: status.error.clone(),
         exit_code: status.exit_code,
-        container: status.container.as_deref().map(coffer_service_spec::message::container_to),
+        container: status.container.as_deref().map(coffer_service_spec::message::encode_container),
     }
 }
 
-pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, CodecError> {
+pub(super) fn decode_status(status: stored::TaskStatus) -> Result<TaskStatus, CodecError> {
     let container =
-        status.container.map(coffer_service_spec::message::container_from).transpose()?;
+        status.container.map(coffer_service_spec::message::decode_container).transpose()?;
     Ok(TaskStatus {
-        state: state_from(status.state)?,
+        state: decode_state(status.state)?,
         at: Timestamp::from_nanos(status.at),
         error: status.error,
         exit_code: status.exit_code,
@@ -83,20 +83,20 @@ pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, Code
     })
 }
 
-pub(super) fn pin_from(bytes: &[u8]) -> Result<KeyPin, CodecError> {
+pub(super) fn decode_pin(bytes: &[u8]) -> Result<KeyPin, CodecError> {
     let digest: [u8; KEY_DIGEST_BYTES] =
         bytes.try_into().map_err(|_| CodecError::Range { field: "pin" })?;
     Ok(KeyPin(digest))
 }
 
-pub(crate) fn role_to(role: Role) -> u32 {
+pub(crate) fn encode_role(role: Role) -> u32 {
     match role {
         Role::Worker => 0,
         Role::Manager => 1,
     }
 }
 
-pub(crate) fn role_from(number: u32) -> Result<Role, CodecError> {
+pub(crate) fn decode_role(number: u32) -> Result<Role, CodecError> {
     match number {
         0 => Ok(Role::Worker),
         1 => Ok(Role::Manager),
@@ -104,11 +104,11 @@ pub(crate) fn role_from(number: u32) -> Result<Role, CodecError> {
     }
 }
 
-pub(super) fn canary_from(tasks: u32) -> Result<u8, CodecError> {
+pub(super) fn decode_canary(tasks: u32) -> Result<u8, CodecError> {
     u8::try_from(tasks).map_err(|_| CodecError::Range { field: "canary" })
 }
 
-pub(super) fn driver_to(id: Option<ObjectId>, driver: &Driver) -> stored::Driver {
+pub(super) fn encode_driver(id: Option<ObjectId>, driver: &Driver) -> stored::Driver {
     stored::Driver {
         id: id.map_or_else(String::new, |id| id.to_string()),
         name: driver.name.to_string(),
@@ -116,21 +116,23 @@ pub(super) fn driver_to(id: Option<ObjectId>, driver: &Driver) -> stored::Driver
     }
 }
 
-pub(super) fn driver_from(driver: &stored::Driver) -> Result<Driver, CodecError> {
+pub(super) fn decode_driver(driver: &stored::Driver) -> Result<Driver, CodecError> {
     Ok(Driver { name: DriverName::parse(&driver.name)?, refresh_secs: driver.refresh })
 }
 
-pub(super) fn state_from(number: i32) -> Result<TaskState, CodecError> {
+pub(super) fn decode_state(number: i32) -> Result<TaskState, CodecError> {
     TaskState::from_number(number).ok_or(CodecError::Range { field: "task state" })
 }
 
-pub(super) fn versions_to(versions: &[(ObjectId, u32)]) -> stored::Rotated {
+pub(super) fn encode_versions(versions: &[(ObjectId, u32)]) -> stored::Rotated {
     let to_stored =
         |(id, number): &(ObjectId, u32)| stored::RotatedOne { id: id.to_string(), number: *number };
     stored::Rotated { versions: versions.iter().map(to_stored).collect() }
 }
 
-pub(super) fn versions_from(rotated: stored::Rotated) -> Result<Vec<(ObjectId, u32)>, CodecError> {
+pub(super) fn decode_versions(
+    rotated: stored::Rotated,
+) -> Result<Vec<(ObjectId, u32)>, CodecError> {
     rotated
         .versions
         .into_iter()

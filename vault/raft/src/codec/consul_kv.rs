@@ -8,16 +8,16 @@ use coffer_proto::stored;
 use coffer_proto::stored::consul_key_action::Action as Stored;
 
 use super::CodecError;
-use super::common::{sealed_from, sealed_to};
+use super::common::{decode_sealed, encode_sealed};
 
-pub(super) fn action_to(action: &KeyAction) -> stored::ConsulKeyAction {
+pub(super) fn encode_action(action: &KeyAction) -> stored::ConsulKeyAction {
     let (cas, action) = match action {
         KeyAction::Put(put) => {
             let stored = stored::ConsulKeyPut {
                 name: put.name.to_string(),
                 id: put.id.to_string(),
                 number: put.number,
-                sealed: Some(sealed_to(&put.sealed)),
+                sealed: Some(encode_sealed(&put.sealed)),
                 flags: put.flags,
                 same_as: put.same_as,
             };
@@ -29,14 +29,14 @@ pub(super) fn action_to(action: &KeyAction) -> stored::ConsulKeyAction {
     stored::ConsulKeyAction { cas, action: Some(action) }
 }
 
-pub(super) fn action_from(action: stored::ConsulKeyAction) -> Result<SecretAction, CodecError> {
+pub(super) fn decode_action(action: stored::ConsulKeyAction) -> Result<SecretAction, CodecError> {
     let stored::ConsulKeyAction { cas, action } = action;
     Ok(SecretAction::Consul(match action.ok_or(CodecError::UnknownAction)? {
         Stored::Put(put) => KeyAction::Put(Box::new(KeyPut {
             name: SecretName::parse_stored(&put.name)?,
             id: ObjectId::parse(&put.id)?,
             number: put.number,
-            sealed: sealed_from(put.sealed)?,
+            sealed: decode_sealed(put.sealed)?,
             flags: put.flags,
             cas,
             same_as: put.same_as,

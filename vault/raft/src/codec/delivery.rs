@@ -8,38 +8,38 @@ use coffer_core::state::command::RolledBack;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::canary_outcome::Result as StoredResult;
-use coffer_service_spec::volume_report::{report_from, report_to};
+use coffer_service_spec::volume_report::{decode_report, encode_report};
 
-use super::common::{class_from, class_to, versions_from, versions_to};
+use super::common::{decode_class, decode_versions, encode_class, encode_versions};
 use super::{CodecError, required};
 
-pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
+pub(super) fn encode_decision(decision: &Decision) -> stored::EndCanary {
     stored::EndCanary {
-        class: class_to(decision.class),
-        targets: Some(versions_to(&decision.targets)),
-        failure: decision.failure.as_ref().map(failure_to),
+        class: encode_class(decision.class),
+        targets: Some(encode_versions(&decision.targets)),
+        failure: decision.failure.as_ref().map(encode_failure),
     }
 }
 
-pub(super) fn decision_from(decision: stored::EndCanary) -> Result<Box<Decision>, CodecError> {
+pub(super) fn decode_decision(decision: stored::EndCanary) -> Result<Box<Decision>, CodecError> {
     Ok(Box::new(Decision {
-        class: class_from(decision.class)?,
-        targets: versions_from(required("targets", decision.targets)?)?,
-        failure: decision.failure.map(failure_from),
+        class: decode_class(decision.class)?,
+        targets: decode_versions(required("targets", decision.targets)?)?,
+        failure: decision.failure.map(decode_failure),
     }))
 }
 
-pub(super) fn failure_to(Failure { service, reason }: &Failure) -> stored::CanaryFailure {
+pub(super) fn encode_failure(Failure { service, reason }: &Failure) -> stored::CanaryFailure {
     stored::CanaryFailure { service: service.clone(), reason: reason.clone() }
 }
 
-pub(super) fn failure_from(
+pub(super) fn decode_failure(
     stored::CanaryFailure { service, reason }: stored::CanaryFailure,
 ) -> Failure {
     Failure { service, reason }
 }
 
-pub(super) fn canary_to(id: ObjectId, outcome: &CanaryOutcome) -> stored::CanaryOutcome {
+pub(super) fn encode_canary(id: ObjectId, outcome: &CanaryOutcome) -> stored::CanaryOutcome {
     stored::CanaryOutcome {
         id: id.to_string(),
         version: outcome.version,
@@ -47,18 +47,18 @@ pub(super) fn canary_to(id: ObjectId, outcome: &CanaryOutcome) -> stored::Canary
         ended_at: outcome.ended_at.nanos(),
         result: Some(match &outcome.result {
             CanaryResult::Passed => StoredResult::Passed(stored::Blank {}),
-            CanaryResult::Failed(failure) => StoredResult::Failed(failure_to(failure)),
+            CanaryResult::Failed(failure) => StoredResult::Failed(encode_failure(failure)),
             CanaryResult::Aborted => StoredResult::Aborted(stored::Blank {}),
         }),
     }
 }
 
-pub(super) fn canary_from(
+pub(super) fn decode_canary(
     outcome: stored::CanaryOutcome,
 ) -> Result<(ObjectId, CanaryOutcome), CodecError> {
     let result = match required("result", outcome.result)? {
         StoredResult::Passed(_) => CanaryResult::Passed,
-        StoredResult::Failed(failure) => CanaryResult::Failed(failure_from(failure)),
+        StoredResult::Failed(failure) => CanaryResult::Failed(decode_failure(failure)),
         StoredResult::Aborted(_) => CanaryResult::Aborted,
     };
     let [started_at, ended_at] = [outcome.started_at, outcome.ended_at].map(Timestamp::from_nanos);
@@ -68,7 +68,7 @@ pub(super) fn canary_from(
     ))
 }
 
-pub(super) fn rolled_back_to(steps: &[RolledBack]) -> stored::RolledBack {
+pub(super) fn encode_rolled_back(steps: &[RolledBack]) -> stored::RolledBack {
     let step = |&RolledBack { id, from, to, was_canary }| stored::RolledBackOne {
         id: id.to_string(),
         from,
@@ -78,7 +78,7 @@ pub(super) fn rolled_back_to(steps: &[RolledBack]) -> stored::RolledBack {
     stored::RolledBack { steps: steps.iter().map(step).collect() }
 }
 
-pub(super) fn rolled_back_from(
+pub(super) fn decode_rolled_back(
     rolled_back: stored::RolledBack,
 ) -> Result<Vec<RolledBack>, CodecError> {
     let step = |stored::RolledBackOne { id, from, to, was_canary }| {
@@ -87,12 +87,12 @@ pub(super) fn rolled_back_from(
     rolled_back.steps.into_iter().map(step).collect()
 }
 
-pub(super) fn volumes_to(node: NodeId, report: &VolumeReport) -> stored::NodeVolumes {
-    stored::NodeVolumes { node: node.to_string(), report: Some(report_to(report)) }
+pub(super) fn encode_volumes(node: NodeId, report: &VolumeReport) -> stored::NodeVolumes {
+    stored::NodeVolumes { node: node.to_string(), report: Some(encode_report(report)) }
 }
 
-pub(super) fn volumes_from(
+pub(super) fn decode_volumes(
     volumes: stored::NodeVolumes,
 ) -> Result<(NodeId, VolumeReport), CodecError> {
-    Ok((NodeId::parse(&volumes.node)?, report_from(required("report", volumes.report)?)?))
+    Ok((NodeId::parse(&volumes.node)?, decode_report(required("report", volumes.report)?)?))
 }

@@ -17,15 +17,15 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::kv_action::Action as Stored;
 
-use super::common::{sealed_from, sealed_to};
-use super::new_value::form_from;
-use super::rotation::{rotation_from, rotation_to};
+use super::common::{decode_sealed, encode_sealed};
+use super::new_value::decode_form;
+use super::rotation::{decode_rotation, encode_rotation};
 use super::{CodecError, required};
 
-pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
+pub(super) fn encode_action(action: &KvAction) -> stored::KvAction {
     let (key, action) = match action {
         KvAction::Put(put) => {
-            let sealed = Some(sealed_to(&put.sealed));
+            let sealed = Some(encode_sealed(&put.sealed));
             let fields = put.form.to_stored();
             let origin = put.origin.map(|origin| stored::KvOrigin {
                 created_at: origin.created_at.nanos(),
@@ -56,7 +56,10 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
                 labels.as_ref().map(|labels| stored::Labels { labels: labels.as_map().clone() });
             (
                 Some(key),
-                Stored::Configure(stored::KvConfigure { rules: Some(change_to(*rules)), labels }),
+                Stored::Configure(stored::KvConfigure {
+                    rules: Some(encode_change(*rules)),
+                    labels,
+                }),
             )
         }
         KvAction::Remove(key) => (Some(key), Stored::Remove(true)),
@@ -65,7 +68,7 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
                 name: change.name.as_str().to_owned(),
                 is_new: change.is_new,
                 description: change.description.clone(),
-                rules: Some(change_to(change.rules)),
+                rules: Some(encode_change(change.rules)),
                 refresh_secs: change.refresh_secs,
             };
             (None, Stored::ConfigureMount(change))
@@ -84,7 +87,7 @@ pub(super) fn action_to(action: &KvAction) -> stored::KvAction {
     stored::KvAction { key, action: Some(action) }
 }
 
-pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecError> {
+pub(super) fn decode_action(action: stored::KvAction) -> Result<KvAction, CodecError> {
     let key = || {
         let stored::KvKey { name, id, seen } = required("key", action.key)?;
         Ok::<_, CodecError>(Key {
@@ -100,8 +103,8 @@ pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecErr
                 deleted_at: origin.deleted_at.map(Timestamp::from_nanos),
                 is_destroyed: origin.is_destroyed,
             });
-            let sealed = sealed_from(sealed)?;
-            let form = form_from(fields)?;
+            let sealed = decode_sealed(sealed)?;
+            let form = decode_form(fields)?;
             KvAction::Put(Box::new(Put { key: key()?, number, sealed, form, cas, origin }))
         }
         Stored::Delete(versions) => KvAction::Mark(key()?, Mark::Delete, versions.numbers),
@@ -109,28 +112,28 @@ pub(super) fn action_from(action: stored::KvAction) -> Result<KvAction, CodecErr
         Stored::Destroy(versions) => KvAction::Mark(key()?, Mark::Destroy, versions.numbers),
         Stored::Configure(change) => {
             let labels = change.labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-            KvAction::Configure(key()?, change_from(change.rules)?, labels)
+            KvAction::Configure(key()?, decode_change(change.rules)?, labels)
         }
         Stored::Remove(_) => KvAction::Remove(key()?),
         Stored::ConfigureMount(change) => KvAction::ConfigureMount(MountChange {
-            name: name_from(&change.name)?,
+            name: decode_name(&change.name)?,
             is_new: change.is_new,
             description: change.description,
-            rules: change_from(change.rules)?,
+            rules: decode_change(change.rules)?,
             refresh_secs: change.refresh_secs,
         }),
         Stored::Unmount(unmount) => {
             let ids = unmount.ids.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
-            KvAction::Unmount(name_from(&unmount.name)?, ids)
+            KvAction::Unmount(decode_name(&unmount.name)?, ids)
         }
     })
 }
 
-fn name_from(name: &str) -> Result<MountName, CodecError> {
+fn decode_name(name: &str) -> Result<MountName, CodecError> {
     MountName::parse(name).map_err(|_| CodecError::Range { field: "mount" })
 }
 
-fn change_to(change: RulesChange) -> stored::KvRulesChange {
+fn encode_change(change: RulesChange) -> stored::KvRulesChange {
     let RulesChange { limit, cas_required, delete_after_secs } = change;
     stored::KvRulesChange {
         limit: limit.map(VersionLimit::setting),
@@ -139,14 +142,14 @@ fn change_to(change: RulesChange) -> stored::KvRulesChange {
     }
 }
 
-fn change_from(change: Option<stored::KvRulesChange>) -> Result<RulesChange, CodecError> {
+fn decode_change(change: Option<stored::KvRulesChange>) -> Result<RulesChange, CodecError> {
     let stored::KvRulesChange { limit, cas_required, delete_after_secs } =
         required("rules", change)?;
     let limit = limit.map(VersionLimit::from_setting).transpose()?;
     Ok(RulesChange { limit, cas_required, delete_after_secs })
 }
 
-pub(super) fn mount_to((name, mount): (&MountName, &Mount)) -> stored::KvMount {
+pub(super) fn encode_mount((name, mount): (&MountName, &Mount)) -> stored::KvMount {
     stored::KvMount {
         name: name.as_str().to_owned(),
         description: mount.description.to_string(),
@@ -166,18 +169,18 @@ pub(super) fn restore_mount(
     let limit = VersionLimit::from_setting(limit)?;
     let rules = WriteRules { cas_required, delete_after_secs };
     state.mount(
-        name_from(&name)?,
+        decode_name(&name)?,
         Mount { description: description.into(), limit, rules, refresh_secs },
     );
     Ok(())
 }
 
-pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
+pub(super) fn encode_lifecycle(lifecycle: &Lifecycle) -> stored::Lifecycle {
     let convert_times = |by_version: &BTreeMap<u32, Timestamp>| {
         by_version.iter().map(|(number, time)| (*number, time.nanos())).collect()
     };
     stored::Lifecycle {
-        rotation: lifecycle.rotation.as_deref().map(rotation_to),
+        rotation: lifecycle.rotation.as_deref().map(encode_rotation),
         cas_required: lifecycle.rules.cas_required,
         delete_after_secs: lifecycle.rules.delete_after_secs,
         expiry_dates: convert_times(&lifecycle.expiry.dates),
@@ -191,7 +194,7 @@ pub(super) fn lifecycle_to(lifecycle: &Lifecycle) -> stored::Lifecycle {
     }
 }
 
-pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
+pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle, CodecError> {
     let stored::Lifecycle {
         rotation,
         cas_required,
@@ -209,7 +212,7 @@ pub(super) fn lifecycle_from(lifecycle: stored::Lifecycle) -> Result<Lifecycle, 
         by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
     };
     let rules = WriteRules { cas_required, delete_after_secs };
-    let rotation = rotation.map(rotation_from).transpose()?.map(Into::into);
+    let rotation = rotation.map(decode_rotation).transpose()?.map(Into::into);
     let expiry = Expiry { dates: convert_times(expiry_dates), max_age_secs, warn_secs };
     let canary_started_at = canary_started_at.map(Timestamp::from_nanos);
     Ok(Lifecycle {

@@ -11,41 +11,41 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 
 use super::CodecError;
-use super::common::{canary_from, driver_from, driver_to, sealed_from, sealed_to};
+use super::common::{decode_canary, decode_driver, decode_sealed, encode_driver, encode_sealed};
 
-pub(super) fn new_object_to(object: &NewObject) -> stored::NewValue {
+pub(super) fn encode_new_object(object: &NewObject) -> stored::NewValue {
     stored::NewValue {
         id: object.id.to_string(),
         name: object.name.to_string(),
         labels: object.labels.as_map().clone(),
         limit: object.limit.setting(),
-        sealed: Some(sealed_to(&object.sealed)),
+        sealed: Some(encode_sealed(&object.sealed)),
         is_template: object.is_template,
-        driver: object.driver.as_ref().map(|driver| driver_to(None, driver)),
+        driver: object.driver.as_ref().map(|driver| encode_driver(None, driver)),
         fields: object.form.to_stored(),
-        expiry: expiry_to(object.expiry),
+        expiry: encode_expiry(object.expiry),
     }
 }
 
-pub(super) fn new_object_from(value: stored::NewValue) -> Result<NewObject, CodecError> {
+pub(super) fn decode_new_object(value: stored::NewValue) -> Result<NewObject, CodecError> {
     Ok(NewObject {
         id: ObjectId::parse(&value.id)?,
         name: SecretName::parse(&value.name)?,
         labels: Labels::parse(value.labels)?,
         limit: VersionLimit::from_setting(value.limit)?,
         is_template: value.is_template,
-        driver: value.driver.as_ref().map(driver_from).transpose()?,
-        sealed: sealed_from(value.sealed)?,
-        form: form_from(value.fields)?,
-        expiry: expiry_from(value.expiry),
+        driver: value.driver.as_ref().map(decode_driver).transpose()?,
+        sealed: decode_sealed(value.sealed)?,
+        form: decode_form(value.fields)?,
+        expiry: decode_expiry(value.expiry),
     })
 }
 
-pub(super) fn new_version_to(version: &NewVersion) -> stored::NewVersion {
+pub(super) fn encode_new_version(version: &NewVersion) -> stored::NewVersion {
     stored::NewVersion {
         id: version.id.to_string(),
         number: version.number,
-        sealed: Some(sealed_to(&version.sealed)),
+        sealed: Some(encode_sealed(&version.sealed)),
         activate: version.activate,
         canary: version.canary.into(),
         label: version.label.as_ref().map_or_else(String::new, VersionLabel::to_string),
@@ -55,31 +55,31 @@ pub(super) fn new_version_to(version: &NewVersion) -> stored::NewVersion {
     }
 }
 
-pub(super) fn new_version_from(version: stored::NewVersion) -> Result<NewVersion, CodecError> {
+pub(super) fn decode_new_version(version: stored::NewVersion) -> Result<NewVersion, CodecError> {
     let label = (!version.label.is_empty()).then(|| VersionLabel::parse(&version.label));
     Ok(NewVersion {
         id: ObjectId::parse(&version.id)?,
         number: version.number,
-        sealed: sealed_from(version.sealed)?,
+        sealed: decode_sealed(version.sealed)?,
         activate: version.activate,
-        canary: canary_from(version.canary)?,
+        canary: decode_canary(version.canary)?,
         label: label.transpose()?,
         expected: version.expected,
-        form: form_from(version.fields)?,
+        form: decode_form(version.fields)?,
         expires: version.expires.map(Timestamp::from_nanos),
     })
 }
 
-pub(super) fn expiry_to(change: ExpiryChange) -> Option<stored::ExpiryChange> {
+pub(super) fn encode_expiry(change: ExpiryChange) -> Option<stored::ExpiryChange> {
     let ExpiryChange { date, max_age_secs, warn_secs } = change.non_empty()?;
     Some(stored::ExpiryChange { date: date.map(Timestamp::nanos), max_age_secs, warn_secs })
 }
 
-pub(super) fn expiry_from(change: Option<stored::ExpiryChange>) -> ExpiryChange {
+pub(super) fn decode_expiry(change: Option<stored::ExpiryChange>) -> ExpiryChange {
     let stored::ExpiryChange { date, max_age_secs, warn_secs } = change.unwrap_or_default();
     ExpiryChange { date: date.map(Timestamp::from_nanos), max_age_secs, warn_secs }
 }
 
-pub(super) fn form_from(fields: Option<Vec<u8>>) -> Result<Form, CodecError> {
+pub(super) fn decode_form(fields: Option<Vec<u8>>) -> Result<Form, CodecError> {
     Form::parse_stored(fields.as_deref()).ok_or(CodecError::Missing { field: "field digests" })
 }

@@ -13,10 +13,12 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 
-use super::common::{meta_from, meta_to, pin_from, role_from, role_to, sealed_to};
-use super::{CodecError, level_to, required, root, seat};
+use super::common::{
+    decode_meta, decode_pin, decode_role, encode_meta, encode_role, encode_sealed,
+};
+use super::{CodecError, encode_level, required, root, seat};
 
-fn availability_to(availability: Availability) -> u32 {
+fn encode_availability(availability: Availability) -> u32 {
     match availability {
         Availability::Active => 0,
         Availability::Pause => 1,
@@ -24,7 +26,7 @@ fn availability_to(availability: Availability) -> u32 {
     }
 }
 
-fn availability_from(number: u32) -> Result<Availability, CodecError> {
+fn decode_availability(number: u32) -> Result<Availability, CodecError> {
     match number {
         0 => Ok(Availability::Active),
         1 => Ok(Availability::Pause),
@@ -33,7 +35,7 @@ fn availability_from(number: u32) -> Result<Availability, CodecError> {
     }
 }
 
-fn status_to(status: NodeStatus) -> u32 {
+fn encode_status(status: NodeStatus) -> u32 {
     match status {
         NodeStatus::Unknown => 0,
         NodeStatus::Down => 1,
@@ -41,7 +43,7 @@ fn status_to(status: NodeStatus) -> u32 {
     }
 }
 
-fn status_from(number: u32) -> Result<NodeStatus, CodecError> {
+fn decode_status(number: u32) -> Result<NodeStatus, CodecError> {
     match number {
         0 => Ok(NodeStatus::Unknown),
         1 => Ok(NodeStatus::Down),
@@ -51,11 +53,11 @@ fn status_from(number: u32) -> Result<NodeStatus, CodecError> {
 }
 
 /// Decodes the level that another daemon advertises, which may be higher than this daemon supports.
-fn advertised(level: u32) -> Level {
+fn decode_advertised_level(level: u32) -> Level {
     Level(level.max(Level::FIRST.0))
 }
 
-fn machine_to(machine: &Machine) -> Option<stored::Machine> {
+fn encode_machine(machine: &Machine) -> Option<stored::Machine> {
     let stored = || stored::Machine {
         os: machine.os.clone(),
         architecture: machine.architecture.clone(),
@@ -70,7 +72,7 @@ fn machine_to(machine: &Machine) -> Option<stored::Machine> {
     (*machine != Machine::default()).then(stored)
 }
 
-fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError> {
+fn decode_machine(machine: Option<stored::Machine>) -> Result<Machine, CodecError> {
     let stored = machine.unwrap_or_default();
     let silent_since = stored.engine_silent_since;
     let address = stored.address.as_deref().map(str::parse).transpose();
@@ -87,167 +89,176 @@ fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError>
     })
 }
 
-fn confirmed_to(attributes: &ConfirmedAttributes) -> stored::Confirmed {
+fn encode_confirmed(attributes: &ConfirmedAttributes) -> stored::Confirmed {
     stored::Confirmed {
         hostname: attributes.hostname.clone(),
         labels: attributes.labels.as_map().clone(),
     }
 }
 
-fn confirmed_from(attributes: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
+fn decode_confirmed(attributes: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
     Ok(ConfirmedAttributes {
         hostname: attributes.hostname,
         labels: Labels::parse(attributes.labels)?,
     })
 }
 
-pub(super) fn confirmation_to(id: NodeId, attributes: &ConfirmedAttributes) -> stored::ConfirmNode {
-    stored::ConfirmNode { id: id.to_string(), attributes: Some(confirmed_to(attributes)) }
+pub(super) fn encode_confirmation(
+    id: NodeId,
+    attributes: &ConfirmedAttributes,
+) -> stored::ConfirmNode {
+    stored::ConfirmNode { id: id.to_string(), attributes: Some(encode_confirmed(attributes)) }
 }
 
-pub(super) fn confirmation_from(confirmation: stored::ConfirmNode) -> Result<Action, CodecError> {
-    let attributes = confirmed_from(required("confirmation", confirmation.attributes)?)?;
+pub(super) fn decode_confirmation(confirmation: stored::ConfirmNode) -> Result<Action, CodecError> {
+    let attributes = decode_confirmed(required("confirmation", confirmation.attributes)?)?;
     Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&confirmation.id)?, attributes)))
 }
 
-pub(super) fn description_to(id: NodeId, description: &WorkerDescription) -> stored::DescribeNode {
+pub(super) fn encode_description(
+    id: NodeId,
+    description: &WorkerDescription,
+) -> stored::DescribeNode {
     stored::DescribeNode {
         id: id.to_string(),
         hostname: description.hostname.clone(),
         engine_version: description.engine_version.clone(),
-        level: level_to(description.level),
-        machine: machine_to(&description.machine),
+        level: encode_level(description.level),
+        machine: encode_machine(&description.machine),
     }
 }
 
-pub(super) fn description_from(description: stored::DescribeNode) -> Result<Action, CodecError> {
+pub(super) fn decode_description(description: stored::DescribeNode) -> Result<Action, CodecError> {
     let stored::DescribeNode { id, hostname, engine_version, level, machine } = description;
-    let level = advertised(level);
-    let machine = machine_from(machine)?;
+    let level = decode_advertised_level(level);
+    let machine = decode_machine(machine)?;
     let description = WorkerDescription { hostname, engine_version, level, machine };
     Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(description))))
 }
 
-pub(super) fn node_to(node: &Node) -> stored::Node {
+pub(super) fn encode_node(node: &Node) -> stored::Node {
     stored::Node {
         id: node.id.to_string(),
-        meta: Some(meta_to(node.meta)),
+        meta: Some(encode_meta(node.meta)),
         hostname: node.hostname.clone(),
-        role: role_to(node.role),
-        availability: availability_to(node.availability),
+        role: encode_role(node.role),
+        availability: encode_availability(node.availability),
         addr: node.addr.clone(),
         engine_version: node.engine_version.clone(),
         labels: node.labels.as_map().clone(),
-        status: status_to(node.status),
+        status: encode_status(node.status),
         raft_id: node.raft_id.unwrap_or(0),
-        seat: seat::seat_to(node.seat),
+        seat: seat::encode_seat(node.seat),
         pins: node.pins.iter().map(|pin| pin.0.to_vec()).collect(),
         certificate: node.certificate.clone(),
         certificate_expiry_secs: node.certificate_expiry_secs,
-        level: level_to(node.level),
+        level: encode_level(node.level),
         token: node.token.map_or_else(String::new, |token| token.to_string()),
-        machine: machine_to(&node.machine),
+        machine: encode_machine(&node.machine),
         engine: node
             .engine
             .as_ref()
             .map(|engine| stored::Engine { request: engine.request.clone() }),
-        trust: root::trust_to(node.trust),
-        confirmed: node.confirmed.as_ref().map(confirmed_to),
+        trust: root::encode_trust(node.trust),
+        confirmed: node.confirmed.as_ref().map(encode_confirmed),
     }
 }
 
-pub(super) fn node_from(node: stored::Node) -> Result<Node, CodecError> {
-    let pins = node.pins.iter().map(|pin| pin_from(pin));
+pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
+    let pins = node.pins.iter().map(|pin| decode_pin(pin));
     let token = (!node.token.is_empty()).then(|| TokenId::parse(&node.token)).transpose()?;
     Ok(Node {
         id: NodeId::parse(&node.id)?,
-        meta: meta_from(node.meta)?,
+        meta: decode_meta(node.meta)?,
         hostname: node.hostname,
-        role: role_from(node.role)?,
-        availability: availability_from(node.availability)?,
+        role: decode_role(node.role)?,
+        availability: decode_availability(node.availability)?,
         addr: node.addr,
         engine_version: node.engine_version,
         labels: Labels::parse(node.labels)?,
-        status: status_from(node.status)?,
+        status: decode_status(node.status)?,
         raft_id: (node.raft_id != 0).then_some(node.raft_id),
-        seat: seat::seat_from(node.seat)?,
+        seat: seat::decode_seat(node.seat)?,
         pins: pins.collect::<Result<_, _>>()?,
         certificate: node.certificate,
         certificate_expiry_secs: node.certificate_expiry_secs,
-        level: advertised(node.level),
+        level: decode_advertised_level(node.level),
         token,
-        machine: machine_from(node.machine)?,
+        machine: decode_machine(node.machine)?,
         engine: node.engine.map(|engine| Engine { request: engine.request }),
-        trust: node.trust.map(root::trust_from).unwrap_or_default(),
-        confirmed: node.confirmed.map(confirmed_from).transpose()?,
+        trust: node.trust.map(root::decode_trust).unwrap_or_default(),
+        confirmed: node.confirmed.map(decode_confirmed).transpose()?,
     })
 }
 
-pub(super) fn renewal_to(id: NodeId, issued: &Issued, proven: Option<KeyPin>) -> Stored {
+pub(super) fn encode_renewal(id: NodeId, issued: &Issued, proven: Option<KeyPin>) -> Stored {
     Stored::RenewNode(stored::RenewNode {
         id: id.to_string(),
         pin: issued.pin.0.to_vec(),
         certificate: issued.certificate.clone(),
         expiry_secs: issued.expiry_secs,
-        role: role_to(issued.role),
+        role: encode_role(issued.role),
         proven: proven.map_or_else(Vec::new, |KeyPin(pin)| pin.to_vec()),
         request: issued.request.clone(),
-        issuer: root::generation_to(issued.issuer),
+        issuer: root::encode_generation(issued.issuer),
     })
 }
 
-pub(super) fn renewal_from(renewal: stored::RenewNode) -> Result<Action, CodecError> {
+pub(super) fn decode_renewal(renewal: stored::RenewNode) -> Result<Action, CodecError> {
     let issued = Issued {
-        pin: pin_from(&renewal.pin)?,
+        pin: decode_pin(&renewal.pin)?,
         certificate: renewal.certificate,
         expiry_secs: renewal.expiry_secs,
-        role: role_from(renewal.role)?,
+        role: decode_role(renewal.role)?,
         request: renewal.request,
-        issuer: root::generation_from(renewal.issuer),
+        issuer: root::decode_generation(renewal.issuer),
     };
-    let proven = (!renewal.proven.is_empty()).then(|| pin_from(&renewal.proven)).transpose()?;
+    let proven = (!renewal.proven.is_empty()).then(|| decode_pin(&renewal.proven)).transpose()?;
     Ok(Action::Node(NodeAction::Renew(NodeId::parse(&renewal.id)?, issued, proven)))
 }
 
-pub(super) fn proven_to(id: NodeId, KeyPin(pin): KeyPin) -> stored::RetireOldKeys {
+pub(super) fn encode_proven(id: NodeId, KeyPin(pin): KeyPin) -> stored::RetireOldKeys {
     stored::RetireOldKeys { id: id.to_string(), pin: pin.to_vec() }
 }
 
-pub(super) fn proven_from(proven: &stored::RetireOldKeys) -> Result<Action, CodecError> {
-    Ok(Action::Node(NodeAction::RetireOldKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
+pub(super) fn decode_proven(proven: &stored::RetireOldKeys) -> Result<Action, CodecError> {
+    Ok(Action::Node(NodeAction::RetireOldKeys(
+        NodeId::parse(&proven.id)?,
+        decode_pin(&proven.pin)?,
+    )))
 }
 
-pub(super) fn manager_description_to(
+pub(super) fn encode_manager_description(
     id: NodeId,
     description: &ManagerDescription,
 ) -> stored::DescribeManager {
     let ManagerDescription { addr, hostname, engine_version, level, machine } = description.clone();
-    let level = level_to(level);
-    let machine = machine.as_ref().and_then(machine_to);
+    let level = encode_level(level);
+    let machine = machine.as_ref().and_then(encode_machine);
     stored::DescribeManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
 
-pub(super) fn reenroll_to(id: NodeId, until_secs: u64) -> stored::Reenroll {
+pub(super) fn encode_reenroll(id: NodeId, until_secs: u64) -> stored::Reenroll {
     stored::Reenroll { id: id.to_string(), until_secs }
 }
 
-pub(super) fn manager_description_from(
+pub(super) fn decode_manager_description(
     description: stored::DescribeManager,
 ) -> Result<Action, CodecError> {
     let stored::DescribeManager { id, addr, hostname, engine_version, level, machine } =
         description;
-    let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
-    let level = advertised(level);
+    let machine = machine.map(|machine| decode_machine(Some(machine))).transpose()?;
+    let level = decode_advertised_level(level);
     let description = ManagerDescription { addr, hostname, engine_version, level, machine };
     Ok(Action::Node(NodeAction::DescribeManager(NodeId::parse(&id)?, description)))
 }
 
-pub(super) fn update_to(update: &NodeUpdate) -> stored::UpdateNode {
+pub(super) fn encode_update(update: &NodeUpdate) -> stored::UpdateNode {
     stored::UpdateNode {
         id: update.id.to_string(),
         expected: update.expected,
-        role: update.role.map(role_to),
-        availability: update.availability.map(availability_to),
+        role: update.role.map(encode_role),
+        availability: update.availability.map(encode_availability),
         labels: update
             .labels
             .as_ref()
@@ -255,35 +266,38 @@ pub(super) fn update_to(update: &NodeUpdate) -> stored::UpdateNode {
     }
 }
 
-pub(super) fn update_from(update: stored::UpdateNode) -> Result<NodeUpdate, CodecError> {
+pub(super) fn decode_update(update: stored::UpdateNode) -> Result<NodeUpdate, CodecError> {
     Ok(NodeUpdate {
         id: NodeId::parse(&update.id)?,
         expected: update.expected,
-        role: update.role.map(role_from).transpose()?,
-        availability: update.availability.map(availability_from).transpose()?,
+        role: update.role.map(decode_role).transpose()?,
+        availability: update.availability.map(decode_availability).transpose()?,
         labels: update.labels.map(|labels| Labels::parse(labels.labels)).transpose()?,
     })
 }
 
-pub(super) fn removal_to(id: NodeId, force: bool) -> stored::RemoveNode {
+pub(super) fn encode_removal(id: NodeId, force: bool) -> stored::RemoveNode {
     stored::RemoveNode { id: id.to_string(), force }
 }
 
-pub(super) fn token_to(role: Role, sealed: &Sealed) -> stored::RotateToken {
-    stored::RotateToken { role: role_to(role), sealed: Some(sealed_to(sealed)) }
+pub(super) fn encode_token(role: Role, sealed: &Sealed) -> stored::RotateToken {
+    stored::RotateToken { role: encode_role(role), sealed: Some(encode_sealed(sealed)) }
 }
 
-pub(super) fn reports_to(reports: &[(NodeId, NodeStatus)]) -> stored::ReportNodes {
-    let nodes = reports
-        .iter()
-        .map(|(id, status)| stored::NodeReport { id: id.to_string(), status: status_to(*status) });
+pub(super) fn encode_reports(reports: &[(NodeId, NodeStatus)]) -> stored::ReportNodes {
+    let nodes = reports.iter().map(|(id, status)| stored::NodeReport {
+        id: id.to_string(),
+        status: encode_status(*status),
+    });
     stored::ReportNodes { nodes: nodes.collect() }
 }
 
-pub(crate) fn report_from(report: stored::NodeReport) -> Result<(NodeId, NodeStatus), CodecError> {
-    Ok((NodeId::parse(&report.id)?, status_from(report.status)?))
+pub(crate) fn decode_report(
+    report: stored::NodeReport,
+) -> Result<(NodeId, NodeStatus), CodecError> {
+    Ok((NodeId::parse(&report.id)?, decode_status(report.status)?))
 }
 
 pub(super) fn required_node(node: Option<stored::Node>) -> Result<Node, CodecError> {
-    node_from(required("node", node)?)
+    decode_node(required("node", node)?)
 }

@@ -21,33 +21,33 @@ use coffer_pki::issued::Record as IssuedRecord;
 use coffer_proto::stored::snapshot_record::Record;
 use coffer_proto::{bound, stored};
 use coffer_service_spec::message::{port_from_message, port_message};
-use coffer_service_spec::volume_report::{held_from, held_to};
+use coffer_service_spec::volume_report::{decode_held, encode_held};
 
 use super::common::{
-    class_from, class_to, driver_from, driver_to, meta_from, meta_to, sealed_from, sealed_to,
-    state_from, status_from, status_to,
+    decode_class, decode_driver, decode_meta, decode_sealed, decode_state, decode_status,
+    encode_class, encode_driver, encode_meta, encode_sealed, encode_status,
 };
-use super::new_value::form_from;
-use super::node::{node_from, node_to};
-use super::outcome::{outcome_from, outcome_to};
-use super::service::{service_from, service_to};
-use super::settings::{settings_from, settings_to};
+use super::new_value::decode_form;
+use super::node::{decode_node, encode_node};
+use super::outcome::{decode_outcome, encode_outcome};
+use super::service::{decode_service, encode_service};
+use super::settings::{decode_settings, encode_settings};
 use super::{
-    CodecError, access, acme, audit, backup, delivery, digest_from, digest_to, kv, level_from,
-    level_to, registration, required, root, token, trash, webhook, workload,
+    CodecError, access, acme, audit, backup, decode_digest, decode_level, delivery, encode_digest,
+    encode_level, kv, registration, required, root, token, trash, webhook, workload,
 };
 
 /// Returns the objects in `state` as snapshot records.
-pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
-    let cluster = state.cluster().map(|cluster| Record::Cluster(cluster_to(cluster)));
-    let nodes = state.nodes().map(|node| Record::Node(node_to(node)));
+pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
+    let cluster = state.cluster().map(|cluster| Record::Cluster(encode_cluster(cluster)));
+    let nodes = state.nodes().map(|node| Record::Node(encode_node(node)));
     let removed = state.removed_nodes().map(|(id, expiry_secs)| {
         Record::RemovedNode(stored::RemovedNode { id: id.to_string(), expiry_secs })
     });
-    let tokens = state.tokens().iter().map(|token| Record::Token(token::token_to(token)));
+    let tokens = state.tokens().iter().map(|token| Record::Token(token::encode_token(token)));
     let issued = state
         .issued()
-        .kept()
+        .records()
         .map(|record| Record::Issued(stored::Issued { record: record.encode() }));
     let revoked = state.issued().revoked().map(|(serial, revoked)| {
         let Revoked { at_secs, expiry_secs } = revoked;
@@ -55,15 +55,16 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     });
     let objects_of = |class| {
         let objects = state.of_class(class).iter();
-        objects.map(move |object| Record::Value(versioned_to(class, object)))
+        objects.map(move |object| Record::Value(encode_versioned(class, object)))
     };
-    let deleted = state.trash().oldest_first().map(trash::deleted_to).map(Record::DeletedSecret);
+    let deleted =
+        state.trash().oldest_first().map(trash::encode_deleted).map(Record::DeletedSecret);
     let values = objects_of(Class::Secret).chain(objects_of(Class::Config)).chain(deleted);
     let drivers = state.drivers();
-    let drivers = drivers.map(|(id, driver)| Record::Driver(driver_to(Some(id), driver)));
+    let drivers = drivers.map(|(id, driver)| Record::Driver(encode_driver(Some(id), driver)));
     let canaries = state.canary_outcomes();
     let canaries =
-        canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::canary_to(id, outcome)));
+        canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::encode_canary(id, outcome)));
     let authors = state.canary_authors().map(|(id, subject)| {
         Record::CanaryAuthor(stored::CanaryAuthor {
             id: id.to_string(),
@@ -71,20 +72,20 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         })
     });
     let volumes = state.volume_reports();
-    let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::volumes_to(id, report)));
+    let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::encode_volumes(id, report)));
     let values = values.chain(drivers).chain(canaries).chain(authors).chain(volumes);
-    let services = state.services().iter().map(|service| Record::Service(service_to(service)));
-    let tasks = state.tasks().iter().map(|task| Record::Task(task_to(task)));
+    let services = state.services().iter().map(|service| Record::Service(encode_service(service)));
+    let tasks = state.tasks().iter().map(|task| Record::Task(encode_task(task)));
     let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
-        Record::Request(stored::Request { id: id.to_vec(), outcome: Some(outcome_to(outcome)) })
+        Record::Request(stored::Request { id: id.to_vec(), outcome: Some(encode_outcome(outcome)) })
     });
-    let identity = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
-    let records = identity.chain(issued).chain(revoked).chain(values).chain(services);
-    let records = records.chain(workload::parts_of(state.workload()).map(Record::Workload));
-    let records = records.chain(acme::parts_of(state.acme()).map(Record::Acme));
-    let records = records.chain(state.mounts().iter().map(kv::mount_to).map(Record::Mount));
+    let membership_records = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
+    let records = membership_records.chain(issued).chain(revoked).chain(values).chain(services);
+    let records = records.chain(workload::snapshot_parts(state.workload()).map(Record::Workload));
+    let records = records.chain(acme::snapshot_parts(state.acme()).map(Record::Acme));
+    let records = records.chain(state.mounts().iter().map(kv::encode_mount).map(Record::Mount));
     let instances =
-        state.registrations().iter().map(|registration| registration::record_to(registration));
+        state.registrations().iter().map(|registration| registration::encode_record(registration));
     let records = records.chain(instances.map(Record::Registration));
     let records = records.chain(state.time_history().gaps.iter().flat_map(|gap| {
         let expiries =
@@ -92,17 +93,17 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
         let gap = stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() };
         std::iter::once(Record::Gap(gap)).chain(expiries)
     }));
-    records.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
+    records.chain(tasks).chain(requests).chain(access::snapshot_records(state.policy()))
 }
 
 /// Decodes one snapshot record.
-pub(crate) fn record_of(bytes: &[u8]) -> Result<Record, CodecError> {
+pub(crate) fn decode_record(bytes: &[u8]) -> Result<Record, CodecError> {
     let record: stored::SnapshotRecord = bound::decode_stored(bytes)?;
     record.record.ok_or(CodecError::UnknownAction)
 }
 
 /// Builds the first record of a snapshot of `state`.
-pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
+pub(crate) fn snapshot_start_record(state: &State) -> stored::SnapshotStart {
     let pending_actions = state.pending_actions();
     let time = state.time_history();
     stored::SnapshotStart {
@@ -118,7 +119,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
         requested_epoch: state.requested_epoch().0,
         oldest_epoch: state.oldest_epoch().0,
         key_deletion_index: state.key_deletion_index(),
-        key_digest: digest_to(state.key_in_use().1),
+        key_digest: encode_digest(state.key_in_use().1),
         key_after_loss: pending_actions.key_after_loss.unwrap_or(0),
         key_after_lock: pending_actions.key_after_lock.unwrap_or(0),
         manager_token: pending_actions.manager_token.unwrap_or(0),
@@ -131,30 +132,30 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
 pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), CodecError> {
     match record {
         Record::Start(start) => restore_start(&start, state)?,
-        Record::Cluster(cluster) => state.cluster(cluster_from(cluster)?),
-        Record::Node(node) => state.node(node_from(node)?),
+        Record::Cluster(cluster) => state.cluster(decode_cluster(cluster)?),
+        Record::Node(node) => state.node(decode_node(node)?),
         Record::RemovedNode(node) => {
             state.removed_node(NodeId::parse(&node.id)?, node.expiry_secs);
         }
-        Record::Token(token) => state.token(token::token_from(token)?),
+        Record::Token(token) => state.token(token::decode_token(token)?),
         Record::Issued(issued) => {
             let record = IssuedRecord::decode(&issued.record);
-            state.issued(record.ok_or(CodecError::Range { field: "issued" })?);
+            state.add_issued_certificate(record.ok_or(CodecError::Range { field: "issued" })?);
         }
         Record::Revoked(revoked) => {
             let stored::Revoked { serial, at_secs, expiry_secs } = revoked;
-            state.revoked(serial, Revoked { at_secs, expiry_secs });
+            state.add_revocation(serial, Revoked { at_secs, expiry_secs });
         }
         Record::Value(value) => {
-            let class = class_from(value.class)?;
-            state.versioned(class, versioned_from(value)?);
+            let class = decode_class(value.class)?;
+            state.add_object(class, decode_versioned(value)?);
         }
-        Record::DeletedSecret(deleted) => state.deleted(trash::deleted_from(deleted)?),
+        Record::DeletedSecret(deleted) => state.add_deleted_secret(trash::decode_deleted(deleted)?),
         Record::Driver(driver) => {
-            state.driver(ObjectId::parse(&driver.id)?, driver_from(&driver)?);
+            state.driver(ObjectId::parse(&driver.id)?, decode_driver(&driver)?);
         }
         Record::CanaryOutcome(outcome) => {
-            let (id, outcome) = delivery::canary_from(outcome)?;
+            let (id, outcome) = delivery::decode_canary(outcome)?;
             state.canary_outcome(id, outcome);
         }
         Record::CanaryAuthor(author) => {
@@ -163,26 +164,28 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.canary_author(ObjectId::parse(&author.id)?, subject);
         }
         Record::Volumes(volumes) => {
-            let (node, report) = delivery::volumes_from(volumes)?;
+            let (node, report) = delivery::decode_volumes(volumes)?;
             state.volume_report(node, report);
         }
-        Record::Service(service) => state.service(service_from(service)?),
+        Record::Service(service) => state.service(decode_service(service)?),
         Record::Registration(registration) => {
-            state.registration(registration::record_from(registration)?)
+            state.registration(registration::decode_record(registration)?)
         }
-        Record::Task(task) => state.task(task_from(task)?),
+        Record::Task(task) => state.task(decode_task(task)?),
         Record::Request(request) => {
             let id = request.id.as_slice().try_into();
             let id = id.map_err(|_| CodecError::Range { field: "request" })?;
-            state.request(RequestId(id), outcome_from(request.outcome)?);
+            state.request(RequestId(id), decode_outcome(request.outcome)?);
         }
         Record::Workload(part) => workload::restore(part, state.workload())?,
         Record::Acme(part) => acme::restore(part, state.acme())?,
         Record::Mount(mount) => kv::restore_mount(mount, state)?,
-        Record::Group(name) => state.policy().put_group(access::subject_from(&name)?),
-        Record::Identity(identity) => state.policy().put_identity(access::identity_from(identity)?),
-        Record::Binding(binding) => state.policy().put_binding(access::binding_from(binding)?),
-        Record::Issuer(issuer) => state.policy().put_issuer(access::issuer_from(issuer)?),
+        Record::Group(name) => state.policy().put_group(access::decode_subject(&name)?),
+        Record::Identity(identity) => {
+            state.policy().put_identity(access::decode_identity(identity)?)
+        }
+        Record::Binding(binding) => state.policy().put_binding(access::decode_binding(binding)?),
+        Record::Issuer(issuer) => state.policy().put_issuer(access::decode_issuer(issuer)?),
         Record::ProgramSession(session) => access::restore_session(state.policy(), session)?,
         Record::AccessRequest(request) => {
             state.policy().put_request(access::request_from(request)?)
@@ -227,72 +230,72 @@ fn restore_start(
         manager_token: non_zero(start.manager_token),
         root_rotation: non_zero(start.root_rotation),
     };
-    state.pending_actions(digest_from(&start.key_digest)?, pending_actions);
+    state.pending_actions(decode_digest(&start.key_digest)?, pending_actions);
     Ok(())
 }
 
-pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
+pub(super) fn encode_cluster(cluster: &Cluster) -> stored::Cluster {
     stored::Cluster {
         id: cluster.id.to_string(),
-        meta: Some(meta_to(cluster.meta)),
+        meta: Some(encode_meta(cluster.meta)),
         root_certificate: cluster.root_certificate.clone(),
-        root_key: cluster.root_key.as_ref().map(sealed_to),
-        worker_token: Some(sealed_to(&cluster.worker_token)),
-        manager_token: Some(sealed_to(&cluster.manager_token)),
-        level: level_to(cluster.level),
+        root_key: cluster.root_key.as_ref().map(encode_sealed),
+        worker_token: Some(encode_sealed(&cluster.worker_token)),
+        manager_token: Some(encode_sealed(&cluster.manager_token)),
+        level: encode_level(cluster.level),
         level_version: cluster.level_version.clone(),
-        unlock_key: cluster.unlock_key.as_ref().map(sealed_to),
+        unlock_key: cluster.unlock_key.as_ref().map(encode_sealed),
         lock_version: cluster.lock_version,
-        pending_unlock_key: cluster.pending_unlock_key.as_ref().map(unlock_key_to),
-        backups: backup::backups_to(&cluster.backups),
-        roots: root::roots_to(&cluster.roots),
-        api_root: cluster.api_root.as_ref().map(access::api_root_to),
-        audit: audit::heads_to(&cluster.audit),
-        settings: settings_to(&cluster.settings),
-        webhook: cluster.webhook.as_deref().map(webhook::webhook_to),
+        pending_unlock_key: cluster.pending_unlock_key.as_ref().map(encode_unlock_key),
+        backups: backup::encode_backups(&cluster.backups),
+        roots: root::encode_roots(&cluster.roots),
+        api_root: cluster.api_root.as_ref().map(access::encode_api_root),
+        audit: audit::encode_heads(&cluster.audit),
+        settings: encode_settings(&cluster.settings),
+        webhook: cluster.webhook.as_deref().map(webhook::encode_webhook),
     }
 }
 
-pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecError> {
+pub(super) fn decode_cluster(cluster: stored::Cluster) -> Result<Cluster, CodecError> {
     // Check the level first, because the other fields may only make sense to a newer version.
-    let level = level_from(cluster.level, &cluster.level_version, Level::max_supported())?;
-    let roots = cluster.roots.map(root::roots_from).transpose()?.unwrap_or_default();
+    let level = decode_level(cluster.level, &cluster.level_version, Level::max_supported())?;
+    let roots = cluster.roots.map(root::decode_roots).transpose()?.unwrap_or_default();
     Ok(Cluster {
         id: ClusterId::parse(&cluster.id)?,
-        meta: meta_from(cluster.meta)?,
+        meta: decode_meta(cluster.meta)?,
         root_certificate: cluster.root_certificate,
-        root_key: root::key_from(cluster.root_key, &roots.external)?,
-        worker_token: sealed_from(cluster.worker_token)?,
-        manager_token: sealed_from(cluster.manager_token)?,
+        root_key: root::decode_key(cluster.root_key, &roots.external)?,
+        worker_token: decode_sealed(cluster.worker_token)?,
+        manager_token: decode_sealed(cluster.manager_token)?,
         level,
         level_version: cluster.level_version,
-        unlock_key: cluster.unlock_key.map(|key| sealed_from(Some(key))).transpose()?,
+        unlock_key: cluster.unlock_key.map(|key| decode_sealed(Some(key))).transpose()?,
         lock_version: cluster.lock_version,
-        pending_unlock_key: cluster.pending_unlock_key.map(unlock_key_from).transpose()?,
-        backups: cluster.backups.map(backup::backups_from).transpose()?.unwrap_or_default(),
+        pending_unlock_key: cluster.pending_unlock_key.map(decode_unlock_key).transpose()?,
+        backups: cluster.backups.map(backup::decode_backups).transpose()?.unwrap_or_default(),
         roots,
-        api_root: cluster.api_root.map(|root| access::api_root_from(Some(root))).transpose()?,
-        audit: cluster.audit.map(audit::heads_from).transpose()?.unwrap_or_default(),
-        settings: cluster.settings.map(settings_from).transpose()?.unwrap_or_default(),
-        webhook: cluster.webhook.map(webhook::webhook_from).transpose()?,
+        api_root: cluster.api_root.map(|root| access::decode_api_root(Some(root))).transpose()?,
+        audit: cluster.audit.map(audit::decode_heads).transpose()?.unwrap_or_default(),
+        settings: cluster.settings.map(decode_settings).transpose()?.unwrap_or_default(),
+        webhook: cluster.webhook.map(webhook::decode_webhook).transpose()?,
     })
 }
 
-pub(super) fn unlock_key_to(key: &VersionedUnlockKey) -> stored::VersionedUnlockKey {
-    stored::VersionedUnlockKey { version: key.version, key: Some(sealed_to(&key.key)) }
+pub(super) fn encode_unlock_key(key: &VersionedUnlockKey) -> stored::VersionedUnlockKey {
+    stored::VersionedUnlockKey { version: key.version, key: Some(encode_sealed(&key.key)) }
 }
 
-pub(super) fn unlock_key_from(
+pub(super) fn decode_unlock_key(
     key: stored::VersionedUnlockKey,
 ) -> Result<VersionedUnlockKey, CodecError> {
-    Ok(VersionedUnlockKey { version: key.version, key: sealed_from(key.key)? })
+    Ok(VersionedUnlockKey { version: key.version, key: decode_sealed(key.key)? })
 }
 
-pub(super) fn versioned_to(class: Class, object: &Secret) -> stored::Secret {
+pub(super) fn encode_versioned(class: Class, object: &Secret) -> stored::Secret {
     let versions = object.versions.iter().map(|version| stored::Version {
         number: version.number,
         created_at: version.created_at.nanos(),
-        sealed: Some(sealed_to(&version.sealed)),
+        sealed: Some(encode_sealed(&version.sealed)),
         fields: version.form.to_stored(),
     });
     let tags = object.tags.iter().map(|(label, number)| (label.to_string(), number));
@@ -303,28 +306,28 @@ pub(super) fn versioned_to(class: Class, object: &Secret) -> stored::Secret {
     });
     stored::Secret {
         id: object.id.to_string(),
-        meta: Some(meta_to(object.meta)),
+        meta: Some(encode_meta(object.meta)),
         name: object.name.to_string(),
         labels: object.labels.as_map().clone(),
         versions: versions.collect(),
         tags: tags.collect(),
         next: object.next,
         limit: object.limit.setting(),
-        class: class_to(class),
+        class: encode_class(class),
         moves: moves.collect(),
-        lifecycle: object.versions.lifecycle().map(kv::lifecycle_to),
+        lifecycle: object.versions.lifecycle().map(kv::encode_lifecycle),
         is_template: object.is_template,
         canary: object.canary.into(),
     }
 }
 
-pub(super) fn versioned_from(value: stored::Secret) -> Result<Secret, CodecError> {
+pub(super) fn decode_versioned(value: stored::Secret) -> Result<Secret, CodecError> {
     let versions = value.versions.into_iter().map(|version| {
         Ok(Version {
             number: version.number,
             created_at: Timestamp::from_nanos(version.created_at),
-            sealed: sealed_from(version.sealed)?,
-            form: form_from(version.fields)?,
+            sealed: decode_sealed(version.sealed)?,
+            form: decode_form(version.fields)?,
         })
     });
     let tags = value.tags.into_iter();
@@ -335,7 +338,7 @@ pub(super) fn versioned_from(value: stored::Secret) -> Result<Secret, CodecError
     });
     let mut object = Secret {
         id: ObjectId::parse(&value.id)?,
-        meta: meta_from(value.meta)?,
+        meta: decode_meta(value.meta)?,
         name: SecretName::parse_stored(&value.name)?,
         labels: Labels::parse(value.labels)?,
         versions: versions.collect::<Result<_, CodecError>>()?,
@@ -344,10 +347,10 @@ pub(super) fn versioned_from(value: stored::Secret) -> Result<Secret, CodecError
         next: value.next,
         limit: VersionLimit::from_setting(value.limit)?,
         is_template: value.is_template,
-        canary: super::common::canary_from(value.canary)?,
+        canary: super::common::decode_canary(value.canary)?,
     };
     object.versions.set_moves(moves.collect::<Result<_, CodecError>>()?);
-    let lifecycle = value.lifecycle.map(kv::lifecycle_from).transpose()?;
+    let lifecycle = value.lifecycle.map(kv::decode_lifecycle).transpose()?;
     object.versions.set_lifecycle(lifecycle.unwrap_or_default());
     let current = object.current();
     if current > 0
@@ -359,7 +362,7 @@ pub(super) fn versioned_from(value: stored::Secret) -> Result<Secret, CodecError
     Ok(object)
 }
 
-pub(super) fn task_to(task: &Task) -> stored::Task {
+pub(super) fn encode_task(task: &Task) -> stored::Task {
     stored::Task {
         id: task.id.to_string(),
         service: task.service.to_string(),
@@ -367,12 +370,12 @@ pub(super) fn task_to(task: &Task) -> stored::Task {
         created_at: task.created_at.nanos(),
         slot: task.slot,
         node: task.node.to_string(),
-        status: Some(status_to(&task.status)),
+        status: Some(encode_status(&task.status)),
         desired: task.desired.number(),
         stopping_since: task.stopping_since.map(Timestamp::nanos),
         is_draining: task.is_draining,
-        claim: task.claim.as_deref().map(claim_to),
-        held: held_to(&task.held),
+        claim: task.claim.as_deref().map(encode_claim),
+        held: encode_held(&task.held),
         seen: if task.seen == task.created_index { 0 } else { task.seen },
         started: task.started.map(Timestamp::nanos),
         attempt: task.attempt,
@@ -380,19 +383,19 @@ pub(super) fn task_to(task: &Task) -> stored::Task {
     }
 }
 
-fn claim_to(claim: &Claim) -> stored::Claim {
+fn encode_claim(claim: &Claim) -> stored::Claim {
     let Reserved { nano_cpus, memory_bytes } = claim.reserved;
     let ports = claim.ports.iter().copied().map(port_message).collect();
     stored::Claim { nano_cpus, memory_bytes, ports }
 }
 
-fn claim_from(claim: &stored::Claim) -> Result<Claim, CodecError> {
+fn decode_claim(claim: &stored::Claim) -> Result<Claim, CodecError> {
     let reserved = Reserved { nano_cpus: claim.nano_cpus, memory_bytes: claim.memory_bytes };
     let ports = claim.ports.iter().map(port_from_message).collect::<Result<_, _>>()?;
     Ok(Claim { reserved, ports })
 }
 
-fn task_from(task: stored::Task) -> Result<Task, CodecError> {
+fn decode_task(task: stored::Task) -> Result<Task, CodecError> {
     Ok(Task {
         id: TaskId::parse(&task.id)?,
         service: ServiceId::parse(&task.service)?,
@@ -400,12 +403,12 @@ fn task_from(task: stored::Task) -> Result<Task, CodecError> {
         created_at: Timestamp::from_nanos(task.created_at),
         slot: task.slot,
         node: NodeId::parse(&task.node)?,
-        status: status_from(required("status", task.status)?)?,
-        desired: state_from(task.desired)?,
+        status: decode_status(required("status", task.status)?)?,
+        desired: decode_state(task.desired)?,
         stopping_since: task.stopping_since.map(Timestamp::from_nanos),
         is_draining: task.is_draining,
-        claim: task.claim.as_ref().map(claim_from).transpose()?.map(Arc::new),
-        held: held_from(task.held)?,
+        claim: task.claim.as_ref().map(decode_claim).transpose()?.map(Arc::new),
+        held: decode_held(task.held)?,
         seen: if task.seen == 0 { task.created_index } else { task.seen },
         started: task.started.map(Timestamp::from_nanos),
         attempt: task.attempt,

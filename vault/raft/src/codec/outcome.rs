@@ -8,23 +8,23 @@ use coffer_proto::stored;
 use coffer_proto::stored::outcome::Outcome as Stored;
 use coffer_proto::stored::refusal::Refusal as StoredRefusal;
 
-use super::common::{versions_from, versions_to};
+use super::common::{decode_versions, encode_versions};
 use super::{CodecError, access, delivery, required, root, token};
 
-pub(crate) fn outcome_to(outcome: &Outcome) -> stored::Outcome {
+pub(crate) fn encode_outcome(outcome: &Outcome) -> stored::Outcome {
     let outcome = match outcome {
         Outcome::Done => Stored::Done(stored::Blank {}),
         Outcome::Created(ids) => {
             Stored::Created(stored::Names { names: ids.iter().map(ObjectId::to_string).collect() })
         }
-        Outcome::Rotated(versions) => Stored::Rotated(versions_to(versions)),
-        Outcome::RolledBack(steps) => Stored::RolledBack(delivery::rolled_back_to(steps)),
-        Outcome::Refused(refusal) => Stored::Refused(refusal_to(refusal)),
+        Outcome::Rotated(versions) => Stored::Rotated(encode_versions(versions)),
+        Outcome::RolledBack(steps) => Stored::RolledBack(delivery::encode_rolled_back(steps)),
+        Outcome::Refused(refusal) => Stored::Refused(encode_refusal(refusal)),
     };
     stored::Outcome { outcome: Some(outcome) }
 }
 
-pub(crate) fn outcome_from(outcome: Option<stored::Outcome>) -> Result<Outcome, CodecError> {
+pub(crate) fn decode_outcome(outcome: Option<stored::Outcome>) -> Result<Outcome, CodecError> {
     let outcome = required("outcome", outcome)?.outcome.ok_or(CodecError::UnknownAction)?;
     Ok(match outcome {
         Stored::Done(_) => Outcome::Done,
@@ -32,9 +32,9 @@ pub(crate) fn outcome_from(outcome: Option<stored::Outcome>) -> Result<Outcome, 
             let ids = ids.names.iter().map(|id| ObjectId::parse(id));
             Outcome::Created(ids.collect::<Result<_, _>>()?)
         }
-        Stored::Rotated(rotated) => Outcome::Rotated(versions_from(rotated)?),
-        Stored::RolledBack(steps) => Outcome::RolledBack(delivery::rolled_back_from(steps)?),
-        Stored::Refused(refusal) => Outcome::Refused(refusal_from(refusal)?),
+        Stored::Rotated(rotated) => Outcome::Rotated(decode_versions(rotated)?),
+        Stored::RolledBack(steps) => Outcome::RolledBack(delivery::decode_rolled_back(steps)?),
+        Stored::Refused(refusal) => Outcome::Refused(decode_refusal(refusal)?),
     })
 }
 
@@ -48,22 +48,22 @@ const KINDS: [(ObjectKind, u32); 6] = [
     (ObjectKind::Token, 5),
 ];
 
-fn kind_to(kind: ObjectKind) -> u32 {
+fn encode_kind(kind: ObjectKind) -> u32 {
     let row = KINDS.into_iter().find(|(candidate, _)| *candidate == kind);
     row.expect("every kind has a number").1
 }
 
-fn kind_from(number: u32) -> Result<ObjectKind, CodecError> {
+fn decode_kind(number: u32) -> Result<ObjectKind, CodecError> {
     let row = KINDS.into_iter().find(|(_, candidate)| *candidate == number);
     row.map(|(kind, _)| kind).ok_or(CodecError::Range { field: "object kind" })
 }
 
-fn object_to(kind: ObjectKind, text: &str, matches: usize) -> stored::ObjectRefusal {
+fn encode_object(kind: ObjectKind, text: &str, matches: usize) -> stored::ObjectRefusal {
     let matches = u64::try_from(matches).expect("sizes fit in 64 bits");
-    stored::ObjectRefusal { kind: kind_to(kind), text: text.to_owned(), matches }
+    stored::ObjectRefusal { kind: encode_kind(kind), text: text.to_owned(), matches }
 }
 
-fn version_to(
+fn encode_version(
     kind: ObjectKind,
     name: &SecretName,
     version: impl ToString,
@@ -71,10 +71,10 @@ fn version_to(
 ) -> stored::VersionRefusal {
     let name = name.to_string();
     let version = version.to_string();
-    stored::VersionRefusal { kind: kind_to(kind), name, version, reason: reason.to_owned() }
+    stored::VersionRefusal { kind: encode_kind(kind), name, version, reason: reason.to_owned() }
 }
 
-fn refusal_to(refusal: &Refusal) -> stored::Refusal {
+fn encode_refusal(refusal: &Refusal) -> stored::Refusal {
     let refusal = match refusal {
         Refusal::ClusterExists => StoredRefusal::ClusterExists(stored::Blank {}),
         Refusal::NoCluster => StoredRefusal::NoCluster(stored::Blank {}),
@@ -84,12 +84,14 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
         Refusal::OldKey => StoredRefusal::OldKey(stored::Blank {}),
         Refusal::TokenChanges => StoredRefusal::TokenChanges(stored::Blank {}),
         Refusal::NumberTaken => StoredRefusal::NumberTaken(stored::Blank {}),
-        Refusal::NameTaken { kind, name } => StoredRefusal::NameTaken(object_to(*kind, name, 0)),
+        Refusal::NameTaken { kind, name } => {
+            StoredRefusal::NameTaken(encode_object(*kind, name, 0))
+        }
         Refusal::NotFound { kind, reference } => {
-            StoredRefusal::NotFound(object_to(*kind, reference, 0))
+            StoredRefusal::NotFound(encode_object(*kind, reference, 0))
         }
         Refusal::Ambiguous { kind, reference, matches } => {
-            StoredRefusal::Ambiguous(object_to(*kind, reference, *matches))
+            StoredRefusal::Ambiguous(encode_object(*kind, reference, *matches))
         }
         Refusal::AmbiguousNode { reference, nodes } => {
             let reference = reference.clone();
@@ -97,9 +99,9 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::AmbiguousNode(stored::AmbiguousNode { reference, nodes })
         }
         Refusal::RootOnly { what: operation } => StoredRefusal::RootOnly(operation.clone()),
-        Refusal::InUse { kind, name, services } => in_use_to(*kind, name, services, None),
+        Refusal::InUse { kind, name, services } => encode_in_use(*kind, name, services, None),
         Refusal::BreaksGrants { kind, name, reason, services } => {
-            in_use_to(*kind, name, services, Some(reason.clone()))
+            encode_in_use(*kind, name, services, Some(reason.clone()))
         }
         Refusal::GrantedSecretsMissing { names } => {
             StoredRefusal::GrantedSecretsMissing(stored::Names { names: names.clone() })
@@ -108,59 +110,59 @@ fn refusal_to(refusal: &Refusal) -> stored::Refusal {
             StoredRefusal::GrantedConfigsMissing(stored::Names { names: names.clone() })
         }
         Refusal::NoVersion { kind, name, version } => {
-            StoredRefusal::NoVersion(version_to(*kind, name, version, ""))
+            StoredRefusal::NoVersion(encode_version(*kind, name, version, ""))
         }
-        Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(named_to(*kind, name)),
+        Refusal::NoPrevious { kind, name } => StoredRefusal::NoPrevious(encode_named(*kind, name)),
         Refusal::VersionNeeded { kind, name, number, reason } => {
-            StoredRefusal::VersionNeeded(version_to(*kind, name, number, reason))
+            StoredRefusal::VersionNeeded(encode_version(*kind, name, number, reason))
         }
         Refusal::VersionHeld { kind, name, number, holders, others } => {
-            let kind = kind_to(*kind);
+            let kind = encode_kind(*kind);
             let name = name.to_string();
             let number = *number;
             let others = *others;
-            let holders = holders_to(holders);
+            let holders = encode_holders(holders);
             StoredRefusal::VersionHeld(stored::HeldRefusal { kind, name, number, holders, others })
         }
         Refusal::TooManyLabels { kind, name } => {
-            StoredRefusal::TooManyLabels(named_to(*kind, name))
+            StoredRefusal::TooManyLabels(encode_named(*kind, name))
         }
-        Refusal::NamedTwice { kind, name } => StoredRefusal::NamedTwice(named_to(*kind, name)),
+        Refusal::NamedTwice { kind, name } => StoredRefusal::NamedTwice(encode_named(*kind, name)),
         Refusal::LastManager => StoredRefusal::LastManager(stored::Blank {}),
         Refusal::NodeIsManager { id } => StoredRefusal::NodeIsManager(id.to_string()),
         Refusal::NodeIsNotDown { id } => StoredRefusal::NodeIsNotDown(id.to_string()),
-        Refusal::TooManyNodes { max } => StoredRefusal::TooManyNodes(size_to(*max)),
+        Refusal::TooManyNodes { max } => StoredRefusal::TooManyNodes(encode_size(*max)),
         Refusal::DemotionInProgress { id } => StoredRefusal::DemotionInProgress(id.to_string()),
         Refusal::QuorumLoss => StoredRefusal::QuorumLoss(stored::Blank {}),
         Refusal::NoLabel { key } => StoredRefusal::NoLabel(key.clone()),
         Refusal::RoleChanged { id } => StoredRefusal::RoleChanged(id.to_string()),
         Refusal::KeyTaken => StoredRefusal::KeyTaken(stored::Blank {}),
         Refusal::TokenInvalid { id, status } => {
-            StoredRefusal::TokenInvalid(token::refusal_to(*id, *status))
+            StoredRefusal::TokenInvalid(token::encode_refusal(*id, *status))
         }
-        Refusal::TooManyTokens { max } => StoredRefusal::TooManyTokens(size_to(*max)),
+        Refusal::TooManyTokens { max } => StoredRefusal::TooManyTokens(encode_size(*max)),
         Refusal::NodeIsEngine { id } => StoredRefusal::NodeIsEngine(id.to_string()),
         Refusal::KeyRetired { id } => StoredRefusal::KeyRetired(id.to_string()),
-        Refusal::Root(refusal) => StoredRefusal::Root(root::refusal_to(*refusal)),
-        Refusal::Access(refusal) => StoredRefusal::Access(access::refusal_to(refusal)),
+        Refusal::Root(refusal) => StoredRefusal::Root(root::encode_refusal(*refusal)),
+        Refusal::Access(refusal) => StoredRefusal::Access(access::encode_refusal(refusal)),
     };
     stored::Refusal { refusal: Some(refusal) }
 }
 
-fn in_use_to(
+fn encode_in_use(
     kind: ObjectKind,
     name: &SecretName,
     services: &[String],
     reason: Option<String>,
 ) -> StoredRefusal {
-    let kind = kind_to(kind);
+    let kind = encode_kind(kind);
     let name = name.to_string();
     let services = services.to_vec();
     StoredRefusal::InUse(stored::InUse { kind, name, services, reason })
 }
 
-fn in_use_from(in_use: stored::InUse) -> Result<Refusal, CodecError> {
-    let kind = kind_from(in_use.kind)?;
+fn decode_in_use(in_use: stored::InUse) -> Result<Refusal, CodecError> {
+    let kind = decode_kind(in_use.kind)?;
     let name = SecretName::parse_stored(&in_use.name)?;
     Ok(match in_use.reason {
         Some(reason) => Refusal::BreaksGrants { kind, name, reason, services: in_use.services },
@@ -168,19 +170,19 @@ fn in_use_from(in_use: stored::InUse) -> Result<Refusal, CodecError> {
     })
 }
 
-fn named_to(kind: ObjectKind, name: &SecretName) -> stored::VersionRefusal {
-    version_to(kind, name, "", "")
+fn encode_named(kind: ObjectKind, name: &SecretName) -> stored::VersionRefusal {
+    encode_version(kind, name, "", "")
 }
 
-fn size_to(size: usize) -> u64 {
+fn encode_size(size: usize) -> u64 {
     u64::try_from(size).expect("sizes fit in 64 bits")
 }
 
-fn size_from(field: &'static str, stored: u64) -> Result<usize, CodecError> {
+fn decode_size(field: &'static str, stored: u64) -> Result<usize, CodecError> {
     usize::try_from(stored).map_err(|_| CodecError::Range { field })
 }
 
-fn holders_to(holders: &[HolderName]) -> Vec<stored::HolderName> {
+fn encode_holders(holders: &[HolderName]) -> Vec<stored::HolderName> {
     let convert = |holder: &HolderName| stored::HolderName {
         service: holder.service.clone(),
         tasks: holder.tasks,
@@ -188,13 +190,13 @@ fn holders_to(holders: &[HolderName]) -> Vec<stored::HolderName> {
     holders.iter().map(convert).collect()
 }
 
-fn held_from(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
+fn decode_held(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
     let convert = |holder: stored::HolderName| {
         let stored::HolderName { service, tasks } = holder;
         HolderName { service, tasks }
     };
     Ok(Refusal::VersionHeld {
-        kind: kind_from(details.kind)?,
+        kind: decode_kind(details.kind)?,
         name: SecretName::parse_stored(&details.name)?,
         number: details.number,
         holders: details.holders.into_iter().map(convert).collect(),
@@ -202,21 +204,21 @@ fn held_from(details: stored::HeldRefusal) -> Result<Refusal, CodecError> {
     })
 }
 
-fn version_needed_from(details: stored::VersionRefusal) -> Result<Refusal, CodecError> {
+fn decode_version_needed(details: stored::VersionRefusal) -> Result<Refusal, CodecError> {
     Ok(Refusal::VersionNeeded {
-        kind: kind_from(details.kind)?,
+        kind: decode_kind(details.kind)?,
         name: SecretName::parse_stored(&details.name)?,
         number: details.version.parse().map_err(|_| CodecError::Range { field: "version" })?,
         reason: details.reason,
     })
 }
 
-fn ambiguous_node_from(details: stored::AmbiguousNode) -> Refusal {
+fn decode_ambiguous_node(details: stored::AmbiguousNode) -> Refusal {
     let stored::AmbiguousNode { reference, nodes } = details;
     Refusal::AmbiguousNode { reference, nodes }
 }
 
-fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
+fn decode_refusal(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
     let parse_name = SecretName::parse;
     let parse_node = NodeId::parse;
     Ok(match refusal.refusal.ok_or(CodecError::UnknownAction)? {
@@ -229,19 +231,19 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::TokenChanges(_) => Refusal::TokenChanges,
         StoredRefusal::NumberTaken(_) => Refusal::NumberTaken,
         StoredRefusal::NameTaken(object) => {
-            Refusal::NameTaken { kind: kind_from(object.kind)?, name: object.text }
+            Refusal::NameTaken { kind: decode_kind(object.kind)?, name: object.text }
         }
         StoredRefusal::NotFound(object) => {
-            Refusal::NotFound { kind: kind_from(object.kind)?, reference: object.text }
+            Refusal::NotFound { kind: decode_kind(object.kind)?, reference: object.text }
         }
         StoredRefusal::Ambiguous(object) => Refusal::Ambiguous {
-            kind: kind_from(object.kind)?,
+            kind: decode_kind(object.kind)?,
             reference: object.text,
-            matches: size_from("matches", object.matches)?,
+            matches: decode_size("matches", object.matches)?,
         },
-        StoredRefusal::AmbiguousNode(details) => ambiguous_node_from(details),
+        StoredRefusal::AmbiguousNode(details) => decode_ambiguous_node(details),
         StoredRefusal::RootOnly(operation) => Refusal::RootOnly { what: operation },
-        StoredRefusal::InUse(in_use) => in_use_from(in_use)?,
+        StoredRefusal::InUse(in_use) => decode_in_use(in_use)?,
         StoredRefusal::GrantedSecretsMissing(missing) => {
             Refusal::GrantedSecretsMissing { names: missing.names }
         }
@@ -249,26 +251,30 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
             Refusal::GrantedConfigsMissing { names: missing.names }
         }
         StoredRefusal::NoVersion(details) => Refusal::NoVersion {
-            kind: kind_from(details.kind)?,
+            kind: decode_kind(details.kind)?,
             name: parse_name(&details.name)?,
             version: VersionRef::parse(&details.version)?,
         },
-        StoredRefusal::NoPrevious(details) => {
-            Refusal::NoPrevious { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
-        }
-        StoredRefusal::VersionNeeded(details) => version_needed_from(details)?,
-        StoredRefusal::VersionHeld(details) => held_from(details)?,
-        StoredRefusal::TooManyLabels(details) => Refusal::TooManyLabels {
-            kind: kind_from(details.kind)?,
+        StoredRefusal::NoPrevious(details) => Refusal::NoPrevious {
+            kind: decode_kind(details.kind)?,
             name: parse_name(&details.name)?,
         },
-        StoredRefusal::NamedTwice(details) => {
-            Refusal::NamedTwice { kind: kind_from(details.kind)?, name: parse_name(&details.name)? }
-        }
+        StoredRefusal::VersionNeeded(details) => decode_version_needed(details)?,
+        StoredRefusal::VersionHeld(details) => decode_held(details)?,
+        StoredRefusal::TooManyLabels(details) => Refusal::TooManyLabels {
+            kind: decode_kind(details.kind)?,
+            name: parse_name(&details.name)?,
+        },
+        StoredRefusal::NamedTwice(details) => Refusal::NamedTwice {
+            kind: decode_kind(details.kind)?,
+            name: parse_name(&details.name)?,
+        },
         StoredRefusal::LastManager(_) => Refusal::LastManager,
         StoredRefusal::NodeIsManager(id) => Refusal::NodeIsManager { id: parse_node(&id)? },
         StoredRefusal::NodeIsNotDown(id) => Refusal::NodeIsNotDown { id: parse_node(&id)? },
-        StoredRefusal::TooManyNodes(max) => Refusal::TooManyNodes { max: size_from("nodes", max)? },
+        StoredRefusal::TooManyNodes(max) => {
+            Refusal::TooManyNodes { max: decode_size("nodes", max)? }
+        }
         StoredRefusal::DemotionInProgress(id) => {
             Refusal::DemotionInProgress { id: parse_node(&id)? }
         }
@@ -278,14 +284,14 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
         StoredRefusal::TokenInvalid(details) => Refusal::TokenInvalid {
             id: TokenId::parse(&details.id)?,
-            status: token::token_status_from(details.status)?,
+            status: token::decode_token_status(details.status)?,
         },
         StoredRefusal::TooManyTokens(max) => {
-            Refusal::TooManyTokens { max: size_from("tokens", max)? }
+            Refusal::TooManyTokens { max: decode_size("tokens", max)? }
         }
         StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: parse_node(&id)? },
         StoredRefusal::KeyRetired(id) => Refusal::KeyRetired { id: parse_node(&id)? },
-        StoredRefusal::Root(number) => root::refusal_from(number)?,
-        StoredRefusal::Access(refusal) => access::refusal_from(refusal)?.into(),
+        StoredRefusal::Root(number) => root::decode_refusal(number)?,
+        StoredRefusal::Access(refusal) => access::decode_refusal(refusal)?.into(),
     })
 }

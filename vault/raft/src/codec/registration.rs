@@ -8,32 +8,32 @@ use coffer_proto::stored;
 use coffer_proto::stored::registration_action::Action as Stored;
 use coffer_service_spec::instance;
 
-use super::workload::valid;
+use super::workload::require_in_range;
 use super::{CodecError, access, required};
 
-pub(super) fn action_to(action: &RegistrationAction) -> stored::RegistrationAction {
+pub(super) fn encode_action(action: &RegistrationAction) -> stored::RegistrationAction {
     let action = match action {
-        RegistrationAction::Register(registration) => Stored::Register(record_to(registration)),
+        RegistrationAction::Register(registration) => Stored::Register(encode_record(registration)),
         RegistrationAction::Deregister(serial) => Stored::Deregister(serial.to_string()),
-        RegistrationAction::Report(report) => Stored::Report(report_to(report)),
+        RegistrationAction::Report(report) => Stored::Report(encode_report(report)),
     };
     stored::RegistrationAction { action: Some(action) }
 }
 
-pub(super) fn action_from(action: stored::RegistrationAction) -> Result<Action, CodecError> {
+pub(super) fn decode_action(action: stored::RegistrationAction) -> Result<Action, CodecError> {
     let action = match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Register(registration) => {
-            RegistrationAction::Register(Box::new(record_from(registration)?))
+            RegistrationAction::Register(Box::new(decode_record(registration)?))
         }
         Stored::Deregister(serial) => RegistrationAction::Deregister(ObjectId::parse(&serial)?),
         Stored::Report(report) => {
-            RegistrationAction::Report(valid("report", report_from(&report))?)
+            RegistrationAction::Report(require_in_range("report", decode_report(&report))?)
         }
     };
     Ok(Action::Service(ServiceAction::Registration(action)))
 }
 
-pub(super) fn record_to(record: &Registration) -> stored::Registration {
+pub(super) fn encode_record(record: &Registration) -> stored::Registration {
     stored::Registration {
         serial: record.serial.to_string(),
         owner_id: record.owner.id.to_string(),
@@ -43,18 +43,21 @@ pub(super) fn record_to(record: &Registration) -> stored::Registration {
     }
 }
 
-pub(super) fn record_from(record: stored::Registration) -> Result<Registration, CodecError> {
+pub(super) fn decode_record(record: stored::Registration) -> Result<Registration, CodecError> {
     let id = ObjectId::parse(&record.owner_id)?;
-    let name = access::subject_from(&record.owner)?;
+    let name = access::decode_subject(&record.owner)?;
     Ok(Registration {
         serial: ObjectId::parse(&record.serial)?,
         owner: Owner { id, name },
-        agent: valid("agent", record.agent.parse().ok())?,
-        spec: valid("spec", instance::from_message(required("spec", record.spec)?).ok())?,
+        agent: require_in_range("agent", record.agent.parse().ok())?,
+        spec: require_in_range(
+            "spec",
+            instance::from_message(required("spec", record.spec)?).ok(),
+        )?,
     })
 }
 
-fn report_to(report: &CheckReport) -> stored::CheckReport {
+fn encode_report(report: &CheckReport) -> stored::CheckReport {
     let changed = report.changed.iter().map(|(serial, statuses)| stored::CheckStatuses {
         serial: serial.to_string(),
         statuses: statuses.iter().map(|status| status.as_str().to_owned()).collect(),
@@ -63,7 +66,7 @@ fn report_to(report: &CheckReport) -> stored::CheckReport {
     stored::CheckReport { changed: changed.collect(), expired }
 }
 
-fn report_from(report: &stored::CheckReport) -> Option<CheckReport> {
+fn decode_report(report: &stored::CheckReport) -> Option<CheckReport> {
     let changed = report.changed.iter().map(|change| {
         let statuses = change.statuses.iter().map(|text| Health::parse(text));
         ObjectId::parse(&change.serial).ok().zip(statuses.collect::<Option<Vec<_>>>())

@@ -11,16 +11,16 @@ use coffer_pki::url::HttpsUrl;
 use coffer_proto::stored;
 use coffer_proto::stored::root_step::Step as Stored;
 
-use super::common::{pin_from, sealed_from, sealed_to};
+use super::common::{decode_pin, decode_sealed, encode_sealed};
 use super::{CodecError, required};
 
 /// Looks up the on-disk number of a variant.
-fn number_of<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
+fn variant_to_number<T: Copy + PartialEq>(table: &[(T, u32)], variant: T) -> u32 {
     let row = table.iter().find(|(candidate, _)| *candidate == variant);
     row.expect("every variant has a number").1
 }
 
-fn variant_of<T: Copy>(
+fn variant_from_number<T: Copy>(
     field: &'static str,
     table: &[(T, u32)],
     number: u32,
@@ -51,51 +51,51 @@ const REFUSALS: [(RootRefusal, u32); 9] = [
 ];
 
 /// Decodes a root CA's generation number. An absent field means generation 1.
-pub(super) fn generation_from(stored: u32) -> Generation {
+pub(super) fn decode_generation(stored: u32) -> Generation {
     Generation(stored.max(1))
 }
 
 /// Encodes a root CA's generation number. Generation 1 is encoded as 0, which takes no space in
 /// protobuf.
-pub(super) fn generation_to(Generation(generation): Generation) -> u32 {
+pub(super) fn encode_generation(Generation(generation): Generation) -> u32 {
     if generation == 1 { 0 } else { generation }
 }
 
-fn external_to(external: &[HttpsUrl]) -> Vec<String> {
-    external.iter().map(|url| url.as_str().to_owned()).collect()
+fn encode_external(external_cas: &[HttpsUrl]) -> Vec<String> {
+    external_cas.iter().map(|url| url.as_str().to_owned()).collect()
 }
 
-fn external_from(external: &[String]) -> Result<Vec<HttpsUrl>, CodecError> {
-    let urls = external.iter().map(|url| HttpsUrl::parse(url));
+fn decode_external(external_cas: &[String]) -> Result<Vec<HttpsUrl>, CodecError> {
+    let urls = external_cas.iter().map(|url| HttpsUrl::parse(url));
     urls.collect::<Result<_, _>>().map_err(|_| CodecError::Range { field: "url" })
 }
 
 /// Decodes a root CA's key, which may be absent only if an external CA is configured.
-pub(super) fn key_from(
+pub(super) fn decode_key(
     key: Option<stored::Sealed>,
-    external: &[HttpsUrl],
+    external_cas: &[HttpsUrl],
 ) -> Result<Option<Sealed>, CodecError> {
-    if key.is_none() && !external.is_empty() {
+    if key.is_none() && !external_cas.is_empty() {
         return Ok(None);
     }
-    sealed_from(key).map(Some)
+    decode_sealed(key).map(Some)
 }
 
-fn ack_to(Ack { rotation, turn }: Ack) -> stored::RootAck {
+fn encode_ack(Ack { rotation, turn }: Ack) -> stored::RootAck {
     stored::RootAck { rotation, turn }
 }
 
-fn ack_from(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
+fn decode_ack(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
     Ack { rotation, turn }
 }
 
 /// Encodes a node's root CA trust state. Returns `None` if all its fields have their default
 /// values.
-pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
+pub(super) fn encode_trust(trust: NodeTrust) -> Option<stored::NodeTrust> {
     let NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs } =
         trust;
-    let ack = ack.map(ack_to);
-    let issuer = generation_to(issuer);
+    let ack = ack.map(encode_ack);
+    let issuer = encode_generation(issuer);
     (trust != NodeTrust::default()).then_some(stored::NodeTrust {
         issuer,
         renewal_requested_secs,
@@ -105,7 +105,7 @@ pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
     })
 }
 
-pub(super) fn trust_from(trust: stored::NodeTrust) -> NodeTrust {
+pub(super) fn decode_trust(trust: stored::NodeTrust) -> NodeTrust {
     let stored::NodeTrust {
         issuer,
         renewal_requested_secs,
@@ -113,136 +113,138 @@ pub(super) fn trust_from(trust: stored::NodeTrust) -> NodeTrust {
         last_seen_secs,
         rejoin_deadline_secs,
     } = trust;
-    let issuer = generation_from(issuer);
-    let ack = ack.map(ack_from);
+    let issuer = decode_generation(issuer);
+    let ack = ack.map(decode_ack);
     NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs }
 }
 
-fn change_to(change: &RootChange) -> stored::RootChange {
+fn encode_change(change: &RootChange) -> stored::RootChange {
     let Rotation { id, from, to, mode, phase, since_secs } = change.rotation;
     stored::RootChange {
         id,
         from: from.0,
         to: to.0,
-        mode: number_of(&MODES, mode),
-        phase: number_of(&PHASES, phase),
+        mode: variant_to_number(&MODES, mode),
+        phase: variant_to_number(&PHASES, phase),
         since_secs,
         grace_secs: change.options.grace_secs,
         for_all: change.options.waits_for_all,
         generation: change.generation.0,
         certificate: change.certificate.clone(),
-        key: change.key.as_ref().map(sealed_to),
+        key: change.key.as_ref().map(encode_sealed),
         link: change.link.clone(),
         back_link: change.back_link.clone(),
-        external: external_to(&change.external),
+        external: encode_external(&change.external),
     }
 }
 
-fn change_from(change: stored::RootChange) -> Result<RootChange, CodecError> {
+fn decode_change(change: stored::RootChange) -> Result<RootChange, CodecError> {
     let rotation = Rotation {
         id: change.id,
         from: Generation(change.from),
         to: Generation(change.to),
-        mode: variant_of("mode", &MODES, change.mode)?,
-        phase: variant_of("phase", &PHASES, change.phase)?,
+        mode: variant_from_number("mode", &MODES, change.mode)?,
+        phase: variant_from_number("phase", &PHASES, change.phase)?,
         since_secs: change.since_secs,
     };
-    let external = external_from(&change.external)?;
+    let external_cas = decode_external(&change.external)?;
     Ok(RootChange {
         rotation,
         options: Options { grace_secs: change.grace_secs, waits_for_all: change.for_all },
         generation: Generation(change.generation),
         certificate: change.certificate,
-        key: key_from(change.key, &external)?,
+        key: decode_key(change.key, &external_cas)?,
         link: change.link,
         back_link: change.back_link,
-        external,
+        external: external_cas,
     })
 }
 
 /// Encodes the root CA state. Returns `None` if the root CA was never changed, so that the field is
 /// omitted from the cluster record.
-pub(super) fn roots_to(roots: &Roots) -> Option<stored::Roots> {
+pub(super) fn encode_roots(roots: &Roots) -> Option<stored::Roots> {
     (*roots != Roots::default()).then(|| stored::Roots {
         generation: roots.generation.0,
         last_used: roots.last_used.0,
         last_rotation: roots.last_rotation,
-        change: roots.change.as_deref().map(change_to),
+        change: roots.change.as_deref().map(encode_change),
         links: roots.links.clone(),
         denied: roots.denied.iter().map(|pin| pin.0.to_vec()).collect(),
         lifetime_secs: roots.lifetime_secs,
         resumed_at_secs: roots.resumed_at_secs,
-        external: external_to(&roots.external),
+        external: encode_external(&roots.external),
     })
 }
 
-pub(super) fn roots_from(roots: stored::Roots) -> Result<Roots, CodecError> {
-    let denied = roots.denied.iter().map(|pin| pin_from(pin));
+pub(super) fn decode_roots(roots: stored::Roots) -> Result<Roots, CodecError> {
+    let denied = roots.denied.iter().map(|pin| decode_pin(pin));
     Ok(Roots {
-        generation: generation_from(roots.generation),
-        last_used: generation_from(roots.last_used),
+        generation: decode_generation(roots.generation),
+        last_used: decode_generation(roots.last_used),
         last_rotation: roots.last_rotation,
-        change: roots.change.map(change_from).transpose()?.map(Box::new),
+        change: roots.change.map(decode_change).transpose()?.map(Box::new),
         links: roots.links,
         denied: denied.collect::<Result<_, _>>()?,
         lifetime_secs: roots.lifetime_secs,
         resumed_at_secs: roots.resumed_at_secs,
-        external: external_from(&roots.external)?,
+        external: decode_external(&roots.external)?,
     })
 }
 
-fn begin_to(begin: &BeginRotation) -> stored::BeginRoot {
+fn encode_begin(begin: &BeginRotation) -> stored::BeginRoot {
     stored::BeginRoot {
         id: begin.id,
         to: begin.to.0,
-        mode: number_of(&MODES, begin.mode),
+        mode: variant_to_number(&MODES, begin.mode),
         grace_secs: begin.options.grace_secs,
         for_all: begin.options.waits_for_all,
         certificate: begin.certificate.clone(),
-        key: begin.key.as_ref().map(sealed_to),
+        key: begin.key.as_ref().map(encode_sealed),
         link: begin.link.clone(),
         back_link: begin.back_link.clone(),
         lifetime_secs: begin.lifetime_secs,
-        external: external_to(&begin.external),
+        external: encode_external(&begin.external),
     }
 }
 
-pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecError> {
+pub(super) fn decode_step(stored: stored::RootStep) -> Result<RotationStep, CodecError> {
     match stored.step.ok_or(CodecError::UnknownAction)? {
-        Stored::Begin(begin) => begin_from(begin),
+        Stored::Begin(begin) => decode_begin(begin),
         Stored::Enter(enter) => {
-            Ok(RotationStep::Enter(enter.id, variant_of("phase", &PHASES, enter.phase)?))
+            Ok(RotationStep::Enter(enter.id, variant_from_number("phase", &PHASES, enter.phase)?))
         }
-        Stored::RequestRenewal(request) => renewal_request_from(&request),
-        Stored::Acknowledge(acknowledgment) => acknowledge_from(acknowledgment),
+        Stored::RequestRenewal(request) => decode_renewal_request(&request),
+        Stored::Acknowledge(acknowledgment) => decode_acknowledge(acknowledgment),
         Stored::Abort(id) => Ok(RotationStep::Abort(id)),
-        Stored::Finish(finish) => finish_from(finish),
-        Stored::SignBy(external) => Ok(RotationStep::SignBy(external_from(&external.urls)?)),
+        Stored::Finish(finish) => decode_finish(finish),
+        Stored::SignBy(external_cas) => {
+            Ok(RotationStep::SignBy(decode_external(&external_cas.urls)?))
+        }
     }
 }
 
-fn begin_from(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
-    let external = external_from(&begin.external)?;
+fn decode_begin(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
+    let external_cas = decode_external(&begin.external)?;
     Ok(RotationStep::Begin(Box::new(BeginRotation {
         id: begin.id,
         to: Generation(begin.to),
-        mode: variant_of("mode", &MODES, begin.mode)?,
+        mode: variant_from_number("mode", &MODES, begin.mode)?,
         options: Options { grace_secs: begin.grace_secs, waits_for_all: begin.for_all },
         certificate: begin.certificate,
-        key: key_from(begin.key, &external)?,
+        key: decode_key(begin.key, &external_cas)?,
         link: begin.link,
         back_link: begin.back_link,
         lifetime_secs: begin.lifetime_secs,
-        external,
+        external: external_cas,
     })))
 }
 
-pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
+pub(super) fn encode_step(step: &RotationStep) -> stored::RootStep {
     let step = match step {
-        RotationStep::Begin(begin) => Stored::Begin(begin_to(begin)),
+        RotationStep::Begin(begin) => Stored::Begin(encode_begin(begin)),
         RotationStep::Enter(id, phase) => {
             let id = *id;
-            let phase = number_of(&PHASES, *phase);
+            let phase = variant_to_number(&PHASES, *phase);
             Stored::Enter(stored::EnterRoot { id, phase })
         }
         RotationStep::RequestRenewal(id, nodes) => {
@@ -251,48 +253,51 @@ pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
         }
         RotationStep::Acknowledge(node, ack) => {
             let node = node.to_string();
-            let ack = Some(ack_to(*ack));
+            let ack = Some(encode_ack(*ack));
             Stored::Acknowledge(stored::AcknowledgeRoot { node, ack })
         }
         RotationStep::Abort(id) => Stored::Abort(*id),
         RotationStep::Finish(id, phase, tokens) => {
             let id = *id;
-            let phase = number_of(&PHASES, *phase);
-            let token_at = |index: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[index]));
+            let phase = variant_to_number(&PHASES, *phase);
+            let token_at =
+                |index: usize| tokens.as_ref().map(|tokens| encode_sealed(&tokens[index]));
             let worker_token = token_at(0);
             let manager_token = token_at(1);
             Stored::Finish(stored::FinishRoot { id, phase, worker_token, manager_token })
         }
-        RotationStep::SignBy(external) => {
-            Stored::SignBy(stored::ExternalRoot { urls: external_to(external) })
+        RotationStep::SignBy(external_cas) => {
+            Stored::SignBy(stored::ExternalRoot { urls: encode_external(external_cas) })
         }
     };
     stored::RootStep { step: Some(step) }
 }
 
-fn renewal_request_from(request: &stored::RequestRootRenewal) -> Result<RotationStep, CodecError> {
+fn decode_renewal_request(
+    request: &stored::RequestRootRenewal,
+) -> Result<RotationStep, CodecError> {
     let nodes: Result<_, _> = request.nodes.iter().map(|id| NodeId::parse(id)).collect();
     Ok(RotationStep::RequestRenewal(request.id, nodes?))
 }
 
-fn acknowledge_from(acknowledgment: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
-    let ack = ack_from(required("acknowledgement", acknowledgment.ack)?);
+fn decode_acknowledge(acknowledgment: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
+    let ack = decode_ack(required("acknowledgement", acknowledgment.ack)?);
     Ok(RotationStep::Acknowledge(NodeId::parse(&acknowledgment.node)?, ack))
 }
 
-fn finish_from(finish: stored::FinishRoot) -> Result<RotationStep, CodecError> {
+fn decode_finish(finish: stored::FinishRoot) -> Result<RotationStep, CodecError> {
     let tokens = match (finish.worker_token, finish.manager_token) {
         (None, None) => None,
-        (worker, manager) => Some(Box::new([sealed_from(worker)?, sealed_from(manager)?])),
+        (worker, manager) => Some(Box::new([decode_sealed(worker)?, decode_sealed(manager)?])),
     };
-    let phase = variant_of("phase", &PHASES, finish.phase)?;
+    let phase = variant_from_number("phase", &PHASES, finish.phase)?;
     Ok(RotationStep::Finish(finish.id, phase, tokens))
 }
 
-pub(super) fn refusal_to(refusal: RootRefusal) -> u32 {
-    number_of(&REFUSALS, refusal)
+pub(super) fn encode_refusal(refusal: RootRefusal) -> u32 {
+    variant_to_number(&REFUSALS, refusal)
 }
 
-pub(super) fn refusal_from(number: u32) -> Result<Refusal, CodecError> {
-    Ok(Refusal::Root(variant_of("refusal", &REFUSALS, number)?))
+pub(super) fn decode_refusal(number: u32) -> Result<Refusal, CodecError> {
+    Ok(Refusal::Root(variant_from_number("refusal", &REFUSALS, number)?))
 }

@@ -12,43 +12,43 @@ use coffer_proto::stored;
 use coffer_proto::stored::rotation_action::Action as Stored;
 use coffer_proto::stored::secret_rotation::Step;
 
-use super::common::canary_from;
-use super::delivery::{failure_from, failure_to};
-use super::new_value::{new_version_from, new_version_to};
+use super::common::decode_canary;
+use super::delivery::{decode_failure, encode_failure};
+use super::new_value::{decode_new_version, encode_new_version};
 use super::{CodecError, required};
 
-pub(super) fn action_to(action: &RotationAction) -> stored::RotationAction {
+pub(super) fn encode_action(action: &RotationAction) -> stored::RotationAction {
     let stored = match action {
         RotationAction::Change(_, RotationChange::Set(schedule)) => {
-            Stored::Set(schedule_to(schedule))
+            Stored::Set(encode_schedule(schedule))
         }
         RotationAction::Change(_, RotationChange::Remove) => Stored::Remove(true),
         RotationAction::Change(_, RotationChange::Start) => Stored::Start(true),
         RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
         RotationAction::Advance(_) => Stored::Advance(true),
-        RotationAction::Create(version) => Stored::Create(new_version_to(version)),
+        RotationAction::Create(version) => Stored::Create(encode_new_version(version)),
         RotationAction::FailToCreate(_) => Stored::FailToCreate(true),
     };
     stored::RotationAction { id: action.secret().to_string(), action: Some(stored) }
 }
 
-pub(super) fn action_from(stored: stored::RotationAction) -> Result<SecretAction, CodecError> {
+pub(super) fn decode_action(stored: stored::RotationAction) -> Result<SecretAction, CodecError> {
     let id = ObjectId::parse(&stored.id)?;
     let action = match stored.action.ok_or(CodecError::UnknownAction)? {
         Stored::Set(schedule) => {
-            RotationAction::Change(id, RotationChange::Set(schedule_from(&schedule)?))
+            RotationAction::Change(id, RotationChange::Set(decode_schedule(&schedule)?))
         }
         Stored::Remove(_) => RotationAction::Change(id, RotationChange::Remove),
         Stored::Start(_) => RotationAction::Change(id, RotationChange::Start),
         Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),
         Stored::Advance(_) => RotationAction::Advance(id),
-        Stored::Create(version) => RotationAction::Create(new_version_from(version)?),
+        Stored::Create(version) => RotationAction::Create(decode_new_version(version)?),
         Stored::FailToCreate(_) => RotationAction::FailToCreate(id),
     };
     Ok(SecretAction::Rotation(Box::new(action)))
 }
 
-fn schedule_to(schedule: &Schedule) -> stored::RotationSchedule {
+fn encode_schedule(schedule: &Schedule) -> stored::RotationSchedule {
     stored::RotationSchedule {
         every_secs: schedule.every_secs,
         job: schedule.job.as_ref().map(ToString::to_string),
@@ -59,19 +59,19 @@ fn schedule_to(schedule: &Schedule) -> stored::RotationSchedule {
     }
 }
 
-fn schedule_from(stored: &stored::RotationSchedule) -> Result<Schedule, CodecError> {
+fn decode_schedule(stored: &stored::RotationSchedule) -> Result<Schedule, CodecError> {
     let users = stored.users.as_deref().map(Users::parse).transpose();
     Ok(Schedule {
         every_secs: stored.every_secs,
         job: stored.job.as_deref().map(ServiceName::parse).transpose()?,
         users: users.map_err(|_| CodecError::Range { field: "users" })?,
-        canary: canary_from(stored.canary)?,
+        canary: decode_canary(stored.canary)?,
         length: stored.length.try_into().unwrap_or(usize::MAX),
         timeout_secs: stored.timeout_secs,
     })
 }
 
-pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
+pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
     let step = match rotation.step {
         RoundStep::Idle => Step::Idle(true),
         RoundStep::Waiting => Step::Waiting(true),
@@ -82,7 +82,7 @@ pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
         RoundStep::Halted { version } => Step::Halted(version),
     };
     stored::SecretRotation {
-        schedule: Some(schedule_to(&rotation.schedule)),
+        schedule: Some(encode_schedule(&rotation.schedule)),
         author: rotation.author.as_ref().map(ToString::to_string),
         paused_index: rotation.paused_index,
         trusted_version: rotation.trusted_version,
@@ -94,11 +94,11 @@ pub(super) fn rotation_to(rotation: &Rotation) -> stored::SecretRotation {
         step_at: rotation.step_at.nanos(),
         failures: rotation.failures,
         retry_at: rotation.retry_at.map(Timestamp::nanos),
-        failure: rotation.failure.as_ref().map(failure_to),
+        failure: rotation.failure.as_ref().map(encode_failure),
     }
 }
 
-pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, CodecError> {
+pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation, CodecError> {
     let step = match required("step", stored.step)? {
         Step::Idle(_) => RoundStep::Idle,
         Step::Waiting(_) => RoundStep::Waiting,
@@ -109,7 +109,7 @@ pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, 
         Step::Halted(version) => RoundStep::Halted { version },
     };
     let author = stored.author.as_deref().map(SubjectName::parse).transpose();
-    let schedule = schedule_from(&required("schedule", stored.schedule)?)?.checked();
+    let schedule = decode_schedule(&required("schedule", stored.schedule)?)?.checked();
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
         author: author.map_err(|_| CodecError::Range { field: "subject" })?,
@@ -123,6 +123,6 @@ pub(super) fn rotation_from(stored: stored::SecretRotation) -> Result<Rotation, 
         step_at: Timestamp::from_nanos(stored.step_at),
         failures: stored.failures,
         retry_at: stored.retry_at.map(Timestamp::from_nanos),
-        failure: stored.failure.map(failure_from),
+        failure: stored.failure.map(decode_failure),
     })
 }

@@ -7,21 +7,21 @@ use coffer_core::state::command::{Action, NodeAction};
 use coffer_proto::stored;
 use coffer_proto::stored::change_seat::Change;
 
-use super::common::pin_from;
+use super::common::decode_pin;
 use super::{CodecError, required};
 
-fn key_to(key: Option<KeyPin>) -> Vec<u8> {
+fn encode_key(key: Option<KeyPin>) -> Vec<u8> {
     key.map_or_else(Vec::new, |key| key.0.to_vec())
 }
 
-fn key_from(bytes: &[u8]) -> Result<Option<KeyPin>, CodecError> {
-    (!bytes.is_empty()).then(|| pin_from(bytes)).transpose()
+fn decode_key(bytes: &[u8]) -> Result<Option<KeyPin>, CodecError> {
+    (!bytes.is_empty()).then(|| decode_pin(bytes)).transpose()
 }
 
-pub(super) fn seat_to(seat: Seat) -> Option<stored::Seat> {
+pub(super) fn encode_seat(seat: Seat) -> Option<stored::Seat> {
     (seat != Seat::default()).then(|| stored::Seat {
-        peer_key: key_to(seat.peer_key),
-        next_key: key_to(seat.next_key),
+        peer_key: encode_key(seat.peer_key),
+        next_key: encode_key(seat.next_key),
         is_next_key_known: seat.is_next_key_known,
         is_key_due: seat.is_key_due,
         demotion: match seat.demotion {
@@ -33,11 +33,11 @@ pub(super) fn seat_to(seat: Seat) -> Option<stored::Seat> {
     })
 }
 
-pub(super) fn seat_from(seat: Option<stored::Seat>) -> Result<Seat, CodecError> {
+pub(super) fn decode_seat(seat: Option<stored::Seat>) -> Result<Seat, CodecError> {
     let seat = seat.unwrap_or_default();
     Ok(Seat {
-        peer_key: key_from(&seat.peer_key)?,
-        next_key: key_from(&seat.next_key)?,
+        peer_key: decode_key(&seat.peer_key)?,
+        next_key: decode_key(&seat.next_key)?,
         is_next_key_known: seat.is_next_key_known,
         is_key_due: seat.is_key_due,
         demotion: match seat.demotion {
@@ -50,8 +50,8 @@ pub(super) fn seat_from(seat: Option<stored::Seat>) -> Result<Seat, CodecError> 
     })
 }
 
-pub(super) fn change_to(id: NodeId, raft_id: u64, change: SeatChange) -> stored::ChangeSeat {
-    let pair = |old, new: KeyPin| stored::PeerKeyPair { old: key_to(old), new: new.0.to_vec() };
+pub(super) fn encode_change(id: NodeId, raft_id: u64, change: SeatChange) -> stored::ChangeSeat {
+    let pair = |old, new: KeyPin| stored::PeerKeyPair { old: encode_key(old), new: new.0.to_vec() };
     let change = match change {
         SeatChange::Admit { replaces, key } => Change::Admit(pair(replaces, key)),
         SeatChange::AddKey { current, next } => Change::AddKey(pair(Some(current), next)),
@@ -64,16 +64,16 @@ pub(super) fn change_to(id: NodeId, raft_id: u64, change: SeatChange) -> stored:
     stored::ChangeSeat { id: id.to_string(), raft_id, change: Some(change) }
 }
 
-pub(super) fn change_from(stored: stored::ChangeSeat) -> Result<Action, CodecError> {
+pub(super) fn decode_change(stored: stored::ChangeSeat) -> Result<Action, CodecError> {
     let change = match required("seat change", stored.change)? {
         Change::Admit(pair) => {
-            SeatChange::Admit { replaces: key_from(&pair.old)?, key: pin_from(&pair.new)? }
+            SeatChange::Admit { replaces: decode_key(&pair.old)?, key: decode_pin(&pair.new)? }
         }
         Change::AddKey(pair) => {
-            SeatChange::AddKey { current: pin_from(&pair.old)?, next: pin_from(&pair.new)? }
+            SeatChange::AddKey { current: decode_pin(&pair.old)?, next: decode_pin(&pair.new)? }
         }
-        Change::ConfirmKey(key) => SeatChange::ConfirmKey(pin_from(&key)?),
-        Change::UseKey(key) => SeatChange::UseKey(pin_from(&key)?),
+        Change::ConfirmKey(key) => SeatChange::ConfirmKey(decode_pin(&key)?),
+        Change::UseKey(key) => SeatChange::UseKey(decode_pin(&key)?),
         Change::StartDemotion(_) => SeatChange::StartDemotion,
         Change::FinishDemotion(_) => SeatChange::FinishDemotion,
         Change::SeeRemoval(index) => SeatChange::SeeRemoval(index),
@@ -100,7 +100,7 @@ mod tests {
             SeatChange::FinishDemotion,
             SeatChange::SeeRemoval(9),
         ] {
-            let decoded = change_from(change_to(id, 7, change)).unwrap();
+            let decoded = decode_change(encode_change(id, 7, change)).unwrap();
             assert_eq!(decoded, Action::Node(NodeAction::ChangeSeat(id, 7, change)));
         }
         for demotion in [None, Some(Demotion::Requested), Some(Demotion::Started)] {
@@ -112,7 +112,7 @@ mod tests {
                 demotion,
                 unseen_removal: Some(9),
             };
-            assert_eq!(seat_from(seat_to(seat)).unwrap(), seat);
+            assert_eq!(decode_seat(encode_seat(seat)).unwrap(), seat);
         }
     }
 }

@@ -11,42 +11,44 @@ use coffer_core::state::command::{
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
 use coffer_service_spec::message::{
-    spec_from, spec_to, status_from, status_to, task_from, task_to,
+    decode_spec, decode_status, decode_task, encode_spec, encode_status, encode_task,
 };
 
-use super::common::{meta_from, meta_to};
+use super::common::{decode_meta, encode_meta};
 use super::{CodecError, required};
 
-pub(super) fn service_to(service: &Service) -> stored::Service {
+pub(super) fn encode_service(service: &Service) -> stored::Service {
     let previous_tasks = service.earlier_specs.iter();
-    let previous_tasks = previous_tasks
-        .map(|(index, task)| stored::EarlierTaskSpec { index: *index, spec: Some(task_to(task)) });
+    let previous_tasks = previous_tasks.map(|(index, task)| stored::EarlierTaskSpec {
+        index: *index,
+        spec: Some(encode_task(task)),
+    });
     stored::Service {
         id: service.id.to_string(),
-        meta: Some(meta_to(service.meta)),
-        spec: Some(spec_to(&service.spec)),
+        meta: Some(encode_meta(service.meta)),
+        spec: Some(encode_spec(&service.spec)),
         spec_index: service.spec_index,
         earlier_specs: previous_tasks.collect(),
-        previous: service.previous.as_ref().map(|spec| spec_to(spec)),
-        update: service.update.as_ref().map(status_to),
+        previous: service.previous.as_ref().map(|spec| encode_spec(spec)),
+        update: service.update.as_ref().map(encode_status),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
         changed_by: service.changed_by.as_ref().map(ToString::to_string),
     }
 }
 
-pub(super) fn service_from(service: stored::Service) -> Result<Service, CodecError> {
+pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecError> {
     let previous_tasks = service.earlier_specs.into_iter().map(|previous| {
-        let task = task_from(required("former task", previous.spec)?)?;
+        let task = decode_task(required("former task", previous.spec)?)?;
         Ok::<_, CodecError>((previous.index, Arc::new(task)))
     });
     Ok(Service {
         id: ServiceId::parse(&service.id)?,
-        meta: meta_from(service.meta)?,
-        spec: spec_from(required("spec", service.spec)?)?,
+        meta: decode_meta(service.meta)?,
+        spec: decode_spec(required("spec", service.spec)?)?,
         spec_index: service.spec_index,
         earlier_specs: previous_tasks.collect::<Result<_, _>>()?,
-        previous: service.previous.map(spec_from).transpose()?.map(Arc::new),
-        update: service.update.map(status_from).transpose()?,
+        previous: service.previous.map(decode_spec).transpose()?.map(Arc::new),
+        update: service.update.map(decode_status).transpose()?,
         team: service
             .team
             .as_deref()
@@ -62,35 +64,35 @@ pub(super) fn service_from(service: stored::Service) -> Result<Service, CodecErr
     })
 }
 
-pub(super) fn create_to(id: ServiceId, spec: &ServiceSpec) -> stored::CreateService {
-    stored::CreateService { id: id.to_string(), spec: Some(spec_to(spec)) }
+pub(super) fn encode_create(id: ServiceId, spec: &ServiceSpec) -> stored::CreateService {
+    stored::CreateService { id: id.to_string(), spec: Some(encode_spec(spec)) }
 }
 
-pub(super) fn create_from(creation: stored::CreateService) -> Result<Action, CodecError> {
-    let spec = spec_from(required("spec", creation.spec)?)?;
+pub(super) fn decode_create(creation: stored::CreateService) -> Result<Action, CodecError> {
+    let spec = decode_spec(required("spec", creation.spec)?)?;
     Ok(Action::Service(ServiceAction::Create(ServiceId::parse(&creation.id)?, Box::new(spec))))
 }
 
-pub(super) fn rollback_to(id: ServiceId, expected: Option<u64>) -> Stored {
+pub(super) fn encode_rollback(id: ServiceId, expected: Option<u64>) -> Stored {
     Stored::RollbackService(stored::RollbackService { id: id.to_string(), expected })
 }
 
-pub(super) fn rollback_from(rollback: stored::RollbackService) -> Result<Action, CodecError> {
+pub(super) fn decode_rollback(rollback: stored::RollbackService) -> Result<Action, CodecError> {
     Ok(Action::Service(ServiceAction::Rollback(ServiceId::parse(&rollback.id)?, rollback.expected)))
 }
 
-pub(super) fn update_to(update: &UpdateService) -> stored::UpdateService {
+pub(super) fn encode_update(update: &UpdateService) -> stored::UpdateService {
     let UpdateService { id, expected, spec } = update;
-    let spec = Some(spec_to(spec));
+    let spec = Some(encode_spec(spec));
     stored::UpdateService { id: id.to_string(), expected: *expected, spec }
 }
 
-pub(super) fn update_from(update: stored::UpdateService) -> Result<UpdateService, CodecError> {
-    let spec = Box::new(spec_from(required("spec", update.spec)?)?);
+pub(super) fn decode_update(update: stored::UpdateService) -> Result<UpdateService, CodecError> {
+    let spec = Box::new(decode_spec(required("spec", update.spec)?)?);
     Ok(UpdateService { id: ServiceId::parse(&update.id)?, expected: update.expected, spec })
 }
 
-pub(super) fn new_task_to(task: &NewTask) -> stored::CreateTask {
+pub(super) fn encode_new_task(task: &NewTask) -> stored::CreateTask {
     let NewTask { id, service, slot, node, attempt, beside } = task;
     stored::CreateTask {
         id: id.to_string(),
@@ -102,7 +104,7 @@ pub(super) fn new_task_to(task: &NewTask) -> stored::CreateTask {
     }
 }
 
-pub(super) fn new_task_from(task: stored::CreateTask) -> Result<NewTask, CodecError> {
+pub(super) fn decode_new_task(task: stored::CreateTask) -> Result<NewTask, CodecError> {
     let beside = task.beside.iter().map(|id| TaskId::parse(id));
     Ok(NewTask {
         id: TaskId::parse(&task.id)?,
@@ -114,7 +116,7 @@ pub(super) fn new_task_from(task: stored::CreateTask) -> Result<NewTask, CodecEr
     })
 }
 
-pub(super) fn transition_to(
+pub(super) fn encode_transition(
     service: ServiceId,
     since: u64,
     transition: UpdateTransition,
@@ -129,7 +131,9 @@ pub(super) fn transition_to(
     stored::UpdateTransition { service: service.to_string(), since, turn: number, task }
 }
 
-pub(super) fn transition_from(stored: stored::UpdateTransition) -> Result<TaskChange, CodecError> {
+pub(super) fn decode_transition(
+    stored: stored::UpdateTransition,
+) -> Result<TaskChange, CodecError> {
     let service = ServiceId::parse(&stored.service)?;
     let transition = match stored.turn {
         0 => UpdateTransition::Begin,

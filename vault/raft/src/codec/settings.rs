@@ -12,7 +12,7 @@ use super::CodecError;
 
 /// Encodes the settings. Returns `None` for the defaults, so that the field is omitted from the
 /// cluster record.
-pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
+pub(super) fn encode_settings(settings: &Settings) -> Option<stored::Settings> {
     let ApiSettings { addr, names, certificate, consul, dns } = settings.api.clone();
     let api = ApiChange {
         addr: Some(addr),
@@ -26,15 +26,15 @@ pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
         keep_deleted_secs: settings.keep_deleted_secs,
         labels: settings.labels.as_map().clone(),
         force_rotate: settings.force_rotate,
-        api: api_to(&api).filter(|_| settings.api != ApiSettings::default()),
+        api: encode_api(&api).filter(|_| settings.api != ApiSettings::default()),
     })
 }
 
-pub(super) fn settings_from(stored: stored::Settings) -> Result<Settings, CodecError> {
+pub(super) fn decode_settings(stored: stored::Settings) -> Result<Settings, CodecError> {
     let stored::Settings { task_history, keep_deleted_secs, labels, force_rotate, api: change } =
         stored;
     let mut api = ApiSettings::default();
-    api.apply(api_from(&change.unwrap_or_default())?);
+    api.apply(decode_api(&change.unwrap_or_default())?);
     Ok(Settings {
         task_history,
         keep_deleted_secs,
@@ -44,7 +44,7 @@ pub(super) fn settings_from(stored: stored::Settings) -> Result<Settings, CodecE
     })
 }
 
-pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
+pub(super) fn encode_change(change: &SettingsChange) -> stored::ChangeSettings {
     let to_stored = |labels: &Labels| stored::Labels { labels: labels.as_map().clone() };
     stored::ChangeSettings {
         task_history: change.task_history,
@@ -52,11 +52,11 @@ pub(super) fn change_to(change: &SettingsChange) -> stored::ChangeSettings {
         cert_expiry_secs: change.cert_expiry_secs,
         labels: change.labels.as_ref().map(to_stored),
         force_rotate: change.force_rotate,
-        api: api_to(&change.api),
+        api: encode_api(&change.api),
     }
 }
 
-pub(super) fn change_from(stored: stored::ChangeSettings) -> Result<SettingsChange, CodecError> {
+pub(super) fn decode_change(stored: stored::ChangeSettings) -> Result<SettingsChange, CodecError> {
     let stored::ChangeSettings {
         task_history,
         keep_deleted_secs,
@@ -66,7 +66,7 @@ pub(super) fn change_from(stored: stored::ChangeSettings) -> Result<SettingsChan
         api,
     } = stored;
     let labels = labels.map(|labels| Labels::parse(labels.labels)).transpose()?;
-    let api = api_from(&api.unwrap_or_default())?;
+    let api = decode_api(&api.unwrap_or_default())?;
     Ok(SettingsChange {
         task_history,
         keep_deleted_secs,
@@ -77,7 +77,7 @@ pub(super) fn change_from(stored: stored::ChangeSettings) -> Result<SettingsChan
     })
 }
 
-fn api_to(change: &ApiChange) -> Option<stored::ChangeApiPort> {
+fn encode_api(change: &ApiChange) -> Option<stored::ChangeApiPort> {
     let secrets = change.certificate.and_then(ApiCertificate::secrets);
     (*change != ApiChange::default()).then(|| stored::ChangeApiPort {
         addr: change.addr.map(|addr| addr.to_string()),
@@ -90,7 +90,7 @@ fn api_to(change: &ApiChange) -> Option<stored::ChangeApiPort> {
     })
 }
 
-fn api_from(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
+fn decode_api(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
     let invalid = |_| CodecError::Range { field: "api" };
     let certificate = match stored.secrets.as_slice() {
         [] => ApiCertificate::Issued,

@@ -56,7 +56,7 @@ use coffer_testkit::assert_golden;
 
 use super::*;
 use tokens::{bound_token, new_token, token_id};
-use values::held;
+use values::held_versions;
 
 pub(crate) fn sealed(n: u8) -> Sealed {
     Sealed { epoch: Epoch(1), nonce: [n; 24], text: Arc::from([n; 20].as_slice()) }
@@ -252,7 +252,7 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     let id = ObjectId::from_entropy([4; 17]);
     let raise = RaiseLevel { level: Level::FIRST, version: "0.1.0".into() };
     let status = TaskStatus { state: TaskState::Running, ..status() };
-    let report = TaskReport { task, status, held: Some(held()), seen: 0 };
+    let report = TaskReport { task, status, held: Some(held_versions()), seen: 0 };
     vec![
         ("tick", TimeChange::Tick { lead_ns: 7, compares_states: true }.into()),
         ("set-time-back", TimeChange::SetBack(Timestamp::from_nanos(7)).into()),
@@ -279,7 +279,7 @@ fn later_actions() -> Vec<(&'static str, Action)> {
     ]
 }
 
-fn use_key() -> UseEpoch {
+fn sample_use_epoch() -> UseEpoch {
     UseEpoch { epoch: Epoch(2), digest: Some(KeyDigest([7; 32])), fulfils: vec![5, 9] }
 }
 
@@ -375,7 +375,7 @@ fn next_level() -> Level {
 }
 
 /// Encodes a command as a daemon at the given feature level would.
-fn newer(level: u32, action: Action) -> Vec<u8> {
+fn encode_at_level(level: u32, action: Action) -> Vec<u8> {
     let Payload::Normal(Proposal(command)) = payload(action) else { unreachable!() };
     let command = stored::Command { level, ..command::to_stored(&command) };
     let payload = Some(stored::entry::Payload::Command(command));
@@ -387,7 +387,7 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 fn unsupported_command_error_reports_the_required_level() {
     let supported = Level::max_supported();
     let next = next_level();
-    let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
+    let bytes = encode_at_level(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let message = decode_payload(&bytes[..]).unwrap_err().to_string();
     let fragments = [format!("feature level {next},"), format!("supports level {supported}")];
     assert!(fragments.iter().all(|text| message.contains(text)), "{message}");
@@ -397,7 +397,8 @@ fn unsupported_command_error_reports_the_required_level() {
         payload(Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))),
         "a daemon that supports the level decodes the command"
     );
-    decode_payload(&newer(1, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())))[..]).unwrap();
+    decode_payload(&encode_at_level(1, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())))[..])
+        .unwrap();
 }
 
 #[test]
@@ -417,10 +418,10 @@ fn unsupported_feature_level_error_reports_the_required_version() {
 // Covers cases 40, 49 in docs/attacks.md.
 #[test]
 fn unsupported_cluster_record_error_reports_the_required_version() {
-    let mut cluster = object::cluster_to(&create_cluster().cluster);
-    assert_eq!(object::cluster_from(cluster.clone()).unwrap().level, Level::FIRST);
+    let mut cluster = object::encode_cluster(&create_cluster().cluster);
+    assert_eq!(object::decode_cluster(cluster.clone()).unwrap().level, Level::FIRST);
     (cluster.level, cluster.level_version) = (next_level().0, "0.9.0".into());
-    let message = object::cluster_from(cluster).unwrap_err().to_string();
+    let message = object::decode_cluster(cluster).unwrap_err().to_string();
     assert!(
         message.contains(&format!("feature level {} of cofferd 0.9.0", next_level())),
         "{message}"
@@ -466,13 +467,13 @@ fn state() -> State {
 fn state_is_restored_from_snapshot_records() {
     let state = state();
     let mut builder = StateBuilder::default();
-    let start = start_of(&state);
-    let records: Vec<_> = records_of(&state).collect();
+    let start = snapshot_start_record(&state);
+    let records: Vec<_> = snapshot_records(&state).collect();
     let records = [stored::snapshot_record::Record::Start(start)].into_iter().chain(records);
     let mut bytes = Vec::new();
     for record in records {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
     let restored = builder.finish();
@@ -505,14 +506,14 @@ fn task_is_restored_with_or_without_held_versions() {
     };
     let mut builder = StateBuilder::default();
     let mut bytes = Vec::new();
-    for record in records_of(&state).filter(is_task) {
+    for record in snapshot_records(&state).filter(is_task) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
     assert_eq!(builder.finish().holders(object).collect::<Vec<_>>(), holders);
     assert_golden("snapshot-tasks-held", &bytes);
-    for record in records_of(&state).filter(is_task) {
+    for record in snapshot_records(&state).filter(is_task) {
         let stored::snapshot_record::Record::Task(mut task) = record else { unreachable!() };
         assert_eq!(task.seen, 0, "the node has not reported since the task was created");
         task.held.clear();
@@ -573,7 +574,7 @@ fn outcomes_round_trip() {
     let rotated = Outcome::Rotated(vec![(ObjectId::from_entropy([4; 17]), 7)]);
     let others = [Outcome::Done, created, rotated];
     for outcome in refusals.into_iter().map(Outcome::Refused).chain(others) {
-        let stored = outcome_to(&outcome);
-        assert_eq!(outcome_from(Some(stored)).unwrap(), outcome);
+        let stored = encode_outcome(&outcome);
+        assert_eq!(decode_outcome(Some(stored)).unwrap(), outcome);
     }
 }

@@ -6,42 +6,42 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 
 use super::CodecError;
-use super::common::{role_from, role_to};
+use super::common::{decode_role, encode_role};
 
-pub(super) fn new_to(token: &NewToken) -> stored::CreateToken {
+pub(super) fn encode_new(token: &NewToken) -> stored::CreateToken {
     stored::CreateToken {
         id: token.id.to_string(),
-        role: role_to(token.role),
+        role: encode_role(token.role),
         digest: token.digest.0.to_vec(),
         ttl: token.ttl_secs,
         uses_max: token.uses_max,
-        node: node_to(token.returning),
+        node: encode_node(token.returning),
     }
 }
 
-pub(super) fn new_from(token: stored::CreateToken) -> Result<NewToken, CodecError> {
+pub(super) fn decode_new(token: stored::CreateToken) -> Result<NewToken, CodecError> {
     Ok(NewToken {
         id: TokenId::parse(&token.id)?,
-        role: role_from(token.role)?,
-        digest: digest_from(&token.digest)?,
+        role: decode_role(token.role)?,
+        digest: decode_digest(&token.digest)?,
         ttl_secs: token.ttl,
         uses_max: token.uses_max,
-        returning: node_from(&token.node)?,
+        returning: decode_node(&token.node)?,
     })
 }
 
-fn node_to(node: Option<NodeId>) -> String {
+fn encode_node(node: Option<NodeId>) -> String {
     node.map_or_else(String::new, |node| node.to_string())
 }
 
-fn node_from(node: &str) -> Result<Option<NodeId>, CodecError> {
+fn decode_node(node: &str) -> Result<Option<NodeId>, CodecError> {
     Ok((!node.is_empty()).then(|| NodeId::parse(node)).transpose()?)
 }
 
-pub(super) fn token_to(token: &Token) -> stored::Token {
+pub(super) fn encode_token(token: &Token) -> stored::Token {
     stored::Token {
         id: token.id.to_string(),
-        role: role_to(token.role),
+        role: encode_role(token.role),
         digest: token.digest.0.to_vec(),
         created_at: token.created_at.nanos(),
         expires_at: token.expires_at.map(Timestamp::nanos),
@@ -49,40 +49,40 @@ pub(super) fn token_to(token: &Token) -> stored::Token {
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::nanos),
         revoked_at: token.revoked_at.map(Timestamp::nanos),
-        node: node_to(token.returning),
+        node: encode_node(token.returning),
     }
 }
 
-pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
+pub(super) fn decode_token(token: stored::Token) -> Result<Token, CodecError> {
     Ok(Token {
         id: TokenId::parse(&token.id)?,
-        role: role_from(token.role)?,
-        digest: digest_from(&token.digest)?,
+        role: decode_role(token.role)?,
+        digest: decode_digest(&token.digest)?,
         created_at: Timestamp::from_nanos(token.created_at),
         expires_at: token.expires_at.map(Timestamp::from_nanos),
         uses_max: token.uses_max,
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::from_nanos),
         revoked_at: token.revoked_at.map(Timestamp::from_nanos),
-        returning: node_from(&token.node)?,
+        returning: decode_node(&token.node)?,
     })
 }
 
-pub(super) fn refusal_to(id: TokenId, status: JoinTokenStatus) -> stored::TokenRefusal {
-    stored::TokenRefusal { id: id.to_string(), status: token_status_to(status) }
+pub(super) fn encode_refusal(id: TokenId, status: JoinTokenStatus) -> stored::TokenRefusal {
+    stored::TokenRefusal { id: id.to_string(), status: encode_token_status(status) }
 }
 
-pub(super) fn token_status_to(status: JoinTokenStatus) -> u32 {
+pub(super) fn encode_token_status(status: JoinTokenStatus) -> u32 {
     let row = JoinTokenStatus::NUMBERS.into_iter().find(|(candidate, _)| *candidate == status);
     row.expect("every token status has a number").1
 }
 
-pub(super) fn token_status_from(number: u32) -> Result<JoinTokenStatus, CodecError> {
+pub(super) fn decode_token_status(number: u32) -> Result<JoinTokenStatus, CodecError> {
     let row = JoinTokenStatus::NUMBERS.into_iter().find(|(_, candidate)| *candidate == number);
     row.map(|(status, _)| status).ok_or(CodecError::Range { field: "standing" })
 }
 
-fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
+fn decode_digest(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
     let digest = bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })?;
     Ok(TokenDigest(digest))
 }
@@ -96,7 +96,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::codec::{record_of, records_of, restore};
+    use crate::codec::{decode_record, restore, snapshot_records};
 
     #[test]
     fn join_token_round_trips() {
@@ -128,12 +128,16 @@ mod tests {
             ("snapshot-token-ended", revoked),
             ("snapshot-token-bound", bound),
         ] {
-            let stored = stored::SnapshotRecord { record: Some(Record::Token(token_to(&token))) };
+            let stored =
+                stored::SnapshotRecord { record: Some(Record::Token(encode_token(&token))) };
             let mut builder = StateBuilder::default();
-            restore(record_of(&stored.encode_to_vec()).unwrap(), &mut builder).unwrap();
+            restore(decode_record(&stored.encode_to_vec()).unwrap(), &mut builder).unwrap();
             let state = builder.finish();
             assert_eq!(state.tokens().iter().next().unwrap().as_ref(), &token);
-            assert_eq!(records_of(&state).collect::<Vec<_>>(), [stored.record.clone().unwrap()]);
+            assert_eq!(
+                snapshot_records(&state).collect::<Vec<_>>(),
+                [stored.record.clone().unwrap()]
+            );
             assert_golden(name, &stored.encode_to_vec());
         }
     }

@@ -14,17 +14,17 @@ use coffer_proto::stored;
 use coffer_proto::stored::cert_action::Action as Stored;
 use coffer_proto::stored::workload_part::Part;
 
-use super::common::{sealed_from, sealed_to};
+use super::common::{decode_sealed, encode_sealed};
 use super::{CodecError, access, required};
 
-pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
+pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
     let action = match action {
         CertAction::Record(record, shared) => Stored::Record(stored::NewCert {
-            record: Some(record_to(record)),
-            key: shared.as_ref().map(|(shared, key)| key_to(shared.key, key, 0)),
+            record: Some(encode_record(record)),
+            key: shared.as_ref().map(|(shared, key)| encode_key(shared.key, key, 0)),
             leaf: shared.as_ref().map_or_else(String::new, |(shared, _)| shared.leaf.clone()),
         }),
-        CertAction::Revoke(serial, reason) => Stored::Revoke(revocation_to(Revocation {
+        CertAction::Revoke(serial, reason) => Stored::Revoke(encode_revocation(Revocation {
             serial: *serial,
             at_secs: 0,
             reason: *reason,
@@ -32,85 +32,88 @@ pub(super) fn action_to(action: &CertAction) -> stored::CertAction {
         CertAction::Renew(service) => Stored::Renew(service.to_string()),
         CertAction::Report(node, reports) => Stored::Report(stored::CertReports {
             node: node.to_string(),
-            reports: reports.iter().map(report_to).collect(),
+            reports: reports.iter().map(encode_report).collect(),
         }),
         CertAction::PutProfile(profile, expected) => {
-            Stored::PutProfile(profile_to(profile, *expected))
+            Stored::PutProfile(encode_profile(profile, *expected))
         }
         CertAction::RemoveProfile(name) => Stored::RemoveProfile(name.clone()),
         CertAction::Replace(replacement) => Stored::Replace(stored::CaReplacement {
             expected: replacement.expected,
-            root: replacement.root.as_ref().map(ca_to),
-            signer: Some(ca_to(&replacement.signer)),
-            keys: replacement.keys.iter().map(|(id, key)| key_to(*id, key, 0)).collect(),
+            root: replacement.root.as_ref().map(encode_ca),
+            signer: Some(encode_ca(&replacement.signer)),
+            keys: replacement.keys.iter().map(|(id, key)| encode_key(*id, key, 0)).collect(),
             is_immediate: replacement.is_immediate,
         }),
         CertAction::Advance(version) => Stored::Advance(*version),
         CertAction::Abort(version) => Stored::Abort(*version),
-        CertAction::RequestCa(id, key) => Stored::RequestCa(key_to(*id, key, 0)),
+        CertAction::RequestCa(id, key) => Stored::RequestCa(encode_key(*id, key, 0)),
         CertAction::Sweep(now_secs) => Stored::Sweep(*now_secs),
     };
     stored::CertAction { action: Some(action) }
 }
 
-pub(super) fn action_from(action: stored::CertAction) -> Result<CertAction, CodecError> {
+pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, CodecError> {
     Ok(match action.action.ok_or(CodecError::UnknownAction)? {
         Stored::Record(stored::NewCert { record, key, leaf }) => {
-            let record = record_from(required("record", record)?)?;
+            let record = decode_record(required("record", record)?)?;
             let serial = record.serial;
-            let key = key.map(key_from).transpose()?;
+            let key = key.map(decode_key).transpose()?;
             let shared = key.map(|(key, sealed)| (SharedCertificate { serial, key, leaf }, sealed));
             CertAction::Record(Box::new(record), shared)
         }
         Stored::Revoke(revocation) => {
-            let Revocation { serial, reason, .. } = revocation_from(revocation)?;
+            let Revocation { serial, reason, .. } = decode_revocation(revocation)?;
             CertAction::Revoke(serial, reason)
         }
         Stored::Renew(service) => CertAction::Renew(ServiceId::parse(&service)?),
         Stored::Report(batch) => CertAction::Report(
             NodeId::parse(&batch.node)?,
-            batch.reports.into_iter().map(report_from).collect::<Result<_, _>>()?,
+            batch.reports.into_iter().map(decode_report).collect::<Result<_, _>>()?,
         ),
         Stored::PutProfile(profile) => {
             let expected = profile.version;
-            CertAction::PutProfile(Box::new(profile_from(profile)?), expected)
+            CertAction::PutProfile(Box::new(decode_profile(profile)?), expected)
         }
         Stored::RemoveProfile(name) => CertAction::RemoveProfile(name),
         Stored::Replace(replacement) => CertAction::Replace(Box::new(Replacement {
             expected: replacement.expected,
-            root: replacement.root.map(ca_from).transpose()?,
-            signer: ca_from(required("signer", replacement.signer)?)?,
-            keys: replacement.keys.into_iter().map(key_from).collect::<Result<_, _>>()?,
+            root: replacement.root.map(decode_ca).transpose()?,
+            signer: decode_ca(required("signer", replacement.signer)?)?,
+            keys: replacement.keys.into_iter().map(decode_key).collect::<Result<_, _>>()?,
             is_immediate: replacement.is_immediate,
         })),
         Stored::Advance(version) => CertAction::Advance(version),
         Stored::Abort(version) => CertAction::Abort(version),
-        Stored::RequestCa(key) => key_from(key).map(|(id, key)| CertAction::RequestCa(id, key))?,
+        Stored::RequestCa(key) => {
+            decode_key(key).map(|(id, key)| CertAction::RequestCa(id, key))?
+        }
         Stored::Sweep(now_secs) => CertAction::Sweep(now_secs),
     })
 }
 
 /// Returns the state as parts of a snapshot.
-pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::WorkloadPart> {
+pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored::WorkloadPart> {
     let start = stored::WorkloadStart {
-        authority: workload.authority.as_deref().map(authority_to),
+        authority: workload.authority.as_deref().map(encode_authority),
         requested_key: workload.requested_key.map(|id| id.to_string()),
         revision: workload.revision,
         revocation_index: workload.revocation_index,
         exposed_index: workload.exposed_index,
     };
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
-    let keys = workload.keys.iter().map(|(id, key)| Part::Key(key_to(*id, &key.sealed, key.index)));
+    let keys =
+        workload.keys.iter().map(|(id, key)| Part::Key(encode_key(*id, &key.sealed, key.index)));
     let profiles = workload
         .profiles
         .values()
-        .map(|profile| Part::Profile(profile_to(profile, Some(profile.version))));
-    let records = workload.records.after(None).map(|record| Part::Record(record_to(record)));
+        .map(|profile| Part::Profile(encode_profile(profile, Some(profile.version))));
+    let records = workload.records.after(None).map(|record| Part::Record(encode_record(record)));
     let shared = workload.shared.iter().map(|((service, grant), shared)| {
         Part::Shared(stored::SharedCert {
             service: service.to_string(),
             grant: grant.to_string(),
-            serial: serial_to(shared.serial),
+            serial: encode_serial(shared.serial),
             key: shared.key.to_string(),
             leaf: shared.leaf.clone(),
         })
@@ -120,8 +123,8 @@ pub(super) fn parts_of(workload: &Workload) -> impl Iterator<Item = stored::Work
     });
     let holdings = workload.holdings.values().map(|holding| {
         let at_secs = holding.at_secs;
-        let loaded = holding.loaded.map(serial_to);
-        Part::Holding(stored::CertReport { at_secs, loaded, ..report_to(&holding.report) })
+        let loaded = holding.loaded.map(encode_serial);
+        Part::Holding(stored::CertReport { at_secs, loaded, ..encode_report(&holding.report) })
     });
     let parts = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
     parts.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
@@ -133,7 +136,7 @@ pub(super) fn restore(
 ) -> Result<(), CodecError> {
     match part.part.ok_or(CodecError::UnknownAction)? {
         Part::Start(start) => {
-            workload.authority = start.authority.map(authority_from).transpose()?.map(Arc::new);
+            workload.authority = start.authority.map(decode_authority).transpose()?.map(Arc::new);
             workload.requested_key =
                 start.requested_key.as_deref().map(ObjectId::parse).transpose()?;
             workload.revision = start.revision;
@@ -142,19 +145,19 @@ pub(super) fn restore(
         }
         Part::Key(key) => {
             let index = key.index;
-            let (id, sealed) = key_from(key)?;
+            let (id, sealed) = decode_key(key)?;
             workload.keys.insert(id, StoredKey { sealed, index });
         }
         Part::Profile(profile) => {
             let version = profile.version();
-            let mut profile = profile_from(profile)?;
+            let mut profile = decode_profile(profile)?;
             profile.version = version;
             workload.profiles.insert(profile.name().to_owned(), Arc::new(profile));
         }
-        Part::Record(record) => workload.records.insert(record_from(record)?),
+        Part::Record(record) => workload.records.insert(decode_record(record)?),
         Part::Shared(stored::SharedCert { service, grant, serial, key, leaf }) => {
             let grant_key = (ServiceId::parse(&service)?, ObjectId::parse(&grant)?);
-            let serial = serial_from(&serial)?;
+            let serial = decode_serial(&serial)?;
             let key = ObjectId::parse(&key)?;
             workload.shared.insert(grant_key, Arc::new(SharedCertificate { serial, key, leaf }));
         }
@@ -164,9 +167,9 @@ pub(super) fn restore(
                 .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
         }
         Part::Holding(report) => {
-            let loaded = report.loaded.as_deref().map(serial_from).transpose()?;
+            let loaded = report.loaded.as_deref().map(decode_serial).transpose()?;
             let at_secs = report.at_secs;
-            let report = report_from(report)?;
+            let report = decode_report(report)?;
             let holding_key = (report.task, report.position);
             workload.holdings.insert(holding_key, Arc::new(Holding { report, at_secs, loaded }));
         }
@@ -174,7 +177,7 @@ pub(super) fn restore(
     Ok(())
 }
 
-pub(super) fn record_to(record: &Record) -> stored::CertRecord {
+pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
     let request = &record.request;
     let (holder_kind, holder) = match request.holder {
         Holder::User => (0, Vec::new()),
@@ -185,7 +188,7 @@ pub(super) fn record_to(record: &Record) -> stored::CertRecord {
         Holder::Acme { key, account } => (3, vec![key, account]),
     };
     stored::CertRecord {
-        serial: serial_to(record.serial),
+        serial: encode_serial(record.serial),
         issuer: record.issuer.to_string(),
         key: record.key.bytes().to_vec(),
         profile: request.profile.clone(),
@@ -197,20 +200,20 @@ pub(super) fn record_to(record: &Record) -> stored::CertRecord {
         hostname: request.variables.hostname.clone(),
         address: request.variables.address.map(|address| address.to_string()),
         names: request.names.iter().map(ToString::to_string).collect(),
-        usage: usage_to(request.usage),
+        usage: encode_usage(request.usage),
         ttl_secs: request.ttl_secs,
-        replaces: request.replaces.map(serial_to),
+        replaces: request.replaces.map(encode_serial),
         profile_version: record.profile_version,
         issued_secs: record.issued_secs,
         expiry_secs: record.expiry_secs,
         index: record.index,
-        revoked: record.revoked.map(revocation_to),
+        revoked: record.revoked.map(encode_revocation),
         is_replaced: record.is_replaced,
         is_archived: record.is_archived,
     }
 }
 
-pub(super) fn record_from(record: stored::CertRecord) -> Result<Record, CodecError> {
+pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecError> {
     let ids: Vec<_> =
         record.holder.iter().map(|id| ObjectId::parse(id)).collect::<Result<_, _>>()?;
     let holder = match (record.holder_kind, &ids[..]) {
@@ -222,42 +225,46 @@ pub(super) fn record_from(record: stored::CertRecord) -> Result<Record, CodecErr
         (3, &[key, account]) => Holder::Acme { key, account },
         _ => return Err(CodecError::Range { field: "holder" }),
     };
-    let address = record.address.map(|text| valid("address", text.parse().ok())).transpose()?;
+    let address =
+        record.address.map(|text| require_in_range("address", text.parse().ok())).transpose()?;
     let service = record.service;
     let slot = record.slot;
     let hostname = record.hostname;
     Ok(Record {
-        serial: serial_from(&record.serial)?,
+        serial: decode_serial(&record.serial)?,
         issuer: ObjectId::parse(&record.issuer)?,
-        key: access::key_from(&record.key)?,
+        key: access::decode_key(&record.key)?,
         request: CertificateRequest {
             profile: record.profile,
             holder,
             owner: record.owner,
             variables: Variables { service, slot, hostname, address },
-            names: valid("name", record.names.iter().map(|name| Name::parse(name).ok()).collect())?,
-            usage: usage_from(record.usage)?,
+            names: require_in_range(
+                "name",
+                record.names.iter().map(|name| Name::parse(name).ok()).collect(),
+            )?,
+            usage: decode_usage(record.usage)?,
             ttl_secs: record.ttl_secs,
-            replaces: record.replaces.as_deref().map(serial_from).transpose()?,
+            replaces: record.replaces.as_deref().map(decode_serial).transpose()?,
         },
         profile_version: record.profile_version,
         issued_secs: record.issued_secs,
         expiry_secs: record.expiry_secs,
         index: record.index,
-        revoked: record.revoked.map(revocation_from).transpose()?,
+        revoked: record.revoked.map(decode_revocation).transpose()?,
         is_replaced: record.is_replaced,
         is_archived: record.is_archived,
     })
 }
 
-fn profile_to(profile: &Profile, version: Option<u64>) -> stored::CertProfile {
+fn encode_profile(profile: &Profile, version: Option<u64>) -> stored::CertProfile {
     let spec = profile.spec().clone();
     stored::CertProfile {
         name: spec.name,
         dns: spec.dns,
         ip: spec.ip,
         allows_wildcards: spec.allows_wildcards,
-        usage: usage_to(spec.usage),
+        usage: encode_usage(spec.usage),
         ttl_secs: spec.ttl_secs,
         max_ttl_secs: spec.max_ttl_secs,
         common_name: spec.common_name,
@@ -267,25 +274,25 @@ fn profile_to(profile: &Profile, version: Option<u64>) -> stored::CertProfile {
     }
 }
 
-fn profile_from(profile: stored::CertProfile) -> Result<Profile, CodecError> {
+fn decode_profile(profile: stored::CertProfile) -> Result<Profile, CodecError> {
     let spec = ProfileSpec {
         name: profile.name,
         dns: profile.dns,
         ip: profile.ip,
         allows_wildcards: profile.allows_wildcards,
-        usage: usage_from(profile.usage)?,
+        usage: decode_usage(profile.usage)?,
         ttl_secs: profile.ttl_secs,
         max_ttl_secs: profile.max_ttl_secs,
         common_name: profile.common_name,
         trust_domain: profile.trust_domain,
         per_hour: profile.per_hour,
     };
-    valid("profile", Profile::parse(spec).ok())
+    require_in_range("profile", Profile::parse(spec).ok())
 }
 
-fn authority_to(authority: &Authority) -> stored::CertAuthority {
+fn encode_authority(authority: &Authority) -> stored::CertAuthority {
     let mut stored = stored::CertAuthority {
-        cas: authority.cas.iter().map(ca_to).collect(),
+        cas: authority.cas.iter().map(encode_ca).collect(),
         active: authority.active.to_string(),
         version: authority.version,
         changed_secs: authority.changed_secs,
@@ -298,38 +305,38 @@ fn authority_to(authority: &Authority) -> stored::CertAuthority {
     stored
 }
 
-fn authority_from(stored: stored::CertAuthority) -> Result<Authority, CodecError> {
+fn decode_authority(stored: stored::CertAuthority) -> Result<Authority, CodecError> {
     let stored::CertAuthority { since_index, changed_secs, version, .. } = stored;
     let phase = match stored.next {
         Some(next) => Phase::Distributing { next: ObjectId::parse(&next)?, since_index },
         None if stored.is_reissuing => Phase::Reissuing,
         None => Phase::Stable,
     };
-    let cas = stored.cas.into_iter().map(ca_from).collect::<Result<_, _>>()?;
+    let cas = stored.cas.into_iter().map(decode_ca).collect::<Result<_, _>>()?;
     let authority =
         Authority { cas, active: ObjectId::parse(&stored.active)?, phase, version, changed_secs };
-    valid("authority", Some(authority).filter(Authority::is_complete))
+    require_in_range("authority", Some(authority).filter(Authority::is_complete))
 }
 
-fn ca_to(ca: &Ca) -> stored::Ca {
+fn encode_ca(ca: &Ca) -> stored::Ca {
     let Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca.clone();
     let id = id.to_string();
     let root = root.to_string();
     stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs }
 }
 
-fn ca_from(ca: stored::Ca) -> Result<Ca, CodecError> {
+fn decode_ca(ca: stored::Ca) -> Result<Ca, CodecError> {
     let stored::Ca { id, root, certificate, cross, subject, start_secs, expiry_secs } = ca;
     let id = ObjectId::parse(&id)?;
     let root = ObjectId::parse(&root)?;
     Ok(Ca { id, root, certificate, cross, subject, start_secs, expiry_secs })
 }
 
-fn report_to(report: &TaskCertificateReport) -> stored::CertReport {
+fn encode_report(report: &TaskCertificateReport) -> stored::CertReport {
     stored::CertReport {
         task: report.task.to_string(),
         position: report.position.into(),
-        serial: report.serial.map(serial_to),
+        serial: report.serial.map(encode_serial),
         revision: report.revision,
         loaded_revision: report.loaded_revision,
         error: report.error.clone(),
@@ -337,50 +344,51 @@ fn report_to(report: &TaskCertificateReport) -> stored::CertReport {
     }
 }
 
-fn report_from(report: stored::CertReport) -> Result<TaskCertificateReport, CodecError> {
+fn decode_report(report: stored::CertReport) -> Result<TaskCertificateReport, CodecError> {
     Ok(TaskCertificateReport {
         task: TaskId::parse(&report.task)?,
-        position: valid("position", report.position.try_into().ok())?,
-        serial: report.serial.as_deref().map(serial_from).transpose()?,
+        position: require_in_range("position", report.position.try_into().ok())?,
+        serial: report.serial.as_deref().map(decode_serial).transpose()?,
         revision: report.revision,
         loaded_revision: report.loaded_revision,
         error: report.error,
     })
 }
 
-fn revocation_to(Revocation { serial, at_secs, reason }: Revocation) -> stored::CertRevocation {
-    stored::CertRevocation { serial: serial_to(serial), at_secs, reason: reason.code().into() }
+fn encode_revocation(Revocation { serial, at_secs, reason }: Revocation) -> stored::CertRevocation {
+    stored::CertRevocation { serial: encode_serial(serial), at_secs, reason: reason.code().into() }
 }
 
-fn revocation_from(stored: stored::CertRevocation) -> Result<Revocation, CodecError> {
-    let reason = valid("reason", stored.reason.try_into().ok().and_then(Reason::from_code))?;
-    Ok(Revocation { serial: serial_from(&stored.serial)?, at_secs: stored.at_secs, reason })
+fn decode_revocation(stored: stored::CertRevocation) -> Result<Revocation, CodecError> {
+    let reason =
+        require_in_range("reason", stored.reason.try_into().ok().and_then(Reason::from_code))?;
+    Ok(Revocation { serial: decode_serial(&stored.serial)?, at_secs: stored.at_secs, reason })
 }
 
-fn key_to(id: ObjectId, key: &Sealed, index: u64) -> stored::WorkloadKey {
-    stored::WorkloadKey { id: id.to_string(), key: Some(sealed_to(key)), index }
+fn encode_key(id: ObjectId, key: &Sealed, index: u64) -> stored::WorkloadKey {
+    stored::WorkloadKey { id: id.to_string(), key: Some(encode_sealed(key)), index }
 }
 
-fn key_from(key: stored::WorkloadKey) -> Result<(ObjectId, Sealed), CodecError> {
-    Ok((ObjectId::parse(&key.id)?, sealed_from(key.key)?))
+fn decode_key(key: stored::WorkloadKey) -> Result<(ObjectId, Sealed), CodecError> {
+    Ok((ObjectId::parse(&key.id)?, decode_sealed(key.key)?))
 }
 
-fn usage_to(usage: Option<Usage>) -> Option<String> {
+fn encode_usage(usage: Option<Usage>) -> Option<String> {
     usage.map(|usage| usage.as_str().to_owned())
 }
 
-fn usage_from(text: Option<String>) -> Result<Option<Usage>, CodecError> {
-    text.map(|text| valid("usage", Usage::parse(&text))).transpose()
+fn decode_usage(text: Option<String>) -> Result<Option<Usage>, CodecError> {
+    text.map(|text| require_in_range("usage", Usage::parse(&text))).transpose()
 }
 
-pub(super) fn serial_to(serial: Serial) -> Vec<u8> {
+pub(super) fn encode_serial(serial: Serial) -> Vec<u8> {
     serial.bytes().to_vec()
 }
 
-pub(super) fn serial_from(bytes: &[u8]) -> Result<Serial, CodecError> {
-    valid("serial", Serial::from_bytes(bytes))
+pub(super) fn decode_serial(bytes: &[u8]) -> Result<Serial, CodecError> {
+    require_in_range("serial", Serial::from_bytes(bytes))
 }
 
-pub(super) fn valid<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
+pub(super) fn require_in_range<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Range { field })
 }

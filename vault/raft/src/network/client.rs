@@ -107,7 +107,7 @@ impl Peers {
         let time_limit = Duration::from_millis(FORWARD_MS_MAX);
         let response = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
         let response = response.map_err(|status| forward_error(&status))?.into_inner();
-        let outcome = codec::outcome_from(response.outcome).map_err(|_| ForwardError::Unknown)?;
+        let outcome = codec::decode_outcome(response.outcome).map_err(|_| ForwardError::Unknown)?;
         Ok((response.index, outcome))
     }
 
@@ -187,7 +187,7 @@ fn with_new_keys(
 ) -> v1::RaftAppendRequest {
     let ring = Arc::downgrade(&keys.ring());
     if !message.entries.is_empty() && !ring.ptr_eq(last_ring) {
-        (message.keys, *last_ring) = (wire::data_keys_to(&keys.export()), ring);
+        (message.keys, *last_ring) = (wire::encode_data_keys(&keys.export()), ring);
     }
     message
 }
@@ -203,10 +203,10 @@ impl Peer {
         option: RPCOption,
     ) -> AppendRpcResult {
         let mut client = self.client(self.lane)?;
-        let message = wire::append_to(&request, &self.peers.log);
+        let message = wire::encode_append(&request, &self.peers.log);
         let call = client.heartbeat(self.peers.envelope.request(self.target, message));
         let response = with_rpc_timeout(option, call).await?;
-        wire::appended_from(response).map_err(|error| decode_error(&error))
+        wire::decode_appended(response).map_err(|error| decode_error(&error))
     }
 
     async fn request_vote(
@@ -216,10 +216,10 @@ impl Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::vote_request_to(&request, is_pre_vote, &self.peers.term_bounds());
+        let message = wire::encode_vote_request(&request, is_pre_vote, &self.peers.term_bounds());
         let call = client.vote(self.peers.envelope.request(self.target, message));
         let response = with_rpc_timeout(option, call).await?;
-        wire::vote_response_from(response).map_err(|error| decode_error(&error))
+        wire::decode_vote_response(response).map_err(|error| decode_error(&error))
     }
 }
 
@@ -274,13 +274,13 @@ impl RaftNetworkV2<Types> for Peer {
             let log = peer.peers.log.clone();
             let mut last_ring = Weak::new();
             let messages = input.map(move |request| {
-                with_new_keys(wire::append_to(&request, &log), &keys, &mut last_ring)
+                with_new_keys(wire::encode_append(&request, &log), &keys, &mut last_ring)
             });
             let call = client.append(peer.peers.envelope.request(peer.target, messages));
             let responses = call.await.map_err(|status| rpc_error(&status))?.into_inner();
             let responses = responses.map(|response| {
                 let response = response.map_err(|status| rpc_error(&status))?;
-                wire::appended_from(response).map_err(|error| decode_error(&error))
+                wire::decode_appended(response).map_err(|error| decode_error(&error))
             });
             Ok(responses.boxed())
         })
@@ -310,20 +310,21 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let mut client = self.client(Lane::Snapshot)?;
-        let keys = wire::data_keys_to(&self.peers.keys.export());
-        let head = v1::RaftSnapshotHead { keys, ..wire::meta_to(&vote, &snapshot.meta) };
+        let keys = wire::encode_data_keys(&self.peers.keys.export());
+        let head = v1::RaftSnapshotHead { keys, ..wire::encode_meta(&vote, &snapshot.meta) };
         // Time out only a stalled transfer. A retry starts from the beginning, so with a limit on
         // the total time, a large snapshot would never arrive over a slow link.
         let progress = LastEventTime::new();
         let send_progress = progress.clone();
         let followers = self.peers.followers.clone();
         let target = self.target;
-        let pieces =
-            pieces(head, snapshot.snapshot.clone()).enumerate().map(move |(count, piece)| {
+        let pieces = stream_snapshot(head, snapshot.snapshot.clone()).enumerate().map(
+            move |(count, piece)| {
                 send_progress.record();
                 followers.record_snapshot_piece(target, count);
                 piece
-            });
+            },
+        );
         let sending = client.snapshot(self.peers.envelope.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),
@@ -335,7 +336,7 @@ impl RaftNetworkV2<Types> for Peer {
                     self.peers.followers.record_rejection(target, snapshot.snapshot, status.message());
                 }
                 let response = response.map_err(|status| StreamingError::Unreachable(unreachable(&status)))?;
-                let vote = wire::vote_from(response.into_inner().vote);
+                let vote = wire::decode_vote(response.into_inner().vote);
                 let vote = vote.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
                 Ok(SnapshotResponse { vote })
             }
@@ -348,7 +349,7 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::hand_over_to(&request);
+        let message = wire::encode_hand_over(&request);
         let call = client.hand_over(self.peers.envelope.request(self.target, message));
         if with_rpc_timeout(option, call).await?.accepted {
             return Ok(Ok(()));
@@ -359,7 +360,7 @@ impl RaftNetworkV2<Types> for Peer {
 }
 
 /// Streams a snapshot as its header followed by the unmodified file in chunks.
-fn pieces(
+fn stream_snapshot(
     head: v1::RaftSnapshotHead,
     file: SnapshotFile,
 ) -> impl Stream<Item = v1::RaftSnapshotPiece> + Send + 'static {

@@ -90,15 +90,15 @@ impl RpcHandler {
             return Err(Status::unavailable("this manager is starting"));
         }
         let sender = Sender { raft_id, key };
-        self.member(sender)?;
+        self.require_member(sender)?;
         Ok(sender)
     }
 
     /// Checks that the sender is a Raft member, and returns its node ID. Streams repeat this check
     /// for each message, because a member may be removed or change its key while a stream is open.
-    fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
+    fn require_member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         self.conflict.require_none()?;
-        match self.dialer.peer_with(sender.key) {
+        match self.dialer.peer_by_key(sender.key) {
             #[cfg(debug_assertions)]
             Some((id, _))
                 if planted::on(Bug::DemotedVoterRejected)
@@ -125,11 +125,11 @@ impl RpcHandler {
 
     /// Stores the data keys that the leader sent with entries or a snapshot, and flushes them to
     /// disk.
-    async fn take_keys(&self, received: Vec<v1::DataKey>) -> Result<(), Status> {
+    async fn store_keys(&self, received: Vec<v1::DataKey>) -> Result<(), Status> {
         if received.is_empty() {
             return Ok(());
         }
-        let received = wire::data_keys_from(received)?;
+        let received = wire::decode_data_keys(received)?;
         let keys = Arc::clone(&self.keys);
         let in_use = self.views.borrow().state.epoch();
         let result = simulation::blocking(move || keys.import(&received, in_use)).await;
@@ -143,7 +143,7 @@ impl RpcHandler {
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.leader_contact.record();
         let previous_stamp = request.previous_stamp_ns.map(Timestamp::from_nanos);
-        let append = wire::append_from(request).map_err(decode_error)?;
+        let append = wire::decode_append(request).map_err(decode_error)?;
         let previous = append.prev_log_id.zip(previous_stamp);
         let ids = &[append.prev_log_id, append.leader_commit];
         let leader = LeaderLog { vote: append.vote, ids, previous, entries: &append.entries };
@@ -157,7 +157,7 @@ impl RpcHandler {
         from: Sender,
         mut request: v1::RaftAppendRequest,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
-        self.member(from)?;
+        self.require_member(from)?;
         check_vote_owner(from, request.vote.as_ref())?;
         let keys = std::mem::take(&mut request.keys);
         let append = self.parse_append(request).await?;
@@ -166,7 +166,7 @@ impl RpcHandler {
         {
             self.copy_progress.record();
         }
-        self.take_keys(keys).await?;
+        self.store_keys(keys).await?;
         Ok(append)
     }
 
@@ -215,17 +215,17 @@ impl RaftCalls for RpcHandler {
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let message = request.into_inner();
-        let term_bounds = message.term_bounds.iter().copied().map(wire::id_from).collect();
+        let term_bounds = message.term_bounds.iter().copied().map(wire::decode_id).collect();
         conflict::check_candidate(&self.raft, term_bounds).await?;
         let is_pre_vote = message.is_pre_vote;
         let current = self.raft.server_metrics().borrow_watched().vote;
-        let vote_request = wire::vote_request_from(message, current).map_err(decode_error)?;
+        let vote_request = wire::decode_vote_request(message, current).map_err(decode_error)?;
         let response = if is_pre_vote {
             self.raft.pre_vote(vote_request).await
         } else {
             self.raft.vote(vote_request).await
         };
-        Ok(Response::new(wire::vote_response_to(&response.map_err(raft_stopped)?)))
+        Ok(Response::new(wire::encode_vote_response(&response.map_err(raft_stopped)?)))
     }
 
     async fn heartbeat(
@@ -235,7 +235,7 @@ impl RaftCalls for RpcHandler {
         self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let append = self.parse_append(request.into_inner()).await?;
         let result = self.raft.append_entries(append).await.map_err(raft_stopped)?;
-        Ok(Response::new(wire::appended_to(&result)))
+        Ok(Response::new(wire::encode_appended(&result)))
     }
 
     async fn append(
@@ -247,7 +247,7 @@ impl RaftCalls for RpcHandler {
         tokio::spawn(read_appends(self.clone(), from, request.into_inner(), sender));
         let responses = self.raft.stream_append(ReceiverStream::new(appends));
         let responses = responses.map(|response| match response {
-            Ok(result) => Ok(wire::appended_to(&result)),
+            Ok(result) => Ok(wire::encode_appended(&result)),
             Err(fatal) => Err(raft_stopped(fatal)),
         });
         Ok(Response::new(responses.boxed()))
@@ -265,12 +265,12 @@ impl RaftCalls for RpcHandler {
         };
         check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
-        let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
+        let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
         let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
-        self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, ids)).await?;
-        self.take_keys(keys).await?;
+        self.conflict.check(&self.raft, &self.log, LeaderLog::from_ids(vote, ids)).await?;
+        self.store_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
-        incoming.fill(&mut pieces, &self.copy_progress).await?;
+        incoming.receive_pieces(&mut pieces, &self.copy_progress).await?;
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
         self.copy_progress.record();
@@ -278,16 +278,18 @@ impl RaftCalls for RpcHandler {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
         let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
-        self.conflict.check(&self.raft, &self.log, LeaderLog::of_ids(vote, &ids)).await?;
+        self.conflict.check(&self.raft, &self.log, LeaderLog::from_ids(vote, &ids)).await?;
         let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();
         let file =
             SnapshotFile { folder: dir, name, draft: Some(incoming.0), view: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
-        self.member(from)?;
+        self.require_member(from)?;
         let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
-        Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&response.vote)) }))
+        Ok(Response::new(v1::RaftSnapshotResponse {
+            vote: Some(wire::encode_vote(&response.vote)),
+        }))
     }
 
     async fn hand_over(
@@ -295,7 +297,7 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::RaftHandOverRequest>,
     ) -> Result<Response<v1::RaftHandOverResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().from.as_ref())?;
-        let transfer = wire::hand_over_from(request.into_inner()).map_err(decode_error)?;
+        let transfer = wire::decode_hand_over(request.into_inner()).map_err(decode_error)?;
         let response = self.raft.handle_transfer_leader(transfer).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftHandOverResponse { accepted: response.is_ok() }))
     }
@@ -316,7 +318,7 @@ impl RaftCalls for RpcHandler {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let from = self.member(self.authenticate(&request)?)?;
+        let from = self.require_member(self.authenticate(&request)?)?;
         let command = request.into_inner().command;
         let command =
             command.ok_or_else(|| Status::invalid_argument("the request contains no command"))?;
@@ -345,7 +347,7 @@ impl RaftCalls for RpcHandler {
         match result.map_err(|RaftStopped| raft_stopped("this manager is stopping"))? {
             Ok(response) => {
                 let outcome = response.data.0.expect("a command has an outcome");
-                let outcome = Some(codec::outcome_to(&outcome));
+                let outcome = Some(codec::encode_outcome(&outcome));
                 Ok(Response::new(v1::ProposeResponse { index: response.log_id.index(), outcome }))
             }
             // Leadership may have been lost after the command was appended, so the outcome is
@@ -406,7 +408,7 @@ impl IncomingSnapshot {
         Self(DraftFile::new(dir, name), Arc::clone(dir))
     }
 
-    async fn fill(
+    async fn receive_pieces(
         &self,
         pieces: &mut Streaming<v1::RaftSnapshotPiece>,
         progress: &LastEventTime,

@@ -17,11 +17,11 @@ use crate::codec::{self, CodecError, decode_payload, encode_payload};
 use crate::store::LogStore;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position};
 
-pub fn data_keys_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
+pub fn encode_data_keys(keys: &ExportedKeys) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
 }
 
-pub fn data_keys_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
+pub fn decode_data_keys(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
     let decoded = keys.into_iter().map(|data_key| {
         let bytes = Zeroizing::new(data_key.key);
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
@@ -32,23 +32,23 @@ pub fn data_keys_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
         .ok_or_else(|| Status::invalid_argument("invalid data keys"))
 }
 
-pub(super) fn id_to(id: &LogId) -> stored::LogId {
+pub(super) fn encode_id(id: &LogId) -> stored::LogId {
     let Position { term, node, index } = position(id);
     stored::LogId { term, node, index }
 }
 
-pub(super) fn id_from(id: stored::LogId) -> LogId {
+pub(super) fn decode_id(id: stored::LogId) -> LogId {
     let stored::LogId { term, node, index } = id;
     log_id(Position { term, node, index })
 }
 
-pub(super) fn vote_to(vote: &Vote) -> v1::RaftVote {
+pub(super) fn encode_vote(vote: &Vote) -> v1::RaftVote {
     let term = vote.leader_id.term;
     let node = vote.leader_id.node_id;
     v1::RaftVote { term, node, committed: vote.committed }
 }
 
-pub(super) fn vote_from(vote: Option<v1::RaftVote>) -> Result<Vote, CodecError> {
+pub(super) fn decode_vote(vote: Option<v1::RaftVote>) -> Result<Vote, CodecError> {
     let v1::RaftVote { term, node, committed } = required("vote", vote)?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
@@ -57,17 +57,17 @@ fn required<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
 }
 
-pub(super) fn vote_request_to(
+pub(super) fn encode_vote_request(
     request: &VoteRequest<Types>,
     is_pre_vote: bool,
     term_bounds: &[LogId],
 ) -> v1::RaftVoteRequest {
     v1::RaftVoteRequest {
-        vote: Some(vote_to(&request.vote)),
-        last: request.last_log_id.as_ref().map(id_to),
+        vote: Some(encode_vote(&request.vote)),
+        last: request.last_log_id.as_ref().map(encode_id),
         is_pre_vote,
         is_leadership_transfer: request.leadership_transfer_from.is_some(),
-        term_bounds: term_bounds.iter().map(id_to).collect(),
+        term_bounds: term_bounds.iter().map(encode_id).collect(),
     }
 }
 
@@ -75,64 +75,64 @@ pub(super) fn vote_request_to(
 ///
 /// A leadership transfer overrides the lease of the leader that requested it. The successor
 /// campaigns in the next term, so a delayed request cannot override the lease of a later term.
-pub(super) fn vote_request_from(
+pub(super) fn decode_vote_request(
     request: v1::RaftVoteRequest,
     current: Vote,
 ) -> Result<VoteRequest<Types>, CodecError> {
     let mut decoded =
-        VoteRequest::<Types>::new(vote_from(request.vote)?, request.last.map(id_from));
+        VoteRequest::<Types>::new(decode_vote(request.vote)?, request.last.map(decode_id));
     let is_next_term = current.leader_id.term.checked_add(1) == Some(decoded.vote.leader_id.term);
     decoded.leadership_transfer_from =
         (request.is_leadership_transfer && is_next_term).then_some(current);
     Ok(decoded)
 }
 
-pub(super) fn vote_response_to(response: &VoteResponse<Types>) -> v1::RaftVoteResponse {
+pub(super) fn encode_vote_response(response: &VoteResponse<Types>) -> v1::RaftVoteResponse {
     v1::RaftVoteResponse {
-        vote: Some(vote_to(&response.vote)),
+        vote: Some(encode_vote(&response.vote)),
         granted: response.vote_granted,
-        last: response.last_log_id.as_ref().map(id_to),
+        last: response.last_log_id.as_ref().map(encode_id),
     }
 }
 
-pub(super) fn vote_response_from(
+pub(super) fn decode_vote_response(
     response: v1::RaftVoteResponse,
 ) -> Result<VoteResponse<Types>, CodecError> {
-    let last = response.last.map(id_from);
-    Ok(VoteResponse::new(vote_from(response.vote)?, last, response.granted))
+    let last = response.last.map(decode_id);
+    Ok(VoteResponse::new(decode_vote(response.vote)?, last, response.granted))
 }
 
-pub(super) fn append_to(
+pub(super) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     log: &LogStore,
 ) -> v1::RaftAppendRequest {
     let entry = |entry: &Entry| v1::RaftEntry {
-        id: Some(id_to(&entry.log_id)),
+        id: Some(encode_id(&entry.log_id)),
         payload: encode_payload(&entry.payload).into(),
     };
     v1::RaftAppendRequest {
-        vote: Some(vote_to(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(id_to),
+        vote: Some(encode_vote(&request.vote)),
+        previous: request.prev_log_id.as_ref().map(encode_id),
         entries: request.entries.iter().map(entry).collect(),
-        committed: request.leader_commit.as_ref().map(id_to),
+        committed: request.leader_commit.as_ref().map(encode_id),
         keys: Vec::new(),
         previous_stamp_ns: request
             .prev_log_id
-            .and_then(|id| log.stamp_of(id))
+            .and_then(|id| log.command_timestamp(id))
             .map(Timestamp::nanos),
     }
 }
 
 /// Decodes an append request. Entries must be contiguous, so that Raft receives exactly what is in
 /// the sender's log.
-pub(super) fn append_from(
+pub(super) fn decode_append(
     request: v1::RaftAppendRequest,
 ) -> Result<AppendEntriesRequest<Types>, CodecError> {
-    let prev_log_id = request.previous.map(id_from);
+    let prev_log_id = request.previous.map(decode_id);
     let mut next = prev_log_id.as_ref().map_or(0, |id| id.index().saturating_add(1));
     let mut entries = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
-        let id = id_from(required("log ID", entry.id)?);
+        let id = decode_id(required("log ID", entry.id)?);
         if id.index() != next {
             return Err(CodecError::Range { field: "log ID" });
         }
@@ -140,71 +140,73 @@ pub(super) fn append_from(
         entries.push(Entry::new(id, decode_payload(entry.payload)?));
     }
     Ok(AppendEntriesRequest {
-        vote: vote_from(request.vote)?,
+        vote: decode_vote(request.vote)?,
         prev_log_id,
         entries,
-        leader_commit: request.committed.map(id_from),
+        leader_commit: request.committed.map(decode_id),
     })
 }
 
-pub(super) fn appended_to(result: &AppendResult<Types>) -> v1::RaftAppendResponse {
+pub(super) fn encode_appended(result: &AppendResult<Types>) -> v1::RaftAppendResponse {
     use v1::raft_append_response::Outcome;
     let outcome = match result {
-        Ok(last_id) => Outcome::Appended(v1::RaftAppended { upto: last_id.as_ref().map(id_to) }),
-        Err(AppendError::Conflict { log_id: expected, hint: _ }) => {
-            Outcome::Conflict(v1::RaftConflict { expected: Some(id_to(expected)) })
+        Ok(last_id) => {
+            Outcome::Appended(v1::RaftAppended { upto: last_id.as_ref().map(encode_id) })
         }
-        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to(vote)),
+        Err(AppendError::Conflict { log_id: expected, hint: _ }) => {
+            Outcome::Conflict(v1::RaftConflict { expected: Some(encode_id(expected)) })
+        }
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(encode_vote(vote)),
     };
     v1::RaftAppendResponse { outcome: Some(outcome) }
 }
 
-pub(super) fn appended_from(
+pub(super) fn decode_appended(
     response: v1::RaftAppendResponse,
 ) -> Result<AppendResult<Types>, CodecError> {
     use v1::raft_append_response::Outcome;
     Ok(match required("outcome", response.outcome)? {
-        Outcome::Appended(appended) => Ok(appended.upto.map(id_from)),
+        Outcome::Appended(appended) => Ok(appended.upto.map(decode_id)),
         Outcome::Conflict(conflict) => {
             let expected = required("expected", conflict.expected)?;
-            Err(AppendError::Conflict { log_id: id_from(expected), hint: None })
+            Err(AppendError::Conflict { log_id: decode_id(expected), hint: None })
         }
-        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from(Some(vote))?)),
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(decode_vote(Some(vote))?)),
     })
 }
 
-pub(super) fn meta_to(vote: &Vote, meta: &SnapshotMeta) -> v1::RaftSnapshotHead {
+pub(super) fn encode_meta(vote: &Vote, meta: &SnapshotMeta) -> v1::RaftSnapshotHead {
     v1::RaftSnapshotHead {
-        vote: Some(vote_to(vote)),
-        last: meta.last_log_id.as_ref().map(id_to),
-        membership_at: meta.last_membership.log_id().as_ref().map(id_to),
-        membership: Some(codec::membership_to(meta.last_membership.membership())),
+        vote: Some(encode_vote(vote)),
+        last: meta.last_log_id.as_ref().map(encode_id),
+        membership_at: meta.last_membership.log_id().as_ref().map(encode_id),
+        membership: Some(codec::encode_membership(meta.last_membership.membership())),
         keys: Vec::new(),
     }
 }
 
-pub(super) fn meta_from(head: v1::RaftSnapshotHead) -> Result<(Vote, SnapshotMeta), CodecError> {
-    let membership = codec::membership_from(head.membership)?;
+pub(super) fn decode_meta(head: v1::RaftSnapshotHead) -> Result<(Vote, SnapshotMeta), CodecError> {
+    let membership = codec::decode_membership(head.membership)?;
     let meta = SnapshotMeta {
-        last_log_id: head.last.map(id_from),
-        last_membership: StoredMembership::new(head.membership_at.map(id_from), membership),
+        last_log_id: head.last.map(decode_id),
+        last_membership: StoredMembership::new(head.membership_at.map(decode_id), membership),
     };
-    Ok((vote_from(head.vote)?, meta))
+    Ok((decode_vote(head.vote)?, meta))
 }
 
-pub(super) fn hand_over_to(request: &TransferLeaderRequest<Types>) -> v1::RaftHandOverRequest {
+pub(super) fn encode_hand_over(request: &TransferLeaderRequest<Types>) -> v1::RaftHandOverRequest {
     v1::RaftHandOverRequest {
-        from: Some(vote_to(request.from_leader())),
+        from: Some(encode_vote(request.from_leader())),
         to: *request.to_node_id(),
-        last: request.last_log_id().map(id_to),
+        last: request.last_log_id().map(encode_id),
     }
 }
 
-pub(super) fn hand_over_from(
+pub(super) fn decode_hand_over(
     request: v1::RaftHandOverRequest,
 ) -> Result<TransferLeaderRequest<Types>, CodecError> {
-    let last = request.last.map(id_from);
-    Ok(TransferLeaderRequest::new(vote_from(request.from)?, request.to, last))
+    let last = request.last.map(decode_id);
+    Ok(TransferLeaderRequest::new(decode_vote(request.from)?, request.to, last))
 }
 
 #[cfg(test)]
@@ -222,7 +224,7 @@ mod tests {
             let mut request = VoteRequest::<Types>::new(Vote::new(5, 3), None);
             request.leadership_transfer_from = sent;
             let received =
-                vote_request_from(vote_request_to(&request, false, &[]), current).unwrap();
+                decode_vote_request(encode_vote_request(&request, false, &[]), current).unwrap();
             assert_eq!(received.leadership_transfer_from, expected, "{sent:?} to {current}");
         }
     }

@@ -95,7 +95,7 @@ impl Group {
         if unbindable.is_empty() {
             return Ok(());
         }
-        close_ports(&self.path, &unbindable, &self.closed_ports)
+        block_ports(&self.path, &unbindable, &self.closed_ports)
             .map_err(group_error("blocking the node port"))
     }
 
@@ -119,20 +119,20 @@ impl Group {
     /// Returns whether the OOM killer has killed a process in the group.
     pub(crate) fn ran_out_of_memory(&self) -> bool {
         let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
-        self.has_counted(file, "oom_kill ")
+        self.has_nonzero_counter(file, "oom_kill ")
     }
 
     /// Returns whether the group has hit its own memory limit. cgroup v1 also counts hits that were
     /// resolved by reclaiming caches.
     pub(crate) fn reached_own_memory_limit(&self) -> bool {
         if self.is_v2 {
-            self.has_counted("memory.events", "oom ")
+            self.has_nonzero_counter("memory.events", "oom ")
         } else {
-            self.has_counted("memory.failcnt", "")
+            self.has_nonzero_counter("memory.failcnt", "")
         }
     }
 
-    fn has_counted(&self, file: &str, prefix: &str) -> bool {
+    fn has_nonzero_counter(&self, file: &str, prefix: &str) -> bool {
         let counts = fs::read_to_string(self.path.join(file)).unwrap_or_default();
         counts.lines().any(|line| line.strip_prefix(prefix).is_some_and(|count| count != "0"))
     }
@@ -144,7 +144,7 @@ impl Group {
     }
 }
 
-pub(super) fn close_ports(
+pub(super) fn block_ports(
     group: &Path,
     bind_ports: &[u16],
     connect_ports: &[u16],

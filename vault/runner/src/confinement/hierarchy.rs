@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::group::{Setting, close_ports};
+use super::group::{Setting, block_ports};
 
 /// The child group that the daemon's processes move to. In cgroup v2, a group cannot both contain
 /// processes and enable controllers for its children.
@@ -23,7 +23,7 @@ impl Controller {
 
     /// Returns the kernel's name for the controller, which is also the suffix of its `--limit-`
     /// flag.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn kernel_name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
             Self::Pids => "pids",
@@ -32,8 +32,9 @@ impl Controller {
     }
 
     fn parse_list(names: &str) -> Vec<Self> {
-        let is_listed =
-            |controller: &Self| names.split([',', ' ', '\n']).any(|word| word == controller.word());
+        let is_listed = |controller: &Self| {
+            names.split([',', ' ', '\n']).any(|word| word == controller.kernel_name())
+        };
         Self::ALL.into_iter().filter(is_listed).collect()
     }
 }
@@ -97,7 +98,7 @@ impl Hierarchy {
             fs::remove_dir(group.path()).ok();
         }
         fs::create_dir_all(&probe).ok()?;
-        self.closes_ports = self.is_v2 && close_ports(&probe, &[], &[]).is_ok();
+        self.closes_ports = self.is_v2 && block_ports(&probe, &[], &[]).is_ok();
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(parent)).ok();
         if self.is_v2 {
             let available = fs::read_to_string(self.base.join("cgroup.controllers"));
@@ -110,14 +111,17 @@ impl Hierarchy {
     }
 
     /// Returns `ports` if this hierarchy can block ports, and an empty list otherwise.
-    pub(super) fn closable(&self, ports: &[u16]) -> Vec<u16> {
+    pub(super) fn blockable_ports(&self, ports: &[u16]) -> Vec<u16> {
         if self.closes_ports { ports.to_vec() } else { Vec::new() }
     }
 
     /// Returns the setting that enables the controllers for a group's children, if one is needed.
     pub(super) fn delegation(&self) -> Option<Setting> {
-        let names: Vec<_> =
-            self.controllers.iter().map(|controller| format!("+{}", controller.word())).collect();
+        let names: Vec<_> = self
+            .controllers
+            .iter()
+            .map(|controller| format!("+{}", controller.kernel_name()))
+            .collect();
         (self.is_v2 && !names.is_empty())
             .then(|| Setting::new("cgroup.subtree_control", names.join(" ")))
     }
@@ -165,12 +169,12 @@ impl Hierarchy {
             (Controller::Cpu, _) => return None,
         };
         let groups = self.base.ancestors().take_while(|group| group.starts_with(&self.mount));
-        groups.filter_map(|group| number(&group.join(file))).min()
+        groups.filter_map(|group| read_number(&group.join(file))).min()
     }
 }
 
 /// Reads a kernel file that contains a single number.
-pub(super) fn number(file: &Path) -> Option<u64> {
+pub(super) fn read_number(file: &Path) -> Option<u64> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 

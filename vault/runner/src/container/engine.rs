@@ -8,7 +8,7 @@ use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::volume::OnRotation;
 use coffer_core::service::{Keyword, Port, Protocol, Signal};
 use coffer_http::next;
-use coffer_http::unix::{JSON, Local, LocalError, quoted};
+use coffer_http::unix::{JSON, LocalError, UnixClient, percent_encode_for_docker};
 use hyper::Method;
 use serde_json::{Value, json};
 
@@ -79,12 +79,12 @@ impl VolumeUser {
 /// A client for the Docker Engine's API.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    pub(super) local: Local,
+    pub(super) local: UnixClient,
 }
 
 impl Engine {
     pub fn at(socket: PathBuf) -> Self {
-        Self { local: Local::at(socket) }
+        Self { local: UnixClient::at(socket) }
     }
 
     /// Extracts a tar archive into a container. The archive is a string because it contains only
@@ -117,8 +117,8 @@ impl Engine {
         tag: &str,
         registry: &str,
     ) -> Result<(), LocalError> {
-        let repository = quoted(repository);
-        let tag = quoted(tag);
+        let repository = percent_encode_for_docker(repository);
+        let tag = percent_encode_for_docker(tag);
         let path = format!("/images/create?fromImage={repository}&tag={tag}");
         let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
         let empty_body = (JSON, String::new());
@@ -174,7 +174,10 @@ impl Engine {
         options: &str,
         filters: Value,
     ) -> Result<Vec<ListedContainer>, LocalError> {
-        let path = format!("/containers/json?{options}filters={}", quoted(&filters.to_string()));
+        let path = format!(
+            "/containers/json?{options}filters={}",
+            percent_encode_for_docker(&filters.to_string())
+        );
         Ok(self.local.call_as::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
     }
 
@@ -204,20 +207,20 @@ impl Engine {
     ///
     /// The request also makes the engine load the driver, which Docker Swarm requires before it
     /// places such containers on a node. `expected` names volumes that the engine may fail to list.
-    pub async fn users_of(
+    pub async fn list_volume_users(
         &self,
         driver: &str,
         expected: &[String],
     ) -> Result<Vec<VolumeUser>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
-        let path = format!("/volumes?filters={}", quoted(&filters));
+        let path = format!("/volumes?filters={}", percent_encode_for_docker(&filters));
         let listing: VolumeList = self.local.call_as(Method::GET, &path, None).await?;
         let listed = listing.volumes.iter().flatten().map(|volume| volume.name.as_str());
         let names: BTreeSet<&str> = listed.chain(expected.iter().map(String::as_str)).collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(users(self.list("all=1&", json!({"volume": names})).await?, driver))
+        Ok(filter_volume_users(self.list("all=1&", json!({"volume": names})).await?, driver))
     }
 
     /// Removes a node's orphaned task containers.
@@ -244,7 +247,7 @@ impl Engine {
 }
 
 /// Selects the containers that use a driver's volumes.
-fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
+fn filter_volume_users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
     let to_user = |ListedContainer { id, state, names, labels, mounts, .. }| {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
@@ -291,7 +294,8 @@ mod tests {
             {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, local_volume]},
             {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [coffer_volume]},
         ]);
-        let volume_users = users(serde_json::from_value(containers).unwrap(), "coffer");
+        let volume_users =
+            filter_volume_users(serde_json::from_value(containers).unwrap(), "coffer");
         let actual: Vec<_> =
             volume_users.iter().map(|user| (user.name.as_str(), user.volumes.concat())).collect();
         assert_eq!(actual, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);

@@ -7,7 +7,7 @@ const STDERR: u8 = 2;
 
 /// An incremental frame decoder that accepts input split at any point.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct FrameDecoder {
     /// A partially received header.
     head: Vec<u8>,
     /// The bytes remaining in the current frame.
@@ -15,10 +15,10 @@ pub(super) struct Frames {
     is_stderr: bool,
 }
 
-impl Frames {
+impl FrameDecoder {
     /// Creates a decoder for terminal output, which has no headers and is treated as one endless
     /// frame.
-    pub(super) fn of_terminal() -> Self {
+    pub(super) fn for_terminal() -> Self {
         Self { left: usize::MAX, ..Self::default() }
     }
 
@@ -52,8 +52,8 @@ mod tests {
     use super::*;
 
     /// Decodes the input in chunks of `size` bytes, and returns standard output and standard error.
-    fn streams(input: &[u8], size: usize) -> [Vec<u8>; 2] {
-        let mut frames = Frames::default();
+    fn decode_streams(input: &[u8], size: usize) -> [Vec<u8>; 2] {
+        let mut frames = FrameDecoder::default();
         let mut streams = [Vec::new(), Vec::new()];
         for mut chunk in input.chunks(size) {
             while let Some((is_stderr, part)) = frames.next(&mut chunk) {
@@ -71,7 +71,11 @@ mod tests {
         };
         let input = [frame(1, "out"), frame(2, ""), frame(2, "errors"), frame(1, "more")].concat();
         for size in 1..=input.len() {
-            assert_eq!(streams(&input, size), [b"outmore".to_vec(), b"errors".to_vec()], "{size}");
+            assert_eq!(
+                decode_streams(&input, size),
+                [b"outmore".to_vec(), b"errors".to_vec()],
+                "{size}"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_http::next;
-use coffer_http::unix::{JSON, LocalError, quoted};
+use coffer_http::unix::{JSON, LocalError, percent_encode_for_docker};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -50,8 +50,11 @@ pub(crate) fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return ExitCode::FAILURE };
     runtime.block_on(async {
-        let daemon =
-            io::stdin().as_fd().try_clone_to_owned().ok().and_then(|fd| AsyncChannel::of(fd).ok());
+        let daemon = io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .ok()
+            .and_then(|fd| AsyncChannel::from_fd(fd).ok());
         let Some(daemon) = daemon.map(Arc::new) else { return ExitCode::FAILURE };
         let report = match serve(&daemon).await {
             Ok(Some(end)) => Report::Ended(end),
@@ -148,11 +151,11 @@ async fn create(
     let check = if plan.uses_image_test { check } else { Value::Null };
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
-    let engine_pid = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
+    let engine_pid = engine.local.server_pid().await?.ok_or(LocalError::Missing("a process"))?;
     let staged =
         StagedMounts::new(engine_pid, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
-    let path = format!("/containers/create?name={}", quoted(&plan.name));
+    let path = format!("/containers/create?name={}", percent_encode_for_docker(&plan.name));
     let response = engine.local.call(Method::POST, &path, Some(body)).await?;
     let container =
         response["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use coffer_core::access::Network;
 use coffer_core::service::NETWORK_LABEL;
-use coffer_http::unix::{LocalError, quoted};
+use coffer_http::unix::{LocalError, percent_encode_for_docker};
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ impl NetworkPool {
 }
 
 /// Parses `/proc/net/route` for the subnets that this host reaches without a gateway.
-fn on_link(routes: &str) -> Vec<String> {
+fn parse_on_link_subnets(routes: &str) -> Vec<String> {
     let parse_route = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let number = |index: usize| u32::from_str_radix(fields.get(index)?, 16).ok();
@@ -91,7 +91,7 @@ impl Engine {
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
         let mut used_subnets =
-            on_link(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
+            parse_on_link_subnets(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
         used_subnets.extend(existing.into_iter().flat_map(EngineNetwork::subnets));
         let subnet =
             pool.free_subnet(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
@@ -117,7 +117,7 @@ impl Engine {
         aliases: Vec<String>,
     ) -> Result<(), BridgeError> {
         let body = json!({"Container": container, "EndpointConfig": {"Aliases": aliases}});
-        let path = format!("/networks/{}/connect", quoted(name));
+        let path = format!("/networks/{}/connect", percent_encode_for_docker(name));
         let connected = self.local.call(Method::POST, &path, Some(body)).await;
         connected.map(drop).map_err(|source| BridgeError::Engine { name: name.to_owned(), source })
     }
@@ -143,7 +143,7 @@ impl Engine {
     }
 
     async fn networks(&self, filters: Value) -> Result<Vec<EngineNetwork>, LocalError> {
-        let path = format!("/networks?filters={}", quoted(&filters.to_string()));
+        let path = format!("/networks?filters={}", percent_encode_for_docker(&filters.to_string()));
         let networks: Option<_> = self.local.call_as(Method::GET, &path, None).await?;
         Ok(networks.unwrap_or_default())
     }
@@ -199,7 +199,7 @@ mod tests {
             route([10, 0, 0, 0], [10, 213, 0, 1], [255, 0, 0, 0]),
             route([10, 213, 0, 0], [0; 4], [255, 255, 254, 0]),
         ];
-        let mut used_subnets = on_link(&routes.concat());
+        let mut used_subnets = parse_on_link_subnets(&routes.concat());
         used_subnets.push("10.213.2.128/25".to_owned());
         assert_eq!(pool.free_subnet(&used_subnets).as_deref(), Some("10.213.3.0/24"));
         assert_eq!(pool.free_subnet(&["10.0.0.0/8".to_owned()]), None);

@@ -12,7 +12,7 @@ use tokio::net::unix::pipe;
 use tokio::time::sleep;
 
 use super::engine::{Engine, RETRY_DELAY};
-use super::frames::Frames;
+use super::frames::FrameDecoder;
 
 /// This process's standard output and error, which the daemon or a supervisor reads.
 struct Pipes {
@@ -22,13 +22,13 @@ struct Pipes {
 
 /// Copies the output until it ends, resuming after an engine restart.
 pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
-    let Ok(mut pipes) = Pipes::own() else { return };
+    let Ok(mut pipes) = Pipes::from_stdio() else { return };
     let mut since = 0;
     loop {
         let path = format!("/containers/{container}/logs?follow=1&stdout=1&stderr=1&since={since}");
         match engine.local.open(Method::GET, &path, (JSON, String::new())).await {
             Ok(response) => {
-                if pipes.take(response, has_tty).await {
+                if pipes.copy_response(response, has_tty).await {
                     return;
                 }
                 since = coffer_os::clock::now().secs();
@@ -41,7 +41,7 @@ pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
 }
 
 impl Pipes {
-    fn own() -> io::Result<Self> {
+    fn from_stdio() -> io::Result<Self> {
         let pipe = |descriptor: io::Result<OwnedFd>| pipe::Sender::from_owned_fd(descriptor?);
         Ok(Self {
             out: pipe(io::stdout().as_fd().try_clone_to_owned())?,
@@ -50,8 +50,9 @@ impl Pipes {
     }
 
     /// Copies one response. Returns `true` if the output has ended or the reader is gone.
-    async fn take(&mut self, mut response: Incoming, has_tty: bool) -> bool {
-        let mut frames = if has_tty { Frames::of_terminal() } else { Frames::default() };
+    async fn copy_response(&mut self, mut response: Incoming, has_tty: bool) -> bool {
+        let mut frames =
+            if has_tty { FrameDecoder::for_terminal() } else { FrameDecoder::default() };
         loop {
             match next(&mut response).await {
                 Ok(Some(data)) if self.write(&mut frames, &data).await.is_err() => return true,
@@ -62,7 +63,7 @@ impl Pipes {
         }
     }
 
-    async fn write(&mut self, frames: &mut Frames, mut bytes: &[u8]) -> io::Result<()> {
+    async fn write(&mut self, frames: &mut FrameDecoder, mut bytes: &[u8]) -> io::Result<()> {
         while let Some((is_stderr, part)) = frames.next(&mut bytes) {
             let sink = if is_stderr { &mut self.err } else { &mut self.out };
             sink.write_all(part).await?;

@@ -32,7 +32,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn of(
+    pub(super) fn from_spec(
         engine: &Engine,
         spec: &ContainerSpec,
         has_configs: bool,
@@ -42,7 +42,7 @@ impl Plan {
             name: spec.name.clone(),
             repository: spec.image.0.clone(),
             tag: spec.image.1.clone(),
-            body: body(spec, has_configs).to_string(),
+            body: build_create_request(spec, has_configs).to_string(),
             staging_dir: spec.staging_dir.clone(),
             links: spec.links.clone(),
             test: spec.test.clone(),
@@ -106,7 +106,7 @@ impl Plan {
 
 /// Builds the request that creates the container. The engine's restart policy is disabled, because
 /// the cluster decides whether to replace a task.
-fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
+fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
     let [secrets, configs] = Plan::staged_paths(&spec.staging_dir);
     let bind = |source: &Path, target: &str| {
         json!({
@@ -193,15 +193,15 @@ mod tests {
             "Healthcheck": {"Test": ["NONE"]},
             "HostConfig": {"Mounts": [bind("secrets"), 1], "Memory": 5, "RestartPolicy": {"Name": "no"}},
         });
-        assert_eq!(body(&spec(), false), expected);
+        assert_eq!(build_create_request(&spec(), false), expected);
         expected["HostConfig"]["Mounts"] = json!([bind("secrets"), bind("configs"), 1]);
-        assert_eq!(body(&spec(), true), expected);
+        assert_eq!(build_create_request(&spec(), true), expected);
         assert_eq!(image_name("a/b", "sha256:00"), "a/b@sha256:00");
     }
 
     #[test]
     fn plan_round_trips() {
-        let plan = Plan::of(&Engine::at("/run/docker.sock".into()), &spec(), true).unwrap();
+        let plan = Plan::from_spec(&Engine::at("/run/docker.sock".into()), &spec(), true).unwrap();
         assert_eq!(Plan::decode(&plan.encode("shown")), Ok((plan, "shown".to_owned())));
     }
 }

@@ -32,7 +32,7 @@ impl StagedMounts {
         let own_namespace = open_namespace("/proc/self/ns/mnt".to_owned())?;
         let engine_namespace = open_namespace(format!("/proc/{engine}/ns/mnt"))?;
         let staged = Self { staging_dir: staging_dir.to_owned(), engine_namespace, own_namespace };
-        staged.in_engine_namespace(|| put(staging_dir, mounts))?;
+        staged.in_engine_namespace(|| stage_mounts(staging_dir, mounts))?;
         Ok(staged)
     }
 
@@ -60,7 +60,7 @@ impl Drop for StagedMounts {
     }
 }
 
-fn put(staging_dir: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::Result<()> {
+fn stage_mounts(staging_dir: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(staging_dir)?;
     rustix::mount::mount("tmpfs", staging_dir, "tmpfs", INERT, OPTIONS)?;
     // Make the mount private, or the secrets would propagate to every namespace that receives this

@@ -13,7 +13,7 @@ use rustix::process::{
     DumpableBehavior, Pid, PidfdFlags, Resource, Rlimit, Signal, WaitOptions, WaitStatus,
 };
 
-use super::{mounts, next, privilege, report, request, upstream, variables};
+use super::{decode_request, mounts, parent_socket, privilege, receive_next, report, variables};
 use crate::channel::Wait;
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
@@ -52,7 +52,7 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
         sys::unshare_host_name().at(LaunchStep::HostName, "unshare")?;
         rustix::system::sethostname(name.as_bytes()).at(LaunchStep::HostName, name)?;
     }
-    mounts::set_up(spec.hide(), secrets, configs)?;
+    mounts::set_up(spec.hidden_paths(), secrets, configs)?;
     if !enter_user_namespace(spec.user())? {
         return Ok(None);
     }
@@ -66,7 +66,7 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
         .at(LaunchStep::WorkingDirectory, &workdir.to_string_lossy())?;
     // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
-    match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
+    match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {
         Some(Request::Go) => start(&spec).map(|command| Some((spec, command))),
         Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
         None => Ok(None),
@@ -76,7 +76,7 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
 /// Resets the state inherited from the daemon: signals, session, keyring, umask and resource
 /// limits.
 fn reset_inherited_state() -> Result<(), Failure> {
-    sys::default_signals().at(LaunchStep::Signals, "sigprocmask")?;
+    sys::reset_signals().at(LaunchStep::Signals, "sigprocmask")?;
     rustix::process::setsid().at(LaunchStep::Session, "setsid")?;
     sys::new_session_keyring().at(LaunchStep::Session, "keyctl")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -91,8 +91,8 @@ fn reset_inherited_state() -> Result<(), Failure> {
 /// Receives the task spec, the secrets mount, and the configs mount if there is one.
 fn receive_spec() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
     let to_failure = |subject, errno| Failure::new(LaunchStep::Message, subject, errno);
-    let Some(message) = next(upstream(), Wait::Yes)? else { return Ok(None) };
-    let is_begin = request(&message)? == Request::Begin;
+    let Some(message) = receive_next(parent_socket(), Wait::Yes)? else { return Ok(None) };
+    let is_begin = decode_request(&message)? == Request::Begin;
     let mut descriptors = message.descriptors.into_iter();
     let (true, Some(spec), Some(secrets)) = (is_begin, descriptors.next(), descriptors.next())
     else {
@@ -115,7 +115,7 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
     };
     sys::unshare_user().at(LaunchStep::UserNamespace, "unshare")?;
     report(&Report::MapIds { first, count }, &[])?;
-    match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
+    match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {
         Some(Request::Mapped) => Ok(true),
         Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
         None => Ok(false),
@@ -195,7 +195,7 @@ impl<'a> Reaper<'a> {
             if let Some(end) = self.reap() {
                 break end;
             }
-            let upstream = upstream();
+            let upstream = parent_socket();
             let mut poll_fds = vec![PollFd::new(&self.sigchld_fd, PollFlags::IN)];
             if is_connected {
                 poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
@@ -224,20 +224,20 @@ impl<'a> Reaper<'a> {
     fn reap(&mut self) -> Option<TaskEnd> {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             if pid == self.command {
-                return Some(exit_status_of(status));
+                return Some(to_task_end(status));
             }
-            self.check.reaped(pid, status);
-            self.notification.reaped(pid, status);
+            self.check.handle_exit(pid, status);
+            self.notification.handle_exit(pid, status);
         }
         None
     }
 
     /// Handles one request from the helper. Returns `false` once the socket is closed.
     fn handle_request(&mut self) -> bool {
-        let Ok(Some(message)) = next(upstream(), Wait::No) else { return false };
-        match request(&message) {
+        let Ok(Some(message)) = receive_next(parent_socket(), Wait::No) else { return false };
+        match decode_request(&message) {
             Ok(Request::Probe { number }) => {
-                if let Some((program, arguments)) = self.spec.test() {
+                if let Some((program, arguments)) = self.spec.health_check_command() {
                     self.check.start(number, [&[program.to_owned()], arguments].concat());
                 }
             }
@@ -295,18 +295,18 @@ impl SideCommand<'_> {
     }
 
     /// Reports the outcome if the reaped process was this command.
-    fn reaped(&mut self, pid: Pid, status: WaitStatus) {
+    fn handle_exit(&mut self, pid: Pid, status: WaitStatus) {
         let Some((number, _)) = self.running.take_if(|(_, running_pid)| *running_pid == pid) else {
             return;
         };
-        report(&(self.outcome)(number, exit_status_of(status)), &[]).ok();
+        report(&(self.outcome)(number, to_task_end(status)), &[]).ok();
         if let Some((number, argv)) = self.queued.take() {
             self.start(number, argv);
         }
     }
 }
 
-fn exit_status_of(status: WaitStatus) -> TaskEnd {
+fn to_task_end(status: WaitStatus) -> TaskEnd {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => TaskEnd::Exited(code),
         (None, Some(signal)) => TaskEnd::Signalled(signal),

@@ -42,13 +42,13 @@ pub(super) fn set_up(
     // Hide these directories before mounting anything else, because the paths refer to the host's
     // file system.
     for path in hide {
-        cover(path)?;
+        hide_directory(path)?;
     }
     if is_directory(OLD_RUN) {
-        cover(Path::new(OLD_RUN))?;
+        hide_directory(Path::new(OLD_RUN))?;
     }
     rustix::mount::mount("proc", "/proc", "proc", INERT, None).at(LaunchStep::Proc, "/proc")?;
-    refresh_devices()?;
+    mount_private_devices()?;
     for path in SCRATCH.into_iter().filter(|path| is_directory(path)) {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount("tmpfs", path, "tmpfs", flags, SCRATCH_OPTIONS)
@@ -58,14 +58,14 @@ pub(super) fn set_up(
 }
 
 /// Mounts an empty tmpfs over a directory that the task must not see.
-fn cover(path: &Path) -> Result<(), Failure> {
+fn hide_directory(path: &Path) -> Result<(), Failure> {
     rustix::mount::mount("tmpfs", path, "tmpfs", READ_ONLY, HIDDEN_OPTIONS)
         .at(LaunchStep::Hide, &path.to_string_lossy())
 }
 
 /// Gives the task private terminals and message queues. Those on the host belong to other
 /// processes, possibly of the same user.
-fn refresh_devices() -> Result<(), Failure> {
+fn mount_private_devices() -> Result<(), Failure> {
     let flags = MountFlags::NOSUID | MountFlags::NOEXEC;
     if is_directory("/dev/pts") {
         let options = c"newinstance,ptmxmode=0666,mode=0620,max=256";
@@ -82,7 +82,7 @@ fn refresh_devices() -> Result<(), Failure> {
 /// Replaces `/run` with one that holds only the secrets, the configs and, if the host keeps it
 /// there, the resolver configuration.
 fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure> {
-    let resolver = kept_resolver()?;
+    let resolver = open_resolver_config()?;
     let run = empty_run().at(LaunchStep::Run, RUN)?;
     let mode = Mode::from_raw_mode(0o755);
     rustix::fs::mkdirat(&run, "secrets", mode).at(LaunchStep::Run, SECRETS)?;
@@ -111,7 +111,7 @@ struct Resolver {
 }
 
 /// Opens only the resolver file, because its directory also contains sockets.
-fn kept_resolver() -> Result<Option<Resolver>, Failure> {
+fn open_resolver_config() -> Result<Option<Resolver>, Failure> {
     let Ok(path) = std::fs::canonicalize(RESOLVER) else { return Ok(None) };
     if !path.starts_with(RUN) || !path.is_file() {
         return Ok(None);

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
 use super::relay::Relay;
-use super::{INIT, LAUNCH, NAME, SELF, next, report, request, upstream};
+use super::{INIT, LAUNCH, NAME, SELF, decode_request, parent_socket, receive_next, report};
 use crate::channel::{self, Message, Wait};
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
@@ -55,7 +55,7 @@ fn receive_begin() -> Result<(Message, Vec<Group>), Failure> {
     sys::close_on_exec_from(3).at(LaunchStep::Descriptors, "close_range")?;
     std::env::set_current_dir("/").at(LaunchStep::Session, "/")?;
     oom::unprotect().at(LaunchStep::Session, "oom_score_adj")?;
-    let begin = next(upstream(), Wait::Yes)?;
+    let begin = receive_next(parent_socket(), Wait::Yes)?;
     let begin = begin.ok_or_else(|| Failure::new(LaunchStep::Message, "begin", Errno::PIPE))?;
     let file = begin.descriptors.first().and_then(|file| file.try_clone().ok());
     let spec = file.and_then(|file| CheckedSpec::read(file.into()));
@@ -93,7 +93,7 @@ impl Helper {
             .spawn()
             .at(LaunchStep::Init, "exec")?;
         let mut helper = Self::from_child(init, socket)?;
-        helper.pass_down(&begin)?;
+        helper.forward_to_init(&begin)?;
         Ok(helper)
     }
 
@@ -123,7 +123,7 @@ impl Helper {
                 self.kill();
             }
             if ready.init_ended {
-                return self.conclude();
+                return self.wait_for_exit();
             }
             if ready.daemon_readable && !self.handle_daemon_message().unwrap_or(false) {
                 is_daemon_alive = false;
@@ -143,7 +143,7 @@ impl Helper {
         let remaining =
             remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
         let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
-        let upstream = upstream();
+        let upstream = parent_socket();
         let no_events = PollFlags::empty();
         let mut poll_fds = vec![PollFd::new(&self.init_process, PollFlags::IN)];
         // If the socket is closed, fill its slot with the pidfd and request no events.
@@ -169,7 +169,7 @@ impl Helper {
     /// Handles one message from the init process.
     fn handle_init_message(&mut self) -> Result<(), Failure> {
         let Some(socket) = &self.init_socket else { return Ok(()) };
-        let Some(message) = next(socket, Wait::No)? else {
+        let Some(message) = receive_next(socket, Wait::No)? else {
             self.init_socket = None;
             return Ok(());
         };
@@ -198,13 +198,13 @@ impl Helper {
 
     /// Handles one message from the daemon. Returns `false` if the daemon is gone.
     fn handle_daemon_message(&mut self) -> Result<bool, Failure> {
-        let Some(message) = next(upstream(), Wait::No)? else { return Ok(false) };
-        match request(&message)? {
+        let Some(message) = receive_next(parent_socket(), Wait::No)? else { return Ok(false) };
+        match decode_request(&message)? {
             Request::Go
             | Request::Probe { .. }
             | Request::EndProbe
             | Request::Notify { .. }
-            | Request::EndNotify => self.pass_down(&message)?,
+            | Request::EndNotify => self.forward_to_init(&message)?,
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
                 self.signal(signal);
@@ -223,7 +223,7 @@ impl Helper {
         Ok(true)
     }
 
-    fn pass_down(&mut self, message: &Message) -> Result<(), Failure> {
+    fn forward_to_init(&mut self, message: &Message) -> Result<(), Failure> {
         let Some(socket) = &self.init_socket else { return Ok(()) };
         let descriptors: Vec<BorrowedFd<'_>> =
             message.descriptors.iter().map(AsFd::as_fd).collect();
@@ -243,7 +243,7 @@ impl Helper {
                 return Ok(());
             }
         }
-        self.pass_down(&Message { bytes: Request::Mapped.encode(), descriptors: Vec::new() })
+        self.forward_to_init(&Message { bytes: Request::Mapped.encode(), descriptors: Vec::new() })
     }
 
     fn fail(&mut self, failure: Failure) -> Result<(), Failure> {
@@ -263,7 +263,7 @@ impl Helper {
         rustix::process::pidfd_send_signal(&self.init_process, Signal::KILL).ok();
     }
 
-    fn conclude(mut self) -> Result<Option<TaskEnd>, Failure> {
+    fn wait_for_exit(mut self) -> Result<Option<TaskEnd>, Failure> {
         while self.init_socket.is_some() && self.handle_init_message().is_ok() {}
         let status = self.init.wait().at(LaunchStep::Init, "wait")?;
         if self.has_failed {

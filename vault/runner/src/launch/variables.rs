@@ -36,7 +36,7 @@ enum VariableError {
 pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result<(), Failure> {
     for SecretVariable { name, secret, file } in variables {
         let added = read(file).and_then(|bytes| {
-            command.env(name, value(name, &bytes)?);
+            command.env(name, parse_value(name, &bytes)?);
             Ok(())
         });
         added.map_err(|error| {
@@ -59,7 +59,7 @@ fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, VariableError> {
 
 /// Validates a value and strips trailing newlines, as `$(cat FILE)` does. Such newlines are usually
 /// accidental.
-fn value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, VariableError> {
+fn parse_value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, VariableError> {
     if name.len() + bytes.len() + 2 > VARIABLE_BYTES_MAX {
         return Err(VariableError::TooLong);
     }
@@ -92,7 +92,7 @@ mod tests {
             (too_long.as_bytes(), Err(VariableError::TooLong)),
         ] {
             let prefix = &bytes[..bytes.len().min(20)];
-            assert!(value("DB", bytes) == expected, "{prefix:?}");
+            assert!(parse_value("DB", bytes) == expected, "{prefix:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn plain() -> LaunchSpec {
+fn minimal_spec() -> LaunchSpec {
     LaunchSpec {
         command: vec!["sh".into(), "-c".into(), String::new()],
         env: vec!["A=1".into(), "B==".into()],
@@ -28,7 +28,7 @@ fn spec_round_trips() {
         TaskUser::Rootless,
     ];
     for user in users {
-        let checked = CheckedSpec::parse(LaunchSpec { user, ..plain() });
+        let checked = CheckedSpec::parse(LaunchSpec { user, ..minimal_spec() });
         let decoded = checked.clone().and_then(|spec| CheckedSpec::decode(&spec.encode()));
         assert_eq!(decoded, checked, "{user:?}");
     }
@@ -37,25 +37,31 @@ fn spec_round_trips() {
 #[test]
 fn invalid_specs_are_rejected() {
     let rows: [(LaunchSpec, SpecError); 12] = [
-        (LaunchSpec { command: vec![], ..plain() }, SpecError::NoCommand),
-        (LaunchSpec { command: vec![String::new()], ..plain() }, SpecError::NoCommand),
+        (LaunchSpec { command: vec![], ..minimal_spec() }, SpecError::NoCommand),
+        (LaunchSpec { command: vec![String::new()], ..minimal_spec() }, SpecError::NoCommand),
         (
-            LaunchSpec { command: vec!["a".into(), "b\0".into()], ..plain() },
+            LaunchSpec { command: vec!["a".into(), "b\0".into()], ..minimal_spec() },
             SpecError::NulInCommand(1),
         ),
-        (LaunchSpec { env: vec!["A".into()], ..plain() }, SpecError::BadEnvironment(0)),
-        (LaunchSpec { env: vec!["=A".into()], ..plain() }, SpecError::BadEnvironment(0)),
-        (LaunchSpec { workdir: "a/b".into(), ..plain() }, SpecError::BadPath("a/b".into())),
-        (LaunchSpec { hide: vec!["a".into()], ..plain() }, SpecError::BadPath("a".into())),
-        (LaunchSpec { hide: vec!["/".into()], ..plain() }, SpecError::BadPath("/".into())),
-        (LaunchSpec { hide: vec!["/a/..".into()], ..plain() }, SpecError::BadPath("/a/..".into())),
-        (LaunchSpec { user: TaskUser::Dynamic { uid: 0, gid: 5 }, ..plain() }, SpecError::HostRoot),
+        (LaunchSpec { env: vec!["A".into()], ..minimal_spec() }, SpecError::BadEnvironment(0)),
+        (LaunchSpec { env: vec!["=A".into()], ..minimal_spec() }, SpecError::BadEnvironment(0)),
+        (LaunchSpec { workdir: "a/b".into(), ..minimal_spec() }, SpecError::BadPath("a/b".into())),
+        (LaunchSpec { hide: vec!["a".into()], ..minimal_spec() }, SpecError::BadPath("a".into())),
+        (LaunchSpec { hide: vec!["/".into()], ..minimal_spec() }, SpecError::BadPath("/".into())),
         (
-            LaunchSpec { user: TaskUser::Dynamic { uid: 5, gid: u32::MAX }, ..plain() },
+            LaunchSpec { hide: vec!["/a/..".into()], ..minimal_spec() },
+            SpecError::BadPath("/a/..".into()),
+        ),
+        (
+            LaunchSpec { user: TaskUser::Dynamic { uid: 0, gid: 5 }, ..minimal_spec() },
             SpecError::HostRoot,
         ),
         (
-            LaunchSpec { user: TaskUser::NamespacedRoot { base: u32::MAX - 9 }, ..plain() },
+            LaunchSpec { user: TaskUser::Dynamic { uid: 5, gid: u32::MAX }, ..minimal_spec() },
+            SpecError::HostRoot,
+        ),
+        (
+            LaunchSpec { user: TaskUser::NamespacedRoot { base: u32::MAX - 9 }, ..minimal_spec() },
             SpecError::BadBase { base: u32::MAX - 9 },
         ),
     ];
@@ -79,7 +85,7 @@ fn environment_secret_needs_valid_name_and_file() {
         ("DB", "pw\0"),
     ] {
         let variables = vec![secret("OK", "..pw"), secret(name, file)];
-        let refused = CheckedSpec::parse(LaunchSpec { variables, ..plain() });
+        let refused = CheckedSpec::parse(LaunchSpec { variables, ..minimal_spec() });
         assert_eq!(refused, Err(SpecError::BadVariable(1)), "{name:?} {file:?}");
     }
 }
@@ -87,7 +93,7 @@ fn environment_secret_needs_valid_name_and_file() {
 #[test]
 fn oversized_environment_is_rejected() {
     let env = vec![format!("A={}", "x".repeat(SPEC_BYTES_MAX))];
-    let refused = CheckedSpec::parse(LaunchSpec { env, ..plain() });
+    let refused = CheckedSpec::parse(LaunchSpec { env, ..minimal_spec() });
     assert!(matches!(refused, Err(SpecError::TooLarge { size }) if size > SPEC_BYTES_MAX));
     let refused = CheckedSpec::decode(&vec![3; SPEC_BYTES_MAX + 1]);
     assert_eq!(refused, Err(SpecError::TooLarge { size: SPEC_BYTES_MAX + 1 }));
@@ -101,7 +107,7 @@ fn spec_without_user_is_rejected() {
 
 #[test]
 fn corrupted_spec_never_panics() {
-    let bytes = CheckedSpec::parse(plain()).map(|spec| spec.encode()).unwrap();
+    let bytes = CheckedSpec::parse(minimal_spec()).map(|spec| spec.encode()).unwrap();
     for index in 0..bytes.len() {
         for mask in [1, 0x80, 0xff] {
             let mut corrupted = bytes.clone();

@@ -65,17 +65,22 @@ impl SupervisorClient {
     }
 
     /// Saves descriptors with the supervisor, replacing any with the same key.
-    pub fn keep(&self, key: &str, note: &[u8], files: &[BorrowedFd<'_>]) -> io::Result<()> {
+    pub fn save_descriptors(
+        &self,
+        key: &str,
+        note: &[u8],
+        files: &[BorrowedFd<'_>],
+    ) -> io::Result<()> {
         let message = SupervisorMessage::Keep { key: key.to_owned(), note: note.to_vec() };
         Ok(self.send(&message, files)?)
     }
 
-    pub fn forget(&self, key: &str) {
+    pub fn remove_descriptors(&self, key: &str) {
         self.notify(&SupervisorMessage::Forget { key: key.to_owned() });
     }
 
     /// Notifies the supervisor that this daemon is serving.
-    pub fn serving(&self) {
+    pub fn notify_serving(&self) {
         self.notify(&SupervisorMessage::Serving);
     }
 

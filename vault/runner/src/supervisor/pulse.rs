@@ -16,9 +16,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time of the last response. Dropping this stops the thread once its current probe returns.
-pub(super) struct Pulse(Arc<Mutex<Instant>>);
+pub(super) struct LivenessProbe(Arc<Mutex<Instant>>);
 
-impl Pulse {
+impl LivenessProbe {
     /// Starts probing through the file system's root descriptor.
     pub(super) fn start(root: &OwnedFd) -> Option<Self> {
         let root = root.try_clone().ok()?;
@@ -27,8 +27,8 @@ impl Pulse {
         let probe_loop = move || {
             while weak.upgrade().is_some() {
                 let last_response =
-                    Some(&weak).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
-                last_response.as_deref().map(set);
+                    Some(&weak).filter(|_| probe_file_system(&root)).and_then(Weak::upgrade);
+                last_response.as_deref().map(record_response);
                 std::thread::sleep(PROBE_INTERVAL);
             }
         };
@@ -38,27 +38,27 @@ impl Pulse {
 
     /// Resets the timer, because a daemon is serving again.
     pub(super) fn reset(&self) {
-        set(&self.0);
+        record_response(&self.0);
     }
 
     /// Returns the time at which the daemon will be considered hung.
-    pub(super) fn silent_at(&self) -> Instant {
+    pub(super) fn hang_deadline(&self) -> Instant {
         *self.0.lock() + HANG_TIMEOUT
     }
 
-    pub(super) fn is_silent(&self) -> bool {
-        self.silent_at() <= Instant::now()
+    pub(super) fn is_hung(&self) -> bool {
+        self.hang_deadline() <= Instant::now()
     }
 }
 
 /// Blocks until the file system responds. A closed connection counts as a response, because the
 /// daemon handles that case itself.
-fn is_answered(root: &OwnedFd) -> bool {
+fn probe_file_system(root: &OwnedFd) -> bool {
     let expected_errors = [Errno::NOENT, Errno::NOTCONN, Errno::CONNABORTED, Errno::NODEV];
     let result = rustix::fs::statat(root, "pulse", AtFlags::empty());
     result.map_or_else(|error| expected_errors.contains(&error), |_| true)
 }
 
-fn set(last_response: &Mutex<Instant>) {
+fn record_response(last_response: &Mutex<Instant>) {
     *last_response.lock() = Instant::now();
 }

@@ -105,7 +105,7 @@ fn full_spec() -> ServiceSpec {
     let image = "busybox:latest".to_owned();
     let user = "app".to_owned();
     let start = LaunchSettings { image, entrypoint: texts("sh"), user, options: options() };
-    task.set_start(start).unwrap();
+    task.set_launch_settings(start).unwrap();
     let placement =
         Placement::parse(&texts("node.role==worker"), &texts("spread=node.labels.rack"));
     let platform = Platform { os: "linux".to_owned(), architecture: "amd64".to_owned() };
@@ -135,7 +135,7 @@ fn full_spec() -> ServiceSpec {
 }
 
 fn reread(json: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, String> {
-    let parsed = read(JsonObject::of(json).unwrap(), before);
+    let parsed = read(JsonObject::from_value(json).unwrap(), before);
     parsed.map(|parsed| parsed.spec).map_err(|error| error.to_string())
 }
 
@@ -168,9 +168,9 @@ fn spec_round_trips_through_docker_json() {
     );
     let parsed = reread(&plain, None).unwrap();
     assert_eq!((parsed.task.delivery, parsed.task.registry()), (Delivery::Shared, None));
-    let message = crate::message::spec_to(&full);
+    let message = crate::message::encode_spec(&full);
     assert_eq!(
-        crate::message::spec_from(message).unwrap(),
+        crate::message::decode_spec(message).unwrap(),
         full,
         "the spec also round-trips through protobuf"
     );
@@ -179,8 +179,11 @@ fn spec_round_trips_through_docker_json() {
 #[test]
 fn inspect_output_uses_swarm_fields() {
     let mut task = TaskSpec { command: texts("true"), ..TaskSpec::default() };
-    task.set_start(LaunchSettings { user: "1000:50".to_owned(), ..LaunchSettings::default() })
-        .unwrap();
+    task.set_launch_settings(LaunchSettings {
+        user: "1000:50".to_owned(),
+        ..LaunchSettings::default()
+    })
+    .unwrap();
     let json = spec(&ServiceSpec::of(ServiceName::parse("web").unwrap(), task));
     assert_eq!(
         json["TaskTemplate"]["ContainerSpec"],
@@ -257,8 +260,9 @@ fn command_ignores_tty_and_log_driver_with_warning() {
     let task =
         json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
     let parsed =
-        read(JsonObject::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
-    assert_eq!(parsed.spec.task.start(), LaunchSettings::default());
+        read(JsonObject::from_value(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None)
+            .unwrap();
+    assert_eq!(parsed.spec.task.launch_settings(), LaunchSettings::default());
     assert!(
         parsed.warnings[0].starts_with("log driver, terminal and stdin options do not apply"),
         "{:?}",
@@ -274,6 +278,7 @@ fn changing_a_files_mode_keeps_its_field() {
     let mut json = grant(&existing);
     assert_eq!(json.as_object_mut().unwrap().remove("SecretField"), Some("f".into()));
     json["File"]["Mode"] = 0o440.into();
-    let parsed = read_grant(JsonObject::of(&json).unwrap(), Class::Secret, &[&existing]).unwrap();
+    let parsed =
+        read_grant(JsonObject::from_value(&json).unwrap(), Class::Secret, &[&existing]).unwrap();
     assert_eq!((parsed.mode, parsed.field), (0o440, existing.field));
 }

@@ -19,13 +19,13 @@ fn unlock_key(n: u8) -> UnlockKey {
 }
 
 fn locked(n: u8) -> DiskKey {
-    DiskKey::locked(|bytes| bytes.fill(7), &unlock_key(n), 5).unwrap()
+    DiskKey::generate_locked(|bytes| bytes.fill(7), &unlock_key(n), 5).unwrap()
 }
 
 // Covers case 27 in docs/attacks.md.
 #[test]
 fn corrupted_or_truncated_file_is_rejected() {
-    let key = DiskKey::filled(|bytes| bytes.fill(7)).unwrap();
+    let key = DiskKey::generate(|bytes| bytes.fill(7)).unwrap();
     let file = key.to_file(&mut nonces());
     coffer_testkit::assert_golden("disk-key", &file);
     assert_eq!(DiskKey::parse(&file).ok().unwrap().expose(), &[7; 32]);
@@ -51,7 +51,7 @@ fn locked_file_opens_only_with_its_unlock_key() {
     assert!(matches!(DiskKey::parse(&file), Err(DiskKeyError::Locked)));
     let error = DiskKey::parse_locked(&file, &unlock_key(2)).err().unwrap();
     assert_eq!(error.to_string(), "swarm could not be unlocked: invalid key provided");
-    let plaintext = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
+    let plaintext = DiskKey::generate(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
     let refused = DiskKey::parse_locked(&plaintext, &unlock_key(1));
     assert!(matches!(refused, Err(DiskKeyError::NotLocked)));
 }
@@ -76,7 +76,7 @@ fn tampered_slot_is_rejected_despite_valid_digest() {
         assert!(DiskKey::parse(&altered).is_err(), "byte {offset}");
     }
     // Mix a locked slot and a plaintext slot in one file.
-    let plaintext = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
+    let plaintext = DiskKey::generate(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
     let mut mixed = file[..HEAD_BYTES + SLOT_BYTES].to_vec();
     mixed[10] = 2;
     mixed.extend_from_slice(&plaintext[HEAD_BYTES..]);
@@ -86,9 +86,9 @@ fn tampered_slot_is_rejected_despite_valid_digest() {
 
 #[test]
 fn disk_keys_can_be_added_and_removed() {
-    let key = DiskKey::filled(|bytes| bytes.fill(1)).unwrap();
+    let key = DiskKey::generate(|bytes| bytes.fill(1)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(2);
-    let change = key.change(Some((&unlock_key(9), 1)), Some(&fill), &mut nonces()).unwrap();
+    let change = key.prepare_change(Some((&unlock_key(9), 1)), Some(&fill), &mut nonces()).unwrap();
     assert_eq!(
         (key.expose(), key.is_locked()),
         (&[1; 32], false),
@@ -103,22 +103,22 @@ fn disk_keys_can_be_added_and_removed() {
         assert_eq!((disk_key.generation(0), disk_key.generation(2)), (Some(&[1; 32]), None));
         assert!(disk_key.is_locked());
     }
-    let change = parsed.without_before(1, &mut nonces()).unwrap();
+    let change = parsed.prepare_removal_before(1, &mut nonces()).unwrap();
     let file = change.file.clone();
     parsed.apply(change);
-    assert_eq!((parsed.first_kept(), parsed.newest()), (1, 1));
+    assert_eq!((parsed.oldest_stored(), parsed.newest()), (1, 1));
     let reparsed = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
     assert_eq!(reparsed.all(), [(0, &[2; 32])]);
-    let change = reparsed.change(None, None, &mut nonces()).unwrap();
+    let change = reparsed.prepare_change(None, None, &mut nonces()).unwrap();
     assert_eq!(DiskKey::parse(&change.file).ok().unwrap().expose(), &[2; 32]);
 }
 
 #[test]
 fn key_count_is_capped() {
-    let key = DiskKey::filled(|bytes| bytes.fill(0)).unwrap();
+    let key = DiskKey::generate(|bytes| bytes.fill(0)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(1);
     for _ in 0..2 * DISK_KEYS_MAX {
-        key.apply(key.change(None, Some(&fill), &mut nonces()).unwrap());
+        key.apply(key.prepare_change(None, Some(&fill), &mut nonces()).unwrap());
     }
     let file = key.to_file(&mut nonces());
     assert_eq!(key.newest() + 1, usize::from(DISK_KEYS_MAX));

@@ -57,7 +57,12 @@ pub(super) struct SegmentKey {
 impl LogKey {
     /// Derives a segment's key from the disk key of the given generation. If the generation is
     /// unknown, the resulting key cannot decrypt anything.
-    pub(super) fn segment(&self, number: u64, salt: &[u8; 32], generation: usize) -> SegmentKey {
+    pub(super) fn derive_segment_key(
+        &self,
+        number: u64,
+        salt: &[u8; 32],
+        generation: usize,
+    ) -> SegmentKey {
         let disk_key = self.disk_key.generation(generation);
         let prk = Salt::new(HKDF_SHA256, salt).extract(disk_key.unwrap_or(&[0; 32]));
         let number_bytes = number.to_le_bytes();
@@ -99,7 +104,7 @@ pub(super) fn encode_segment(
     block[16..24].copy_from_slice(&head.number.to_le_bytes());
     block[24..32].copy_from_slice(&head.size.to_le_bytes());
     block[32..64].copy_from_slice(&head.salt);
-    let segment = key.segment(head.number, &head.salt, generation);
+    let segment = key.derive_segment_key(head.number, &head.salt, generation);
     let (header, tag) = block.split_at_mut(SEGMENT_HEAD - TAG);
     tag.copy_from_slice(&segment.seal(0, header, &mut []));
     (block, segment)
@@ -126,7 +131,7 @@ pub(super) fn parse_segment(
     let (header, tag) = block.split_at(SEGMENT_HEAD - TAG);
     let mut generations = key.disk_key.all().into_iter().map(|(generation, _)| generation);
     let opened = generations.find_map(|generation| {
-        let segment = key.segment(head.number, &head.salt, generation);
+        let segment = key.derive_segment_key(head.number, &head.salt, generation);
         segment.open(0, header, &mut tag.to_vec()).map(|()| (segment, generation))
     });
     let (segment, generation) = opened.ok_or(FormatError::Damaged)?;
@@ -228,12 +233,12 @@ impl SegmentKey {
         Nonce::assume_unique_for_key(nonce)
     }
 
-    fn associated(&self, header: &[u8]) -> Aad<Vec<u8>> {
+    fn associated_data(&self, header: &[u8]) -> Aad<Vec<u8>> {
         Aad::from([header, &self.number.to_le_bytes()].concat())
     }
 
     fn seal(&self, counter: u64, header: &[u8], body: &mut [u8]) -> [u8; TAG] {
-        let aad = self.associated(header);
+        let aad = self.associated_data(header);
         let tag = self.key.seal_in_place_separate_tag(Self::nonce(counter), aad, body);
         let tag = tag.expect("a batch is far below the cipher's limit");
         tag.as_ref().try_into().expect("the cipher's tag has 16 bytes")
@@ -241,7 +246,7 @@ impl SegmentKey {
 
     /// Decrypts a buffer in place. The buffer contains the body, followed by its tag.
     fn open(&self, counter: u64, header: &[u8], body_and_tag: &mut [u8]) -> Option<()> {
-        let aad = self.associated(header);
+        let aad = self.associated_data(header);
         self.key.open_in_place(Self::nonce(counter), aad, body_and_tag).ok().map(|_| ())
     }
 }

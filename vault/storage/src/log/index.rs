@@ -42,7 +42,7 @@ struct BatchLocation {
 
 impl Index {
     /// Starts a new segment, which receives all subsequent entries.
-    pub(super) fn segment(&self, number: u64, salt: [u8; 32], generation: usize, bytes: u64) {
+    pub(super) fn start_segment(&self, number: u64, salt: [u8; 32], generation: usize, bytes: u64) {
         self.0.lock().push_back(IndexedSegment {
             number,
             salt,
@@ -65,7 +65,7 @@ impl Index {
     }
 
     /// Returns a segment's disk key generation and disk usage.
-    pub(super) fn kind(&self, number: u64) -> Option<(usize, u64)> {
+    pub(super) fn generation_and_size(&self, number: u64) -> Option<(usize, u64)> {
         let segments = self.0.lock();
         let segment = segments.iter().find(|segment| segment.number == number);
         segment.map(|segment| (segment.generation, segment.bytes))
@@ -77,7 +77,7 @@ impl Index {
     }
 
     /// Records that an entry is in the newest segment, in the batch at `offset`.
-    pub(super) fn entry(&self, index: u64, offset: usize) {
+    pub(super) fn record_entry(&self, index: u64, offset: usize) {
         let block = u32::try_from(offset / BATCH_ALIGN).expect("a segment is at most 1 GiB long");
         let mut segments = self.0.lock();
         let Some(newest) = segments.back_mut() else { return };
@@ -125,7 +125,7 @@ impl Index {
 
     /// Returns the index up to which entries must be purged for the remaining segments to fit in
     /// `bytes`.
-    fn last_beyond(&self, bytes: u64) -> Option<u64> {
+    fn purge_index_for_size(&self, bytes: u64) -> Option<u64> {
         let mut total = 0_u64;
         let mut next = None::<u64>;
         for segment in self.0.lock().iter().rev() {
@@ -169,7 +169,7 @@ impl Index {
         let mut next = range.start;
         while next < range.end {
             let Some(location) = self.find(next) else { break };
-            let batch = match entries_at(dir, key, &location) {
+            let batch = match read_batch_entries(dir, key, &location) {
                 Ok(batch) => batch,
                 // The segment was released, and its file may have been reused.
                 Err(_) if self.find(next) != Some(location) => break,
@@ -178,7 +178,7 @@ impl Index {
             let batch_range = next..range.end.min(location.next);
             let batch =
                 batch.into_iter().filter(|(position, _)| batch_range.contains(&position.index));
-            match collected.take(batch) {
+            match collected.add_batch(batch) {
                 Some(last) => next = last + 1,
                 None => break,
             }
@@ -197,7 +197,7 @@ struct BoundedEntries {
 impl BoundedEntries {
     /// Adds as many entries as fit. Returns the last index, or `None` if the batch was empty or did
     /// not fit completely.
-    fn take(&mut self, batch: impl Iterator<Item = (Position, Vec<u8>)>) -> Option<u64> {
+    fn add_batch(&mut self, batch: impl Iterator<Item = (Position, Vec<u8>)>) -> Option<u64> {
         let mut last = None;
         for (position, payload) in batch {
             let bytes = self.bytes.saturating_add(payload.len());
@@ -213,16 +213,16 @@ impl BoundedEntries {
 }
 
 /// Reads a batch's entries, applying any truncations within the batch.
-fn entries_at(
+fn read_batch_entries(
     dir: &dyn Dir,
     key: &LogKey,
     location: &BatchLocation,
 ) -> io::Result<Vec<(Position, Vec<u8>)>> {
     let name = segment_name(location.number);
-    let key = key.segment(location.number, &location.salt, location.generation);
+    let key = key.derive_segment_key(location.number, &location.salt, location.generation);
     let offset = usize::try_from(location.block).map_err(io::Error::other)? * BATCH_ALIGN;
     let damaged = || io::Error::other(format!("log/{name}: offset {offset}: damaged"));
-    let batch = Window::open(dir, &name, BATCH_CHUNK_BYTES)?.batch(&key, offset)?;
+    let batch = Window::open(dir, &name, BATCH_CHUNK_BYTES)?.read_batch(&key, offset)?;
     let batch = batch.map_err(|_| damaged())?;
     let mut entries: Vec<(Position, Vec<u8>)> = Vec::new();
     for record in decode(&batch.body).ok_or_else(damaged)? {
@@ -271,13 +271,13 @@ impl LogReader {
 
     /// Returns the index up to which entries must be purged for the log to fit in `bytes`, or
     /// `None` if no purge is needed.
-    pub fn last_beyond(&self, bytes: u64) -> Option<u64> {
-        self.index.last_beyond(bytes)
+    pub fn purge_index_for_size(&self, bytes: u64) -> Option<u64> {
+        self.index.purge_index_for_size(bytes)
     }
 
     /// Returns the entry just before the last `bytes` bytes of the log, or `None` if the log is
     /// shorter.
-    pub fn before_last(&self, bytes: u64) -> Option<u64> {
+    pub fn index_before_tail(&self, bytes: u64) -> Option<u64> {
         self.index.first_in_tail(bytes)?.checked_sub(1)
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Mark {
     location: MarkFile,
 }
 
-fn slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
+fn encode_slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
     let nonce = array(&random, 0);
     let body = number.to_le_bytes();
     let mut slot = seal_file(FORM, key.disk_key.expose(), nonce, &key.context, &body);
@@ -46,7 +46,7 @@ fn slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
 }
 
 /// Returns the segment number in a slot. Fails if the slot is torn or cannot be opened.
-fn number_in(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
+fn decode_slot(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
     let torn = FileError::DoesNotOpen { file: NAME, offset: 0 };
     let (sealed, rest) = slot.split_at_checked(SEALED).ok_or_else(|| torn.clone())?;
     let open = |disk_key| open_file(NAME, FORM, disk_key, &key.context, sealed);
@@ -75,7 +75,7 @@ impl MarkFile {
         if file.len() != 2 * SLOT {
             return Err(damaged(file.len().min(2 * SLOT)));
         }
-        let slots = [&file[..SLOT], &file[SLOT..]].map(|slot| number_in(key, slot));
+        let slots = [&file[..SLOT], &file[SLOT..]].map(|slot| decode_slot(key, slot));
         for opened in &slots {
             if let Err(FileError::OtherVersion { found, .. }) = opened {
                 return Err(LogError::Version { file: self.name.clone(), found: *found });
@@ -98,7 +98,7 @@ impl MarkFile {
 
     /// Atomically writes a new mark file with `newest` in both slots.
     pub(super) fn renew(&self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<Mark> {
-        let slot = slot(key, newest, random);
+        let slot = encode_slot(key, newest, random);
         replace(self.dir.as_ref(), &self.name, &[slot.as_slice(), &slot].concat())?;
         Ok(Mark { file: self.dir.open(&self.name)?, location: self.clone() })
     }
@@ -109,7 +109,7 @@ impl Mark {
     /// disk.
     pub(super) fn set(&self, key: &LogKey, number: u64, random: [u8; 32]) -> io::Result<()> {
         let offset = (number % 2) * u64::try_from(SLOT).expect("sizes fit in 64 bits");
-        self.file.write_at(offset, &slot(key, number, random))?;
+        self.file.write_at(offset, &encode_slot(key, number, random))?;
         self.file.flush()
     }
 

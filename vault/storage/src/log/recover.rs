@@ -87,7 +87,8 @@ pub(super) fn read(
     should_continue: &dyn Fn() -> bool,
 ) -> Result<VerifiedLog, LogError> {
     let names = dir.names().map_err(|source| io_error("listing", "log", source))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
+    let mut numbers: Vec<u64> =
+        names.iter().filter_map(|name| parse_segment_number(name)).collect();
     numbers.sort_unstable();
     // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
     // that were deleted together may reappear. If entries are really missing, that is detected
@@ -99,7 +100,7 @@ pub(super) fn read(
         if !should_continue() {
             return Err(LogError::Cancelled);
         }
-        replay.segment(dir, key, *number, Some(number) == numbers.last())?;
+        replay.replay_segment(dir, key, *number, Some(number) == numbers.last())?;
     }
     replay.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
     replay.tail.free.extend(released.iter().map(|number| segment_name(*number)));
@@ -153,7 +154,7 @@ struct LastBatch {
     bytes: Vec<u8>,
 }
 
-fn number_of(name: &str) -> Option<u64> {
+fn parse_segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".seg").filter(|digits| digits.len() == 16)?;
     u64::from_str_radix(digits, 16).ok().filter(|number| segment_name(*number) == name)
 }
@@ -200,7 +201,7 @@ enum NextBatch {
 impl Segment<'_> {
     /// Reads the batch at `offset`, provided that it links to `previous`. If `previous` is `None`,
     /// returns the segment's first batch.
-    fn following(
+    fn read_next_batch(
         &mut self,
         offset: usize,
         previous: Option<PreviousBatch>,
@@ -209,7 +210,7 @@ impl Segment<'_> {
             let opening = std::mem::replace(&mut self.first, Batch::none());
             return Ok(NextBatch::Batch(opening));
         };
-        let batch = self.window.batch(&self.key, offset);
+        let batch = self.window.read_batch(&self.key, offset);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
             // Allow gaps in the counter, because a value is skipped when a batch overwrites a seal
             // record.
@@ -233,7 +234,7 @@ fn open_segment<'a>(
     let read_error = |source| io_error("reading", name, source);
     let mut window = Window::open(dir, name, SCAN_CHUNK_BYTES).map_err(read_error)?;
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
-    let parsed = parse_segment(key, window.at(0, SEGMENT_HEAD).map_err(read_error)?);
+    let parsed = parse_segment(key, window.read_at(0, SEGMENT_HEAD).map_err(read_error)?);
     let (head, segment_key, generation) = parsed.map_err(|error| match error {
         FormatError::Absent | FormatError::Damaged => damaged(0),
         FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
@@ -245,7 +246,7 @@ fn open_segment<'a>(
     if usize::try_from(head.size).map_or(true, |size| window.length() < size) {
         return Err(damaged(window.length()));
     }
-    let first = window.batch(&segment_key, SEGMENT_HEAD).map_err(read_error)?;
+    let first = window.read_batch(&segment_key, SEGMENT_HEAD).map_err(read_error)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
     // A segment is renamed into place only after its opening record is flushed, so an invalid first
     // batch is corruption rather than a torn tail.
@@ -276,7 +277,7 @@ fn classify_end(
     }
     let mut offset = end;
     while offset < segment.window.length() {
-        let batch = segment.window.batch(&segment.key, offset);
+        let batch = segment.window.read_batch(&segment.key, offset);
         let batch = batch.map_err(|source| io_error("reading", segment.name, source))?;
         if batch.is_ok_and(|batch| batch.counter > last_counter) {
             return Ok(SegmentEnd::Damaged);
@@ -334,7 +335,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn segment(
+    fn replay_segment(
         &mut self,
         dir: &dyn Dir,
         key: &LogKey,
@@ -343,14 +344,14 @@ impl<'a> Replay<'a> {
     ) -> Result<(), LogError> {
         let name = segment_name(number);
         let mut segment = open_segment(dir, key, number, &name)?;
-        self.opening(&segment.opening)?;
-        self.tail.index.segment(number, segment.salt, segment.generation, 0);
+        self.replay_opening(&segment.opening)?;
+        self.tail.index.start_segment(number, segment.salt, segment.generation, 0);
         let mut highest = 0;
         let mut end = SEGMENT_HEAD;
         let mut last_span = (0, 0);
         let mut previous = None;
         let is_absent = loop {
-            let batch = match segment.following(end, previous)? {
+            let batch = match segment.read_next_batch(end, previous)? {
                 NextBatch::Batch(batch) => batch,
                 NextBatch::End { is_absent } => break is_absent,
             };
@@ -362,7 +363,7 @@ impl<'a> Replay<'a> {
                 last_span = (end, batch.length);
             }
             let damaged = || LogError::Damaged { file: name.clone(), offset: end };
-            self.records(&batch, end, &mut highest).ok_or_else(damaged)?;
+            self.replay_records(&batch, end, &mut highest).ok_or_else(damaged)?;
             previous = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
             end += batch.length;
         };
@@ -373,7 +374,7 @@ impl<'a> Replay<'a> {
         }
         let (offset, length) = last_span;
         if is_newest {
-            let bytes = segment.window.at(offset, length);
+            let bytes = segment.window.read_at(offset, length);
             let bytes = bytes.map_err(|source| io_error("reading", &name, source))?.to_vec();
             let offset = u64::try_from(offset).expect("sizes fit in 64 bits");
             self.last_batch = LastBatch { offset, bytes };
@@ -388,7 +389,7 @@ impl<'a> Replay<'a> {
 
     /// Reads the initial state from the first segment's opening record. For later segments, checks
     /// that the opening record matches the end of the previous segment.
-    fn opening(&mut self, opening: &OpeningRecord) -> Result<(), LogError> {
+    fn replay_opening(&mut self, opening: &OpeningRecord) -> Result<(), LogError> {
         if self.tail.last_number == 0 {
             self.recovered.vote = opening.vote;
             self.recovered.purged = opening.purged;
@@ -407,15 +408,15 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays a batch's records. Returns `None` if they are malformed or out of sequence.
-    fn records(&mut self, batch: &Batch, offset: usize, highest: &mut u64) -> Option<()> {
+    fn replay_records(&mut self, batch: &Batch, offset: usize, highest: &mut u64) -> Option<()> {
         for record in decode(&batch.body)? {
-            self.record(record, offset, highest)?;
+            self.replay_record(record, offset, highest)?;
         }
         Some(())
     }
 
     /// Replays a record. Returns `None` if it is out of sequence.
-    fn record(&mut self, record: Record, offset: usize, highest: &mut u64) -> Option<()> {
+    fn replay_record(&mut self, record: Record, offset: usize, highest: &mut u64) -> Option<()> {
         match record {
             Record::Entry(position, payload) => {
                 let next = self.last.map_or(0, |last| last.saturating_add(1));
@@ -430,14 +431,14 @@ impl<'a> Replay<'a> {
                     return None;
                 }
                 *highest = (*highest).max(position.index);
-                self.tail.index.entry(position.index, offset);
+                self.tail.index.record_entry(position.index, offset);
                 (self.visit)(position, &payload);
-                self.keep(position, payload);
+                self.cache_entry(position, payload);
             }
             Record::Vote(vote) => self.recovered.vote = Some(vote),
             Record::Truncate(after) => {
                 self.tail.index.truncate(after);
-                self.drop_kept(|index| after.is_none_or(|after| index > after));
+                self.drop_cached(|index| after.is_none_or(|after| index > after));
                 self.last_removed = self.last_removed.min(after);
                 self.last = self.last.min(after);
                 self.last_entry =
@@ -446,7 +447,7 @@ impl<'a> Replay<'a> {
             }
             Record::Purge(position) => {
                 self.recovered.purged = Some(position);
-                self.drop_kept(|index| index <= position.index);
+                self.drop_cached(|index| index <= position.index);
                 self.last = self.last.max(Some(position.index));
                 self.last_entry = self.last_entry.filter(|last| *last > position.index);
                 let first = self.recovered.first.filter(|_| self.last_entry.is_some());
@@ -459,7 +460,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Keeps an entry in memory, evicting older ones beyond the size limit.
-    fn keep(&mut self, position: Position, payload: Vec<u8>) {
+    fn cache_entry(&mut self, position: Position, payload: Vec<u8>) {
         (self.last, self.last_entry) = (Some(position.index), Some(position.index));
         self.recovered.first = self.recovered.first.or(Some(position.index));
         self.kept_bytes += payload.len();
@@ -470,7 +471,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    fn drop_kept(&mut self, is_dropped: impl Fn(u64) -> bool) {
+    fn drop_cached(&mut self, is_dropped: impl Fn(u64) -> bool) {
         self.recovered.entries.retain(|(position, _)| !is_dropped(position.index));
         self.kept_bytes = self.recovered.entries.iter().map(|(_, payload)| payload.len()).sum();
     }

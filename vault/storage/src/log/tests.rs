@@ -40,7 +40,7 @@ impl Memory {
     }
 
     /// Returns an independent copy of the files.
-    fn frozen(&self) -> Self {
+    fn deep_copy(&self) -> Self {
         let files = self.0.lock();
         let copy = files
             .iter()
@@ -86,7 +86,7 @@ const OPTIONS: Options =
     Options { segment_bytes: 32 << 10, batch_bytes: 8 << 10, keep_bytes: usize::MAX };
 
 fn key() -> LogKey {
-    let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
+    let disk_key = Arc::new(DiskKey::generate(|bytes| bytes.fill(1)).unwrap());
     LogKey { context: b"node".to_vec(), disk_key }
 }
 
@@ -100,9 +100,9 @@ fn open_memory(dir: &Memory) -> Result<(Recovered, LogWriter), LogError> {
     open(Arc::new(dir.clone()), key(), OPTIONS, Box::new(entropy), Box::new(fault))
 }
 
-fn recovered(dir: &Memory) -> Result<Recovered, LogError> {
+fn recover_memory(dir: &Memory) -> Result<Recovered, LogError> {
     // Use a copy, because opening a log starts a new segment.
-    open_memory(&dir.frozen()).map(|(recovered, _)| recovered)
+    open_memory(&dir.deep_copy()).map(|(recovered, _)| recovered)
 }
 
 fn write(writer: &LogWriter, records: Vec<Record>) {
@@ -114,10 +114,10 @@ fn write(writer: &LogWriter, records: Vec<Record>) {
 }
 
 fn entry(index: u64, size: usize) -> Record {
-    Record::Entry(at(index), vec![u8::try_from(index % 256).unwrap(); size])
+    Record::Entry(position_at(index), vec![u8::try_from(index % 256).unwrap(); size])
 }
 
-fn at(index: u64) -> Position {
+fn position_at(index: u64) -> Position {
     Position { term: 1, node: 1, index }
 }
 
@@ -131,7 +131,7 @@ fn small_log() -> Memory {
     let (_, writer) = open_memory(&dir).unwrap();
     write(&writer, vec![Record::Vote(Vote { term: 1, node: 1, committed: true })]);
     write(&writer, vec![entry(0, 10), entry(1, 10)]);
-    write(&writer, vec![entry(2, 10), Record::Committed(at(1))]);
+    write(&writer, vec![entry(2, 10), Record::Committed(position_at(1))]);
     dir
 }
 
@@ -156,7 +156,7 @@ fn acknowledged_records_survive_restarts() {
         let (recovered, _writer) = open_memory(&dir).unwrap();
         assert_eq!(indexes(&recovered), [0, 1, 2]);
         assert_eq!(recovered.vote, Some(Vote { term: 1, node: 1, committed: true }));
-        assert_eq!(recovered.committed, Some(at(1)));
+        assert_eq!(recovered.committed, Some(position_at(1)));
         assert_eq!(recovered.torn, None);
     }
 }
@@ -168,14 +168,14 @@ fn multi_segment_log_recovers_and_reuses_purged_segments() {
     for index in 0..100 {
         write(&writer, vec![entry(index, 2000)]);
     }
-    let before = recovered(&dir).unwrap();
+    let before = recover_memory(&dir).unwrap();
     assert_eq!(indexes(&before), (0..100).collect::<Vec<_>>());
-    write(&writer, vec![Record::Purge(at(89))]);
+    write(&writer, vec![Record::Purge(position_at(89))]);
     write(&writer, vec![entry(100, 10)]);
     drop(writer);
-    let after = recovered(&dir).unwrap();
+    let after = recover_memory(&dir).unwrap();
     assert_eq!(indexes(&after), (90..=100).collect::<Vec<_>>());
-    assert_eq!(after.purged, Some(at(89)));
+    assert_eq!(after.purged, Some(position_at(89)));
     let names = dir.names().unwrap();
     assert!(names.len() < 8, "{names:?}");
     assert!(names.iter().any(|name| name.starts_with("spare.")), "{names:?}");
@@ -189,7 +189,7 @@ fn uncached_entries_are_read_from_disk() {
         write(&writer, vec![entry(index, 2000)]);
     }
     write(&writer, vec![Record::Truncate(Some(49)), entry(50, 7), entry(51, 8)]);
-    write(&writer, vec![Record::Purge(at(29))]);
+    write(&writer, vec![Record::Purge(position_at(29))]);
     drop(writer);
     let options = Options { keep_bytes: 0, ..OPTIONS };
     let fault = Box::new(|fault: Fault| panic!("{fault}"));
@@ -205,7 +205,7 @@ fn uncached_entries_are_read_from_disk() {
     assert_eq!(sizes, old.chain([(50, 7), (51, 8), (52, 9)]).collect::<Vec<_>>());
     let limited = writer.reader().read(30..100, 5000).unwrap();
     assert_eq!(limited.len(), 2, "the read stops at the size limit");
-    assert!(writer.reader().before_last(8 << 10).is_some_and(|index| index > 40));
+    assert!(writer.reader().index_before_tail(8 << 10).is_some_and(|index| index > 40));
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn truncated_entries_are_not_recovered() {
     let (_, writer) = open_memory(&dir).unwrap();
     write(&writer, vec![Record::Truncate(Some(0)), entry(1, 30)]);
     drop(writer);
-    let recovered = recovered(&dir).unwrap();
+    let recovered = recover_memory(&dir).unwrap();
     assert_eq!(indexes(&recovered), [0, 1]);
     assert_eq!(recovered.entries[1].1.len(), 30);
 }
@@ -233,7 +233,7 @@ fn torn_last_batch_is_discarded_and_reported() {
     let file = dir.file(name).unwrap();
     file.lock()[4096 * 3..4096 * 4].fill(0);
     file.lock()[4096 * 2 + 80] ^= 1;
-    let recovered = recovered(&dir).unwrap();
+    let recovered = recover_memory(&dir).unwrap();
     assert_eq!(indexes(&recovered), [0, 1, 2]);
     assert_eq!(recovered.torn, Some(TornTail { file: name.into(), offset: 4096 * 2 }));
 }
@@ -259,7 +259,7 @@ fn restart_without_writes_adds_no_segment() {
         write(&writer, vec![entry(index, 10)]);
     }
     assert_eq!(segment_names(&dir).len(), 4);
-    assert_eq!(indexes(&recovered(&dir).unwrap()), (0..6).collect::<Vec<_>>());
+    assert_eq!(indexes(&recover_memory(&dir).unwrap()), (0..6).collect::<Vec<_>>());
 }
 
 #[test]
@@ -275,13 +275,13 @@ fn size_limit_determines_entries_to_purge() {
     // blocks: the header, the opening record, one entry and a seal record.
     let full_size = OPTIONS.segment_bytes;
     let run_size = 4 * 4096;
-    let last_beyond = |bytes| writer.reader().last_beyond(bytes);
+    let last_beyond = |bytes| writer.reader().purge_index_for_size(bytes);
     assert_eq!(last_beyond(full_size + 5 * run_size), None);
     assert_eq!(last_beyond(full_size + 3 * run_size), Some(2));
     assert_eq!(last_beyond(full_size + 2 * run_size), Some(3));
     assert_eq!(last_beyond(full_size), Some(5));
     assert_eq!(last_beyond(0), None, "the current segment is always kept");
-    write(&writer, vec![Record::Purge(at(3))]);
+    write(&writer, vec![Record::Purge(position_at(3))]);
     // Write another entry to wait for the purge, because files are only released after the purge is
     // acknowledged.
     write(&writer, vec![entry(7, 10)]);
@@ -301,13 +301,13 @@ fn rekeyed_log_opens_without_the_old_disk_key() {
     let (_, writer) = open_log(dir.clone(), key).unwrap();
     write(&writer, vec![entry(0, 10)]);
     let fill = |bytes: &mut [u8]| bytes.fill(2);
-    disk_key.apply(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
+    disk_key.apply(disk_key.prepare_change(None, Some(&fill), &mut || [3; 24]).unwrap());
     writer.renewal().request();
-    for record in [entry(1, 10), Record::Purge(at(0)), entry(2, 10)] {
+    for record in [entry(1, 10), Record::Purge(position_at(0)), entry(2, 10)] {
         write(&writer, vec![record]);
     }
-    disk_key.apply(disk_key.without_before(1, &mut || [4; 24]).unwrap());
+    disk_key.apply(disk_key.prepare_removal_before(1, &mut || [4; 24]).unwrap());
     let disk_key = Arc::new(DiskKey::parse(&disk_key.to_file(&mut || [5; 24])).unwrap());
     let key = LogKey { context: b"node".to_vec(), disk_key };
-    assert_eq!(indexes(&open_log(dir.frozen(), key).unwrap().0), [1, 2]);
+    assert_eq!(indexes(&open_log(dir.deep_copy(), key).unwrap().0), [1, 2]);
 }

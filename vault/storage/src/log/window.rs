@@ -34,7 +34,7 @@ impl<'a> Window<'a> {
     }
 
     /// Returns `count` bytes at `offset`, or fewer at the end of the file.
-    pub(super) fn at(&mut self, offset: usize, count: usize) -> io::Result<&[u8]> {
+    pub(super) fn read_at(&mut self, offset: usize, count: usize) -> io::Result<&[u8]> {
         let rest = self.length.saturating_sub(offset);
         let count = count.min(rest);
         let is_buffered =
@@ -50,13 +50,13 @@ impl<'a> Window<'a> {
     }
 
     /// Reads the batch at `offset`, without checking the chain.
-    pub(super) fn batch(
+    pub(super) fn read_batch(
         &mut self,
         key: &SegmentKey,
         offset: usize,
     ) -> io::Result<Result<Batch, FormatError>> {
-        let length = batch_length(self.at(offset, BATCH_HEAD)?);
-        Ok(parse_batch(key, self.at(offset, length)?))
+        let length = batch_length(self.read_at(offset, BATCH_HEAD)?);
+        Ok(parse_batch(key, self.read_at(offset, length)?))
     }
 }
 

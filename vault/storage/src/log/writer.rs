@@ -26,8 +26,8 @@ use super::record::{OpeningRecord, Position, Record, encode};
 use super::recover::Tail;
 use super::{LogKey, Options};
 use crate::dir::{Dir, StoredFile};
-use crate::pace::Pace;
-use crate::watch::Pulse;
+use crate::pace::RateLimiter;
+use crate::watch::DiskActivity;
 
 /// How long the log must be idle before a seal record is written after the last batch.
 const IDLE: Duration = Duration::from_millis(10);
@@ -59,9 +59,9 @@ pub struct Submission {
 pub struct LogWriter {
     queue: Option<Queue>,
     reader: LogReader,
-    pulse: Pulse,
+    pulse: DiskActivity,
     segments: Arc<AtomicUsize>,
-    renewal: Renewal,
+    renewal: KeySwitchHandle,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -75,9 +75,9 @@ type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A handle that switches the writer to the newest disk key.
 #[derive(Clone, Default)]
-pub struct Renewal(Arc<AtomicBool>);
+pub struct KeySwitchHandle(Arc<AtomicBool>);
 
-impl Renewal {
+impl KeySwitchHandle {
     /// Makes the next write start a new segment under the newest disk key.
     pub fn request(&self) {
         self.0.store(true, Ordering::Release);
@@ -92,7 +92,7 @@ pub(super) struct WriterSetup {
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     pub tail: Tail,
     pub mark: Mark,
-    pub pulse: Pulse,
+    pub pulse: DiskActivity,
 }
 
 impl LogWriter {
@@ -111,7 +111,7 @@ impl LogWriter {
             last: tail.last,
         };
         let count = Arc::new(AtomicUsize::new(0));
-        let renewal = Renewal::default();
+        let renewal = KeySwitchHandle::default();
         let mut writer = Writer {
             dir,
             key,
@@ -130,7 +130,7 @@ impl LogWriter {
             buffer: Vec::new(),
         };
         // Always start a new segment: a torn batch from the last run may have used the next nonce.
-        let started = writer.forget_old_keys().and_then(|()| writer.next_segment());
+        let started = writer.remove_spare_files().and_then(|()| writer.start_next_segment());
         let started = started.and_then(|()| writer.free_unused_space());
         started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
         if let Some(simulation) = simulation::simulation() {
@@ -140,7 +140,7 @@ impl LogWriter {
         let (queue, submissions) = mpsc::channel();
         let run = move || {
             let result = writer.run(&submissions);
-            writer.end_spare();
+            writer.wait_for_spare();
             let Err(error) = result else { return };
             fault(error);
             // Fail all pending and future submissions until the log is dropped.
@@ -164,7 +164,7 @@ impl LogWriter {
     }
 
     /// Returns the handle that shows whether the writer is waiting on the disk.
-    pub fn pulse(&self) -> Pulse {
+    pub fn pulse(&self) -> DiskActivity {
         self.pulse.clone()
     }
 
@@ -174,7 +174,7 @@ impl LogWriter {
     }
 
     /// Returns the handle that requests a new segment under the newest disk key.
-    pub fn renewal(&self) -> Renewal {
+    pub fn renewal(&self) -> KeySwitchHandle {
         self.renewal.clone()
     }
 
@@ -251,11 +251,11 @@ struct Writer {
     spare: Option<JoinHandle<Result<String, Fault>>>,
     /// The number of segments, shared with the code that decides when to purge.
     count: Arc<AtomicUsize>,
-    renewal: Renewal,
+    renewal: KeySwitchHandle,
     index: Index,
     mark: Mark,
     /// Shows the disk monitor when an operation is in progress.
-    pulse: Pulse,
+    pulse: DiskActivity,
     buffer: Vec<u8>,
 }
 
@@ -265,20 +265,22 @@ impl Writer {
             let first = match submissions.recv_timeout(IDLE) {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => {
-                    self.monitored(Self::seal_when_idle)?;
+                    self.run_monitored(Self::seal_when_idle)?;
                     match submissions.recv() {
                         Ok(first) => first,
                         Err(mpsc::RecvError) => return Ok(()),
                     }
                 }
-                Err(RecvTimeoutError::Disconnected) => return self.monitored(Self::seal_when_idle),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return self.run_monitored(Self::seal_when_idle);
+                }
             };
-            self.monitored(|writer| writer.write_all_waiting(first, submissions))?;
+            self.run_monitored(|writer| writer.write_pending(first, submissions))?;
         }
     }
 
     /// Runs a disk operation under the disk monitor.
-    fn monitored(
+    fn run_monitored(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
@@ -288,14 +290,14 @@ impl Writer {
     }
 
     /// Writes pending submissions as one size-limited batch, flushes it, and acknowledges them.
-    fn write_all_waiting(
+    fn write_pending(
         &mut self,
         first: Submission,
         submissions: &Receiver<Submission>,
     ) -> Result<(), Fault> {
         let purged_before = self.state.purged;
         let (records, callbacks) = self.gather(first, || submissions.try_recv().ok());
-        let written = self.put(&records);
+        let written = self.write_batch(&records);
         self.flush_and_acknowledge(written, callbacks, purged_before)
     }
 
@@ -344,22 +346,22 @@ impl Writer {
     }
 
     /// Encrypts and writes the buffer, which holds these records. Returns the batch's tag.
-    fn put(&mut self, records: &[Record]) -> Result<[u8; 16], Fault> {
-        self.make_room()?;
+    fn write_batch(&mut self, records: &[Record]) -> Result<[u8; 16], Fault> {
+        self.ensure_capacity()?;
         for record in records {
-            self.note(record);
+            self.track_record(record);
         }
         let current = self.current.as_mut().expect("there is a segment after start");
         current.write(&mut self.buffer)
     }
 
     /// Updates the index and the state for the next segment's opening record.
-    fn note(&mut self, record: &Record) {
+    fn track_record(&mut self, record: &Record) {
         match record {
             Record::Entry(position, _) => {
                 self.state.last = Some(position.index);
                 let current = self.current.as_ref().expect("there is a segment after start");
-                self.index.entry(position.index, as_usize(current.offset));
+                self.index.record_entry(position.index, as_usize(current.offset));
                 if let Some((_, highest)) = self.segments.back_mut() {
                     *highest = (*highest).max(position.index);
                 }
@@ -380,7 +382,7 @@ impl Writer {
 
     /// Starts a new segment if the buffer does not fit in the current one. Call this before the
     /// records update the state, because the opening record must not include their effects.
-    fn make_room(&mut self) -> Result<(), Fault> {
+    fn ensure_capacity(&mut self) -> Result<(), Fault> {
         let length = as_u64(self.buffer.len().next_multiple_of(BATCH_ALIGN));
         let current = self.current.as_ref().expect("there is a segment after start");
         // Reserve one block, so that a seal record still fits after the segment's last batch.
@@ -389,12 +391,12 @@ impl Writer {
         if is_full || is_renewed {
             let batch = std::mem::take(&mut self.buffer);
             if is_renewed {
-                self.forget_old_keys()?;
+                self.remove_spare_files()?;
                 let newest = self.segments.back().map_or(0, |(number, _)| *number);
                 let resealed = self.mark.reseal(&self.key, newest, (self.entropy)());
                 resealed.map_err(|source| fault("updating", self.mark.name(), source))?;
             }
-            self.next_segment()?;
+            self.start_next_segment()?;
             self.buffer = batch;
         } else if current.offset > self.options.segment_bytes / 2 {
             self.start_spare();
@@ -434,7 +436,7 @@ impl Writer {
     }
 
     /// Starts a new segment, flushing its header and opening record before renaming it into place.
-    fn next_segment(&mut self) -> Result<(), Fault> {
+    fn start_next_segment(&mut self) -> Result<(), Fault> {
         if let Some(current) = self.current.take() {
             self.state.previous = self.segments.back().map_or(0, |(number, _)| *number);
             self.state.previous_counter = current.last_counter;
@@ -461,7 +463,7 @@ impl Writer {
         let marked = self.mark.set(&self.key, number, (self.entropy)());
         marked.map_err(|source| fault("updating", self.mark.name(), source))?;
         let offset = as_u64(SEGMENT_HEAD + self.buffer.len());
-        self.index.segment(number, salt, generation, self.options.segment_bytes);
+        self.index.start_segment(number, salt, generation, self.options.segment_bytes);
         self.segments.push_back((number, 0));
         self.count.store(self.segments.len(), Ordering::Relaxed);
         let counter = 1;
@@ -484,7 +486,7 @@ impl Writer {
     }
 
     /// Removes spare files, since reusing one could preserve data encrypted under an old disk key.
-    fn forget_old_keys(&mut self) -> Result<(), Fault> {
+    fn remove_spare_files(&mut self) -> Result<(), Fault> {
         if self.key.disk_key.newest() == 0 {
             return Ok(());
         }
@@ -513,7 +515,7 @@ impl Writer {
         match self.spare.take().map(JoinHandle::join) {
             Some(Ok(zeroed)) => zeroed,
             Some(Err(_)) | None => {
-                zeroed(self.dir.as_ref(), number, self.options.segment_bytes, None)
+                create_zeroed_file(self.dir.as_ref(), number, self.options.segment_bytes, None)
             }
         }
     }
@@ -526,14 +528,14 @@ impl Writer {
         let number = self.segments.back().map_or(0, |(number, _)| *number) + 1;
         let dir = Arc::clone(&self.dir);
         let bytes = self.options.segment_bytes;
-        let pace = Pace::new(ZERO_BYTES_PER_SECOND);
-        let zero = move || zeroed(dir.as_ref(), number, bytes, Some(pace));
+        let pace = RateLimiter::new(ZERO_BYTES_PER_SECOND);
+        let zero = move || create_zeroed_file(dir.as_ref(), number, bytes, Some(pace));
         // If the thread cannot start, the next segment is zeroed on demand, which is only slower.
         self.spare = std::thread::Builder::new().name("log-spare".into()).spawn(zero).ok();
     }
 
     /// Waits for the zeroing thread, because the next writer to open the log may use its file.
-    fn end_spare(&mut self) {
+    fn wait_for_spare(&mut self) {
         if let Some(spare) = self.spare.take() {
             // A failure no longer matters, because the writer is stopping.
             spare.join().ok();
@@ -553,7 +555,7 @@ impl Writer {
             // the second case, its unused space was freed and would have to be allocated again on
             // each flush.
             let current_kind = (self.key.disk_key.newest(), self.options.segment_bytes);
-            let is_usable = self.index.kind(number) == Some(current_kind);
+            let is_usable = self.index.generation_and_size(number) == Some(current_kind);
             self.index.release(number);
             let released = if self.free.len() < FREE_MAX && is_usable {
                 let spare_name = format!("{SPARE}{number:016x}");
@@ -574,7 +576,12 @@ impl Writer {
 /// Creates a zero-filled file. Every block is written, so that later flushes never change metadata.
 /// The `.new` suffix avoids a name conflict with a recycled segment of the same number. In the
 /// background, `pace` is set and each chunk is flushed separately to avoid delaying the log.
-fn zeroed(dir: &dyn Dir, number: u64, bytes: u64, mut pace: Option<Pace>) -> Result<String, Fault> {
+fn create_zeroed_file(
+    dir: &dyn Dir,
+    number: u64,
+    bytes: u64,
+    mut pace: Option<RateLimiter>,
+) -> Result<String, Fault> {
     let name = format!("{SPARE}{number:016x}.new");
     let file = dir.create(&name).map_err(|source| fault("creating", &name, source))?;
     let zeros = vec![0; ZERO_CHUNK];
@@ -587,7 +594,7 @@ fn zeroed(dir: &dyn Dir, number: u64, bytes: u64, mut pace: Option<Pace>) -> Res
         offset += as_u64(length);
         if let Some(pace) = &mut pace {
             file.flush().map_err(|source| fault("zeroing", &name, source))?;
-            pace.wait_for(as_u64(length));
+            pace.throttle(as_u64(length));
         }
     }
     Ok(name)

@@ -64,7 +64,11 @@ impl Filters {
     }
 
     /// Trims the records (newest first) to this page. Returns the URL of the next page.
-    pub(super) fn cut_page(&self, rows: &mut Vec<v1::AuditRecord>, size: usize) -> Option<String> {
+    pub(super) fn trim_to_page(
+        &self,
+        rows: &mut Vec<v1::AuditRecord>,
+        size: usize,
+    ) -> Option<String> {
         let end = size + usize::from(self.skip);
         let has_more = rows.len() > end;
         rows.truncate(end);
@@ -123,7 +127,7 @@ mod tests {
                 serde_urlencoded::from_str(address.trim_start_matches("audit?")).unwrap();
             let mut rows = records.clone();
             rows.retain(|row| filters.before.is_none_or(|before| row.at <= before));
-            next = filters.cut_page(&mut rows, 2);
+            next = filters.trim_to_page(&mut rows, 2);
             paged_rows.append(&mut rows);
         }
         assert!(paged_rows == records);

@@ -108,7 +108,7 @@ impl ValueForm {
         }
         let field = FieldName::parse(&self.field)
             .map_err(|error| ConsoleError::invalid(error.to_string()))?;
-        Ok(fields::patch_of(Some((&field, &text)), &[]).expose().to_vec())
+        Ok(fields::build_patch(Some((&field, &text)), &[]).expose().to_vec())
     }
 
     fn generate(&self, cluster: &Cluster) -> Result<String, ConsoleError> {

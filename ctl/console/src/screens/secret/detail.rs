@@ -129,7 +129,7 @@ impl<'a> LiveParts<'a> {
             is_deleted: has_label(version, DELETED),
         });
         Ok(Self {
-            heading: Heading { target, value, rollback: rollback(value) },
+            heading: Heading { target, value, rollback: rollback_step(value) },
             panel: Panel::new(rollout, now),
             versions: Versions { target, value, rows: rows.collect() },
             facts: Facts { target, value, expiry: value.expiry.unwrap_or_default(), now },
@@ -170,7 +170,7 @@ impl Facts<'_> {
 
 /// Returns the step that `coffer secret rollback` would take. There is none after a rollback or a
 /// failed canary, when the bad version is already out of use.
-fn rollback(value: &v1::Secret) -> Option<(&'static str, u32)> {
+fn rollback_step(value: &v1::Secret) -> Option<(&'static str, u32)> {
     if running_canary(value).is_some() {
         return Some(("Abort canary", value.current));
     }

@@ -21,7 +21,7 @@ use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::live;
 use crate::page::{Page, Section};
-use crate::screens::rollout::{examples, first};
+use crate::screens::rollout::{examples, first_message};
 use crate::show::{Badge, Moment, Tone, url};
 
 const BACKLOG_MAX: usize = 16;
@@ -55,7 +55,8 @@ pub(super) async fn page(
     State(cluster): State<Cluster>,
     Query(Selection { name }): Query<Selection>,
 ) -> Result<Page, ConsoleError> {
-    let call = cluster.call(|channel| async move { first(watch(channel, name).await?).await });
+    let call =
+        cluster.call(|channel| async move { first_message(watch(channel, name).await?).await });
     let body = ServicePage::new(Box::pin(call).await?, cluster.now());
     let name = body.summary.spec.name.as_str();
     Ok(Page::new(Section::Services, name, &body).with_feed(url("live-service", &[("name", name)])))

@@ -24,7 +24,7 @@ const MEMORY_FILE_SYSTEMS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     require_linux(LinuxOnly::SecretEdit)?;
     let dirs = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
-    let memory_dir: PathBuf = first_in_memory(dirs).ok_or(EditError::NoMemory)?;
+    let memory_dir: PathBuf = find_in_memory_dir(dirs).ok_or(EditError::NoMemory)?;
     let mut before = Client::connect(host).await?.read_secret(reference).await?;
     if before.is_object {
         before.value = fields::pretty(before.value.expose())?.into();
@@ -35,7 +35,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     Signals::listen().map_err(Failure::startup)?;
     let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
-    let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
+    let mut value = Plaintext::read_or_prompt(Class::Secret, name, Some(&draft.file))?;
     drop(draft);
     // Editors add a trailing newline, which would change a password. Remove it unless the original
     // value had one.
@@ -48,7 +48,7 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         let expected = NonZeroU64::new(before.version_index);
         store(host, Class::Secret, name, expected, value, before.is_object).await?
     };
-    Ok(out::text(rotate::line(name, number))?)
+    Ok(out::text(rotate::format_result(name, number))?)
 }
 
 /// Keeps the editor's swap files and history off the disk where possible. By default, Vim writes
@@ -78,7 +78,7 @@ fn is_vim(editor: &str) -> bool {
     name.is_some_and(|name| name == "vim" || name == "nvim")
 }
 
-fn first_in_memory(dirs: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
+fn find_in_memory_dir(dirs: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
     let is_memory = |dir: &Path| {
         // The type of `f_type` differs between systems.
         let kind = rustix::fs::statfs(dir).map(|stats| i128::from(stats.f_type));
@@ -94,6 +94,6 @@ mod tests {
     #[test]
     fn only_memory_file_systems_are_used() {
         let dirs = ["/nowhere", "/proc", MEMORY].map(PathBuf::from);
-        assert_eq!(first_in_memory(dirs), Some(MEMORY.into()));
+        assert_eq!(find_in_memory_dir(dirs), Some(MEMORY.into()));
     }
 }

@@ -10,7 +10,7 @@ use coffer_tests::console::Console;
 use coffer_tests::node::Node;
 use coffer_tests::wire::{Wire, field};
 
-use super::{attributes, fill};
+use super::{attributes, create_secrets};
 use crate::access::people::{Person, serving_nodes, words};
 
 const LOAD_TIME_MAX: Duration = Duration::from_millis(300);
@@ -41,7 +41,7 @@ fn every_page_loads_with_many_secrets() {
     let count = std::env::var("COFFER_CONSOLE_SECRETS").ok().map(|text| text.parse().unwrap());
     let ann = Person::new("ann").invited(&node, "");
     populate(&node, count.unwrap_or(BATCH));
-    ann.coffer("access request reader bank-* --for 1h --reason incident").succeeded();
+    ann.coffer("access request reader bank-* --for 1h --reason incident").assert_success();
     let mut failures = Vec::new();
     for (user, console) in
         [("root", Console::start(&node)), ("tenant", Console::run(ann.coffer_command("console")))]
@@ -70,17 +70,17 @@ fn populate(node: &Node, count: usize) {
         "secret rm shop-old",
         "volume create shop-files --secret shop-db",
     ] {
-        node.coffer(&words(line)).succeeded();
+        node.coffer(&words(line)).assert_success();
     }
-    node.coffer_reading(&["config", "create", "shop-site", "-"], b"x").succeeded();
-    node.service("shop-web", &["shop-db"], "exec sleep 3600");
+    node.coffer_with_input(&["config", "create", "shop-site", "-"], b"x").assert_success();
+    node.create_service("shop-web", &["shop-db"], "exec sleep 3600");
     let name = |index: usize| match index % 3 {
         0 => format!("shop-{index}"),
         1 => format!("prod/flat/api-key-{index}"),
         _ => format!("prod/apps/app-{index}/db-password"),
     };
     for first in (0..count).step_by(BATCH) {
-        fill(node, (first..count).take(BATCH).map(name));
+        create_secrets(node, (first..count).take(BATCH).map(name));
     }
     let wire = Wire::of(node);
     for index in 0..count {

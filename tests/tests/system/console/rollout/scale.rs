@@ -8,7 +8,7 @@ use coffer_tests::wire::field;
 use coffer_tests::{Impostor, Node, Wire, cluster, wait_for};
 use prost::Message as _;
 
-use super::{FEED, PAGE, serve, wait_for_texts};
+use super::{FEED, PAGE, create_service, wait_for_texts};
 use crate::access::people::words;
 
 const TASKS: usize = 1_000;
@@ -31,7 +31,7 @@ impl<'a> Worker<'a> {
         let daemon = worker.start();
         cluster::add_worker(worker, manager);
         daemon.kill();
-        let identity = Impostor::of(worker);
+        let identity = Impostor::from_node(worker);
         let hostname = "host-2".to_owned();
         let description =
             Some(swarmkit::NodeDescription { hostname, coffer_level: 1, ..Default::default() });
@@ -93,12 +93,12 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     let [node, worker] = cluster::nodes();
     let _daemon = node.start_cluster();
     let console = Console::start(&node);
-    let worker = Worker::replacing(&worker, &node, node.secret("shop-db", b"one"));
+    let worker = Worker::replacing(&worker, &node, node.create_secret("shop-db", b"one"));
     let flags = "--secret shop-db --constraint node.role==worker";
-    serve(&node, "web", &format!("--replicas {TASKS} {flags}"));
+    create_service(&node, "web", &format!("--replicas {TASKS} {flags}"));
     let tasks = worker.wait_for_tasks("web", TASKS);
     worker.report_tasks(&tasks, 1);
-    node.coffer_reading(&words("secret rotate shop-db -"), b"two").succeeded();
+    node.coffer_with_input(&words("secret rotate shop-db -"), b"two").assert_success();
 
     for page in [PAGE, "service?name=web"] {
         let start = Instant::now();
@@ -120,7 +120,8 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     }
 
     std::thread::scope(|scope| {
-        scope.spawn(|| node.coffer(&words(&format!("volume create shop {flags}"))).succeeded());
+        scope
+            .spawn(|| node.coffer(&words(&format!("volume create shop {flags}"))).assert_success());
         worker.report_tasks(&worker.wait_for_tasks("shop", 1), 2);
     });
     worker.report_unit("shop", 1);

@@ -56,18 +56,18 @@ fn screens_respect_roles_escape_markup_and_hide_values() {
     let console = Console::run(person.coffer_command("console"));
     crawl(&console, &[FOREIGN]);
     for role in words(ALL) {
-        node.coffer(&["access", "grant", "-y", "viewer", role, "*"]).succeeded();
+        node.coffer(&["access", "grant", "-y", "viewer", role, "*"]).assert_success();
         let pages = crawl(&console, &[]);
         for (path, text, roles) in SCREENS {
             let page = pages[path].text();
             assert_eq!(page.contains(text), roles.contains(role), "{role} on {path}: {page}");
         }
-        node.coffer(&["access", "revoke", "viewer", role, "*"]).succeeded();
+        node.coffer(&["access", "revoke", "viewer", role, "*"]).assert_success();
 
-        node.coffer(&["access", "grant", "viewer", role, "shop-*"]).succeeded();
+        node.coffer(&["access", "grant", "viewer", role, "shop-*"]).assert_success();
         assert!(crawl(&console, &[FOREIGN])["secrets"].body.contains("shop-db"), "{role}");
         assert!(matches!(console.get("secret?name=zebra-db").status, 403 | 404), "{role}");
-        node.coffer(&["access", "revoke", "viewer", role, "shop-*"]).succeeded();
+        node.coffer(&["access", "revoke", "viewer", role, "shop-*"]).assert_success();
     }
     assert_eq!(objects(), before, "a GET request changed something");
 }
@@ -75,7 +75,7 @@ fn screens_respect_roles_escape_markup_and_hide_values() {
 /// Creates objects for two teams, with markup wherever the cluster accepts it.
 fn populate(node: &Node) {
     let run = |line: String, input: &str| {
-        node.coffer_reading(&words(&line), input.as_bytes()).succeeded()
+        node.coffer_with_input(&words(&line), input.as_bytes()).assert_success()
     };
     let label = format!("--label {MARKUP}={MARKUP}");
     let object = serde_json::json!({ MARKUP: VALUE }).to_string();
@@ -111,7 +111,7 @@ fn populate(node: &Node) {
     for team in ["shop", FOREIGN] {
         requester
             .coffer(&format!("access request reader {team}-db --for 1h --reason {MARKUP}"))
-            .succeeded();
+            .assert_success();
     }
     // A name cannot contain markup, but the attempt reaches the audit log.
     assert_eq!(requester.coffer(&format!("secret inspect {MARKUP}")).code, Some(1));
@@ -121,7 +121,7 @@ fn populate(node: &Node) {
 /// their filters, it follows the first.
 fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
     let mut queue: VecDeque<_> = SCREENS.iter().map(|(path, ..)| (*path).to_owned()).collect();
-    let mut seen: BTreeSet<_> = queue.iter().map(|path| shape(path)).collect();
+    let mut seen: BTreeSet<_> = queue.iter().map(|path| link_pattern(path)).collect();
     let mut pages = BTreeMap::new();
     while let Some(path) = queue.pop_front() {
         let page = console.get(&path);
@@ -138,12 +138,12 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
                 !link.split('?').next().unwrap().contains([':', '/']),
                 "{path} links to {link}"
             );
-            if seen.insert(shape(link)) {
+            if seen.insert(link_pattern(link)) {
                 queue.push_back(link.to_owned());
             }
         }
         for feed in attributes(&page.body, "data-feed") {
-            if feed.starts_with("live-") && seen.insert(shape(&feed)) {
+            if feed.starts_with("live-") && seen.insert(link_pattern(&feed)) {
                 let mut stream = console.stream(&feed);
                 stream.wait_for(">Live<");
                 assert_harmless(&feed, &stream.received, hidden);
@@ -186,7 +186,7 @@ fn attributes(html: &str, name: &str) -> Vec<String> {
 }
 
 /// Removes the values of a link's parameters, unless it leads to the page of one object.
-fn shape(link: &str) -> String {
+fn link_pattern(link: &str) -> String {
     if link.contains("?name=shop") {
         return link.to_owned();
     }

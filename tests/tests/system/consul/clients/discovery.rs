@@ -121,7 +121,7 @@ fn create_service(node: &Node) {
         --health-start-period 1m --health-start-interval 1s --health-cmd";
     let check = "bash -c ': </dev/tcp/127.0.0.1/8080'";
     let rest = [check, "--", "python3", "-c", include_str!("web.py")];
-    node.coffer(&flags.split(' ').chain(rest).collect::<Vec<_>>()).succeeded();
+    node.coffer(&flags.split(' ').chain(rest).collect::<Vec<_>>()).assert_success();
 }
 
 /// Suspends the leader until another manager takes over. Killing it would also kill its task.
@@ -144,24 +144,28 @@ fn traefik_and_prometheus_follow_a_changing_service() {
     let node = &nodes[1];
     let path = programs::install(node.scratch(), &["traefik", "prometheus"]);
     let daemons = cluster::form(&nodes);
-    node.coffer(&["cluster", "update", "--consul-addr", "8500"]).succeeded();
-    let shell = Shell { node, path, token: consul_api::token(node, "proxy", "auditor", "web") };
+    node.coffer(&["cluster", "update", "--consul-addr", "8500"]).assert_success();
+    let shell = Shell {
+        node,
+        path,
+        token: consul_api::create_token_with_role(node, "proxy", "auditor", "web"),
+    };
     let clients = Clients::start(&shell);
     create_service(node);
     clients.wait_for_routes(1, 1);
 
     clients.assert_no_failures("scaling up", || {
-        node.coffer(&["service", "scale", "web=3"]).succeeded();
+        node.coffer(&["service", "scale", "web=3"]).assert_success();
         clients.wait_for_routes(3, 1);
     });
     clients.assert_no_failures("rolling update", || {
-        node.coffer(&["service", "update", "--env-add", "VERSION=2", "web"]).succeeded();
+        node.coffer(&["service", "update", "--env-add", "VERSION=2", "web"]).assert_success();
         clients.wait_for_routes(3, 2);
     });
     clients.wait_for_metric("count(version==2)", "3");
     clients.assert_no_failures("leader change", || replace_leader(&nodes, &daemons));
     clients.assert_no_failures("scaling down", || {
-        node.coffer(&["service", "scale", "web=1"]).succeeded();
+        node.coffer(&["service", "scale", "web=1"]).assert_success();
         clients.wait_for_routes(1, 2);
         clients.wait_for_metric("count(up)", "1");
     });

@@ -53,7 +53,7 @@ impl GuideStep {
 }
 
 /// Parses a guide.
-pub(crate) fn read(text: &str) -> Vec<GuideStep> {
+pub(crate) fn parse_guide(text: &str) -> Vec<GuideStep> {
     let mut steps = Vec::new();
     let mut directives = Directives::default();
     let mut lines = (1..).zip(text.lines());
@@ -63,7 +63,7 @@ pub(crate) fn read(text: &str) -> Vec<GuideStep> {
             rest.take_while(|line| line.trim() != end).map(|line| format!("{line}\n")).collect()
         };
         if let Some(kind) = content.trim().strip_prefix("```") {
-            steps.extend(directives.block(kind, line, read_until("```")));
+            steps.extend(directives.step_for_block(kind, line, read_until("```")));
         } else if let Some(comment) = content.strip_prefix("<!-- ") {
             match comment.strip_suffix(" -->") {
                 Some(directive) => match directive.strip_prefix("needs: ") {
@@ -73,7 +73,9 @@ pub(crate) fn read(text: &str) -> Vec<GuideStep> {
                 None => {
                     let text = read_until("-->");
                     let script_for = |host| Script { host, line, text: text.clone() };
-                    steps.extend(hosts(comment).into_iter().map(script_for).map(GuideStep::Before));
+                    steps.extend(
+                        parse_hosts(comment).into_iter().map(script_for).map(GuideStep::Before),
+                    );
                 }
             }
         }
@@ -88,11 +90,11 @@ impl Directives {
         } else if directive.starts_with("not healthy: ") {
             self.is_unhealthy = true;
         } else {
-            self.host = hosts(directive).first().copied();
+            self.host = parse_hosts(directive).first().copied();
         }
     }
 
-    fn block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
+    fn step_for_block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
         if kind != "sh" {
             let name = text.lines().next()?.strip_prefix("# ")?.to_owned();
             let is_file =
@@ -107,7 +109,7 @@ impl Directives {
 }
 
 /// Parses the host numbers from a directive such as `on host-2 host-3`.
-fn hosts(directive: &str) -> Vec<usize> {
+fn parse_hosts(directive: &str) -> Vec<usize> {
     let names = directive.strip_prefix("on ").unwrap_or_default().split(' ');
     let numbers = names.map(|name| name.strip_prefix("host-")?.parse::<usize>().ok());
     numbers.collect::<Option<_>>().unwrap_or_else(|| {
@@ -132,5 +134,5 @@ fn guide_directives_are_parsed() {
         GuideStep::NotRun { line: 20, reason: "it is the moon".to_owned() },
         GuideStep::Needs("a b".to_owned()),
     ];
-    assert_eq!(read(guide), expected);
+    assert_eq!(parse_guide(guide), expected);
 }

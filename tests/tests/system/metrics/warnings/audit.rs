@@ -15,7 +15,7 @@ use coffer_tests::cluster::id;
 use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, faketime, wait_until};
 
-use super::{WatchedNode, end_hold, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, end_hold, form_cluster, wait_for_warning, wait_until_cleared};
 
 const LOSS: &str = "the audit log '{log}' of manager";
 const SINK: &str = "the audit {sink} of manager";
@@ -26,7 +26,7 @@ fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
 
 fn create(node: &Node, name: &str) {
     wait_until(name, || {
-        let run = node.coffer_reading(&["secret", "create", name, "-"], b"value");
+        let run = node.coffer_with_input(&["secret", "create", name, "-"], b"value");
         run.code == Some(0) || run.stderr.contains("already exists")
     });
 }
@@ -79,7 +79,7 @@ fn tamper(node: &Node, old_copy: &Path) {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn audit_tampering_on_one_manager_is_detected_by_others() {
     let nodes = faketime::nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let [honest, other, compromised] = &nodes;
     let cursor = honest.scratch().path("cursor");
     let old_copy = compromised.scratch().path("older");
@@ -175,11 +175,11 @@ fn unwritable_audit_sink_is_reported_and_catches_up() {
     let file = node.scratch().path("later/audit.jsonl");
     let watched = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
     coffer(&node, "cluster init").assert_ok();
-    let secret = node.secret("db", b"value");
+    let secret = node.create_secret("db", b"value");
     wait_for_warning(SINK, &[&watched]);
     fs::create_dir(file.parent().unwrap()).unwrap();
     wait_until_cleared(SINK, &[&watched]);
-    let checkpoint = coffer(&node, "audit checkpoint").word();
+    let checkpoint = coffer(&node, "audit checkpoint").assert_ok_trimmed();
     wait_until("the sink has the record and the checkpoint", || {
         fs::read_to_string(&file)
             .is_ok_and(|text| text.contains(&secret) && text.contains(&checkpoint))

@@ -1,12 +1,12 @@
 //! Tests the warnings about workload certificates, and the CA's upkeep over the years.
 
-use coffer_tests::cluster::{add_worker, wait_listed};
+use coffer_tests::cluster::{add_worker, wait_for_listed_status};
 use coffer_tests::cluster::{demote, id, nodes};
 use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, faketime, wait_until};
 use rustix::process::Signal;
 
-use super::{WatchedNode, end_hold, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, end_hold, form_cluster, wait_for_warning, wait_until_cleared};
 use crate::access::people::words;
 
 const DAY: i64 = 86_400;
@@ -24,7 +24,7 @@ fn failed_renewal_and_exposed_ca_are_reported() {
     const FAILING: &str = "are not being renewed or reloaded";
     const EXPOSED: &str = "can sign certificates for workloads";
     let nodes = nodes::<2>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let node = &nodes[0];
     let watched = [&managers[0], &managers[1]];
     run(node, "cert profile create shop --dns .shop.test");
@@ -105,10 +105,10 @@ fn expired_certificate_on_a_cut_off_worker_is_reported() {
 
     manager.kill();
     nodes.iter().for_each(|node| faketime::step(node, 8 * DAY));
-    wait_until("the worker warns", || worker.reports(Warning::of(ON_WORKER)));
+    wait_until("the worker warns", || worker.reports(Warning::find(ON_WORKER)));
     worker.signal(Signal::STOP);
     manager.restart(&[]);
-    wait_listed(manager.node, &worker_id, "Down");
+    wait_for_listed_status(manager.node, &worker_id, "Down");
     wait_for_warning(ON_MANAGER, &[&manager]);
     worker.signal(Signal::CONT);
     wait_until_cleared(ON_MANAGER, &[&manager]);

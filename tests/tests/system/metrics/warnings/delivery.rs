@@ -12,13 +12,13 @@ fn dead_worker_and_its_secret_holders_are_reported() {
     manager.coffer(&["cluster", "init"]).assert_ok();
     let daemon = worker.start();
     cluster::add_worker(&worker, &manager);
-    manager.secret("pw", b"one");
+    manager.create_secret("pw", b"one");
     let create_args = ["service", "create", "--name", "web", "--mode", "global", "--secret", "pw"];
     manager.coffer(&[&create_args[..], &["--", "sleep", "1000"]].concat()).assert_ok();
     daemon.signal(rustix::process::Signal::STOP);
 
     let args = ["secret", "rotate", "--wait", "--timeout", "2s", "pw", "-"];
-    let run = manager.coffer_reading(&args, b"two");
+    let run = manager.coffer_with_input(&args, b"two");
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("task web on ") && run.stderr.contains("holds v1"), "{run:?}");
     wait_for_warning("these workers are down", &[&watched]);

@@ -8,22 +8,22 @@ use std::time::Duration;
 use coffer_tests::cluster::leader;
 use coffer_tests::cluster::nodes;
 use coffer_tests::needs;
-use coffer_tests::wait::holds_for;
+use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{BadDisk, wait_until};
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
 fn disk_problems_are_reported_by_all_managers() {
     let nodes = nodes::<3>();
-    let disk = BadDisk::under(&nodes[2]);
+    let disk = BadDisk::mount_for(&nodes[2]);
     let small_dir = nodes[1].state_dir();
     let small_dir = small_dir.to_str().expect("test paths are UTF-8");
     fs::create_dir_all(small_dir).unwrap();
     let mount = ["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", small_dir];
     assert!(Command::new("mount").args(mount).status().unwrap().success());
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     // Rebind the disk so that it is dropped first. A daemon cannot exit while it is blocked on the
     // disk.
     let disk = disk;
@@ -33,7 +33,7 @@ fn disk_problems_are_reported_by_all_managers() {
     managers[2].alerts();
     disk.set(|faults| faults.flush_ms = 150);
     for number in 0..5 {
-        nodes[0].secret(&format!("slow-{number}"), b"value");
+        nodes[0].create_secret(&format!("slow-{number}"), b"value");
     }
     wait_until("a slow disk raises an alert", || {
         managers[2].alerts().contains(&"CofferDiskSlow".to_owned())
@@ -41,7 +41,7 @@ fn disk_problems_are_reported_by_all_managers() {
     disk.set(|faults| faults.flush_ms = 0);
 
     disk.set(|faults| faults.hangs = true);
-    nodes[0].secret("hangs", b"value");
+    nodes[0].create_secret("hangs", b"value");
     wait_for_warning("the disk of manager {name} is not responding", &watched);
     disk.set(|faults| faults.hangs = false);
     wait_until_cleared("the disk of manager {name} is not responding", &watched);
@@ -71,14 +71,14 @@ fn leader_with_a_full_disk_hands_over_if_another_has_room() {
         );
         node.state_dir().join("ballast")
     });
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let first_leader = leader(&nodes.each_ref());
     let other = 1 - first_leader;
     for full in [other, first_leader] {
         fs::write(&ballasts[full], vec![1_u8; 120 << 20]).unwrap();
         wait_for_warning("nearly full", &[&managers[0], &managers[1]]);
         // Outlast the leader's poll of the other manager's disk.
-        holds_for("the leader stays", Duration::from_secs(6), || {
+        assert_holds_for("the leader stays", Duration::from_secs(6), || {
             leader(&nodes.each_ref()) == first_leader
         });
     }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use coffer_tests::Node;
 use coffer_tests::cluster::{
-    has_session, id, join, leader, listed, nodes, status, token, voters, wait_for_write,
+    has_session, id, join, leader, listed_status, nodes, status, token, voters, wait_for_write,
 };
-use coffer_tests::wait::{holds_for, wait_until};
+use coffer_tests::wait::{assert_holds_for, wait_until};
 use coffer_tests::warnings::Warning;
 use rustix::process::Signal;
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::cluster::offline::write_past;
 
@@ -36,31 +36,31 @@ fn elect_several_times(managers: [&WatchedNode<'_>; 2]) {
 fn manager_stops_when_a_restored_disk_loses_its_writes() {
     const STOPPED: &str = "has stopped serving";
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     let witness_id = id(witness.node);
     let constraint = format!("node.id=={witness_id}");
     let service_args =
         ["service", "create", "--name", "app", "--constraint", &constraint, "--", "sleep", "1000"];
-    witness.node.coffer(&service_args).succeeded();
-    witness.node.coffer(&["cert", "roots"]).succeeded();
+    witness.node.coffer(&service_args).assert_success();
+    witness.node.coffer(&["cert", "roots"]).assert_success();
     nodes.iter().for_each(wait_for_write);
     restored.kill();
     let copy = restored.node.copy_disk();
     absent.kill();
     restored.restart(&[]);
     wait_for_write(witness.node);
-    witness.node.secret("lost", b"value");
+    witness.node.create_secret("lost", b"value");
     // The witness is paused, so that its task keeps running.
     witness.signal(Signal::STOP);
     restored.kill();
     restored.node.restore_disk(&copy);
     elect_several_times([restored, absent]);
-    let processes = witness.daemon.borrow().as_ref().unwrap().family();
+    let processes = witness.daemon.borrow().as_ref().unwrap().process_tree();
     witness.signal(Signal::CONT);
 
     wait_for_warning(STOPPED, &[witness, restored, absent]);
-    assert_eq!(witness.daemon.borrow().as_ref().unwrap().family(), processes);
+    assert_eq!(witness.daemon.borrow().as_ref().unwrap().process_tree(), processes);
     for should_restart in [false, true] {
         if should_restart {
             witness.kill();
@@ -72,24 +72,27 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
             &["cluster", "rotate-keys"],
             &["cert", "roots", "--crl"],
         ] {
-            witness.node.coffer(args).refused_by_daemon("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
+            witness.node.coffer(args).assert_refused_by_daemon("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
         }
     }
     // The witness neither votes nor acknowledges, so the third manager alone has no majority.
     restored.kill();
-    wait_until("there is no leader", || absent.reports(Warning::of("changes fail")));
+    wait_until("there is no leader", || absent.reports(Warning::find("changes fail")));
     restored.restart(&[]);
     wait_for_write(absent.node);
 
     // Follow the warning's advice.
     let backup = witness.node.scratch().path("backup").display().to_string();
     let key = witness.node.scratch().file("key", IDENTITY.as_bytes()).display().to_string();
-    witness.node.coffer(&["backup", "save", "--stale", "-r", RECIPIENT, &backup]).succeeded();
+    witness.node.coffer(&["backup", "save", "--stale", "-r", RECIPIENT, &backup]).assert_success();
     assert!(!has_secret(absent.node, "lost"));
-    absent.node.coffer(&["backup", "restore", "-i", &key, "--only", "lost", &backup]).succeeded();
-    absent.node.coffer(&["node", "demote", &witness_id]).succeeded();
+    absent
+        .node
+        .coffer(&["backup", "restore", "-i", &key, "--only", "lost", &backup])
+        .assert_success();
+    absent.node.coffer(&["node", "demote", &witness_id]).assert_success();
     wait_until("the witness is a worker", || has_session(witness.node));
-    absent.node.coffer(&["node", "promote", &witness_id]).succeeded();
+    absent.node.coffer(&["node", "promote", &witness_id]).assert_success();
     wait_until_cleared(STOPPED, &[witness, restored, absent]);
     assert!(has_secret(witness.node, "lost"));
 }
@@ -98,49 +101,49 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
 #[ignore = "slow: run .ci/run"]
 fn restarted_manager_notices_the_loss_of_its_last_write() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
     restored.kill();
     let copy = restored.node.copy_disk();
     absent.kill();
     restored.restart(&[]);
-    witness.node.secret("lost", b"value");
+    witness.node.create_secret("lost", b"value");
     witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
     elect_several_times([restored, absent]);
     witness.restart(&[]);
-    wait_until("the witness stops", || witness.reports(Warning::of("has stopped serving")));
+    wait_until("the witness stops", || witness.reports(Warning::find("has stopped serving")));
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn manager_with_lost_writes_cannot_win_an_election() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
     managers.iter().for_each(WatchedNode::kill);
     let copy = restored.node.copy_disk();
     elect_several_times([witness, restored]);
-    witness.node.secret("lost", b"value");
+    witness.node.create_secret("lost", b"value");
     witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
     restored.restart(&[]);
     absent.restart(&[]);
     wait_for_write(absent.node);
-    absent.node.secret("replacement", b"value");
+    absent.node.create_secret("replacement", b"value");
     restored.stop();
 
     // The witness's last entry has the higher term, so Raft alone would elect it.
     witness.restart(&[]);
-    holds_for("no manager stops", Duration::from_secs(5), || {
-        !absent.reports(Warning::of("has stopped serving"))
+    assert_holds_for("no manager stops", Duration::from_secs(5), || {
+        !absent.reports(Warning::find("has stopped serving"))
     });
     restored.restart(&[]);
-    wait_until("the witness stops", || witness.reports(Warning::of("has stopped serving")));
+    wait_until("the witness stops", || witness.reports(Warning::find("has stopped serving")));
     wait_for_write(absent.node);
     assert!(has_secret(absent.node, "replacement") && has_secret(restored.node, "replacement"));
 }
@@ -149,31 +152,31 @@ fn manager_with_lost_writes_cannot_win_an_election() {
 #[ignore = "slow: run .ci/run"]
 fn forced_recovery_and_rejoining_cause_no_conflict() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let [forced, ahead, other] = [&managers[0], &managers[1], &managers[2]];
     nodes.iter().for_each(wait_for_write);
     forced.kill();
     wait_for_write(ahead.node);
-    ahead.node.secret("lost", b"value");
+    ahead.node.create_secret("lost", b"value");
     ahead.stop();
     other.stop();
     forced.restart(&[]);
-    forced.node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).succeeded();
-    forced.node.secret("replacement", b"value");
+    forced.node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_success();
+    forced.node.create_secret("replacement", b"value");
 
     // The old managers have committed other entries at the same indexes.
     ahead.restart(&[]);
     wait_for_warning("the other managers continued without this one", &[ahead]);
-    assert!(!ahead.reports(Warning::of("has stopped serving")));
+    assert!(!ahead.reports(Warning::find("has stopped serving")));
     other.restart(&[]);
     for manager in [ahead, other] {
-        manager.node.coffer(&["cluster", "leave", "--force"]).succeeded();
+        manager.node.coffer(&["cluster", "leave", "--force"]).assert_success();
         join(manager.node, forced.node, &token(forced.node, "manager")).assert_ok();
     }
     for manager in &managers {
         wait_for_write(manager.node);
         assert!(has_secret(manager.node, "replacement") && !has_secret(manager.node, "lost"));
-        assert!(!manager.reports(Warning::of("has stopped serving")));
+        assert!(!manager.reports(Warning::find("has stopped serving")));
     }
 }
 
@@ -185,7 +188,7 @@ fn manager_with_different_data_is_reported_and_keeps_serving() {
     let [first, second, faulty] = nodes::<3>();
     let bug = vec![("COFFER_PLANTED".to_owned(), "apply-differs-by-node".to_owned())];
     let nodes = [first, second, faulty.with_environment(bug)];
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     wait_for_warning(
         "the data of manager {name} differs",
         &[&managers[0], &managers[1], &managers[2]],
@@ -199,25 +202,25 @@ fn manager_with_different_data_is_reported_and_keeps_serving() {
 #[ignore = "slow: run .ci/run"]
 fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let restored = &managers[2];
     let restored_id = id(restored.node);
     restored.kill();
     let copy = restored.node.copy_disk();
     restored.restart(&[]);
     wait_for_write(restored.node);
-    nodes[0].coffer(&["cluster", "ca", "--rotate"]).succeeded();
+    nodes[0].coffer(&["cluster", "ca", "--rotate"]).assert_success();
     restored.kill();
     restored.node.restore_disk(&copy);
     restored.restart(&[]);
     wait_for_warning("this manager has to rejoin", &[restored]);
     assert!(!restored.node.coffer(&["status"]).stdout.contains("force-new-cluster"));
-    assert!(!managers[0].reports(Warning::of("this manager has to rejoin")));
+    assert!(!managers[0].reports(Warning::find("this manager has to rejoin")));
 
-    nodes[0].coffer(&["node", "demote", &restored_id]).succeeded();
-    wait_until("the node is down", || listed(&nodes[0], &restored_id) == "Down");
-    nodes[0].coffer(&["node", "rm", &restored_id]).succeeded();
-    restored.node.coffer(&["cluster", "leave", "--force"]).succeeded();
+    nodes[0].coffer(&["node", "demote", &restored_id]).assert_success();
+    wait_until("the node is down", || listed_status(&nodes[0], &restored_id) == "Down");
+    nodes[0].coffer(&["node", "rm", &restored_id]).assert_success();
+    restored.node.coffer(&["cluster", "leave", "--force"]).assert_success();
     let token = token(&nodes[0], "manager");
     join(restored.node, &nodes[0], &token).assert_ok();
     assert_eq!(voters(&nodes[0]), 3);
@@ -236,8 +239,8 @@ fn leave_follower_behind(managers: &[WatchedNode<'_>]) -> [usize; 2] {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn leader_replaces_its_damaged_snapshot() {
-    let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
-    let managers = form(&nodes, &[]);
+    let nodes = nodes::<3>().map(|node| node.with_log_segment_size(65_536));
+    let managers = form_cluster(&nodes, &[]);
     let [leader_index, lagging_index] = leave_follower_behind(&managers);
     for file in fs::read_dir(nodes[leader_index].state_dir().join("cluster/snapshots")).unwrap() {
         let path = file.unwrap().path();
@@ -256,8 +259,8 @@ fn leader_replaces_its_damaged_snapshot() {
 #[ignore = "slow: run .ci/run"]
 fn voter_that_cannot_store_a_snapshot_is_reported() {
     const STUCK: &str = "responds, but is not catching up";
-    let nodes = nodes::<3>().map(|node| node.with_log_segments_of(65_536));
-    let managers = form(&nodes, &[]);
+    let nodes = nodes::<3>().map(|node| node.with_log_segment_size(65_536));
+    let managers = form_cluster(&nodes, &[]);
     let [leader_index, lagging_index] = leave_follower_behind(&managers);
     let others = [&managers[leader_index], &managers[(leader_index + 2) % 3]];
     others.iter().for_each(|manager| manager.signal(Signal::STOP));

@@ -52,7 +52,7 @@ const MACHINES: &[(&str, &str)] = &[
 /// Runs the given shell commands followed by `coffer doctor`, and asserts that the doctor reports
 /// the finding `text`. Returns whether the finding is graded as bad.
 #[track_caller]
-fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
+fn assert_doctor_finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
     let mut command = clean_command("unshare".as_ref());
     command.args(["--mount", "--pid", "--fork", "--mount-proc", "sh", "-ec", commands, "sh"]);
     command.arg(coffer).arg("-H").arg(format!("unix://{}", node.socket().display()));
@@ -61,7 +61,7 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
         command.args(["--listen-addr", node.address().expect("the node has an address")]);
     }
     command.env("D", node.scratch().path("machine")).env("S", node.state_dir()).env("U", AS_USER);
-    assert_finding(&Run::of(&mut command, b""), text)
+    assert_finding(&Run::execute(&mut command, b""), text)
 }
 
 /// Asserts that the doctor reported this finding. Returns whether it is graded as bad.
@@ -92,15 +92,15 @@ fn machine() -> Node {
 fn doctor_finds_machine_problems() {
     needs::root();
     let programs = Scratch::new();
-    let (coffer, _) = binaries::installed(&programs);
+    let (coffer, _) = binaries::install_binaries(&programs);
     for (text, commands) in MACHINES {
-        finds(&coffer, &machine(), text, commands);
+        assert_doctor_finds(&coffer, &machine(), text, commands);
     }
 
     let node = machine();
     let script = "exec \"$@\"";
     let listener = TcpListener::bind(node.address().unwrap()).unwrap();
-    finds(&coffer, &node, "is in use, but cofferd is not running", script);
+    assert_doctor_finds(&coffer, &node, "is in use, but cofferd is not running", script);
     // This run sees all of the machine's processes, which may include other tests' daemons.
     let state_dir = node.state_dir();
     let address = node.address().unwrap();
@@ -115,16 +115,16 @@ fn doctor_finds_machine_problems() {
     let set_mode =
         |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
     set_mode(0o660);
-    finds(&coffer, &node, "cannot connect to", script);
+    assert_doctor_finds(&coffer, &node, "cannot connect to", script);
     set_mode(0o666);
-    finds(&coffer, &node, "any user can connect to", script);
+    assert_doctor_finds(&coffer, &node, "any user can connect to", script);
 
     let node = machine();
-    let disk = BadDisk::under(&node);
-    finds(&coffer, &node, "flushes are not guaranteed to reach a disk", script);
+    let disk = BadDisk::mount_for(&node);
+    assert_doctor_finds(&coffer, &node, "flushes are not guaranteed to reach a disk", script);
     for (flush_ms, is_bad) in [(40, false), (700, true)] {
         disk.set(|faults| faults.flush_ms = flush_ms);
-        assert_eq!(finds(&coffer, &node, "median latency", script), is_bad);
+        assert_eq!(assert_doctor_finds(&coffer, &node, "median latency", script), is_bad);
     }
     // Skip the PID namespace here. A process that is blocked on this disk would keep it alive.
     disk.set(|faults| faults.hangs = true);

@@ -5,13 +5,13 @@ use coffer_tests::Run;
 use coffer_tests::cluster::{id, join, leader, nodes, token};
 use rustix::process::Signal;
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn managers_left_behind_warn_and_refuse_forced_recovery() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let leader_index = leader(&nodes.each_ref());
     let forced = &managers[(leader_index + 1) % 3];
     let others = [&managers[leader_index], &managers[(leader_index + 2) % 3]];

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_tests::cluster::{join, leader, nodes, token};
 use coffer_tests::{faketime, wait_until};
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
 
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
@@ -18,7 +18,7 @@ fn lost_managers_are_reported_by_all_survivors() {
     });
     let managers = &nodes[..3];
     let worker = &nodes[3];
-    let watched_managers = form(managers, &[]);
+    let watched_managers = form_cluster(managers, &[]);
     let worker = WatchedNode::start(worker, &[]);
     join(worker.node, &managers[0], &token(&managers[0], "worker")).assert_ok();
     // There must be no false alarms. Every node reports healthy ten seconds after startup.

@@ -1,10 +1,10 @@
 //! Tests membership changes that wait for a manager that is down, and a manager that missed its
 //! removal.
 
-use coffer_tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
+use coffer_tests::cluster::{demote, id, join, nodes, token, voters, wait_for_listed_status};
 use coffer_tests::wait_until;
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
 
 const UNFINISHED: &str = "the {change} of {name} has not finished";
 const OLD_KEY: &str = "manager {name} still uses its old peer key";
@@ -15,7 +15,7 @@ const REMOVED: &str = "this manager was removed from the cluster";
 #[ignore = "slow: run .ci/run"]
 fn changes_blocked_by_an_offline_manager_are_reported() {
     let nodes = nodes::<5>();
-    let managers = form(&nodes[..4], &[]);
+    let managers = form_cluster(&nodes[..4], &[]);
     let first = &nodes[0];
     let offline = &managers[2];
     let removed = &managers[3];
@@ -24,7 +24,7 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
     let offline_id = id(offline.node);
     let removed_id = id(removed.node);
     offline.kill();
-    wait_listed(first, &offline_id, "Down Unreachable");
+    wait_for_listed_status(first, &offline_id, "Down Unreachable");
     demote(first, &removed_id);
     wait_for_warning(UNSEEN, &online);
 
@@ -49,11 +49,11 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
 #[ignore = "slow: run .ci/run"]
 fn manager_warns_but_keeps_state_after_unconfirmed_removal() {
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let removed = &managers[2];
     let removed_id = id(&nodes[2]);
     removed.kill();
-    wait_listed(&nodes[0], &removed_id, "Down Unreachable");
+    wait_for_listed_status(&nodes[0], &removed_id, "Down Unreachable");
     demote(&nodes[0], &removed_id);
     nodes[0].coffer(&["node", "rm", &removed_id]).assert_ok();
     managers[1].stop();

@@ -3,7 +3,7 @@
 use coffer_tests::cluster::nodes;
 use coffer_tests::http::http_get;
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 use crate::access::people::{as_root, words};
 
 #[test]
@@ -11,7 +11,7 @@ use crate::access::people::{as_root, words};
 fn troubled_schedules_are_reported_and_counted() {
     const TEXT: &str = "the scheduled rotation of";
     let nodes = nodes::<2>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let node = &nodes[0];
     let watched = [&managers[0], &managers[1]];
     let names: Vec<_> = (0..11).map(|number| format!("payroll-{number}")).collect();
@@ -32,7 +32,7 @@ fn troubled_schedules_are_reported_and_counted() {
 
     as_root(node, &format!("secret rm {}", names[1..].join(" ")));
     as_root(node, "secret update payroll-0 --rotate-job=");
-    node.coffer(&words("secret rotate payroll-0 --generate --wait")).succeeded();
+    node.coffer(&words("secret rotate payroll-0 --generate --wait")).assert_success();
     wait_until_cleared(TEXT, &watched);
     assert!(!page().contains(never_succeeded));
 }

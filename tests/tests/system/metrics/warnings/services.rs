@@ -2,7 +2,7 @@
 
 use coffer_tests::{faketime, wait_until};
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 
 const CRASHING: &str = "tasks of these services keep failing";
 const SHORT: &str = "these services have had too few running tasks";
@@ -11,7 +11,7 @@ const SHORT: &str = "these services have had too few running tasks";
 #[ignore = "needs libfaketime: run .ci/run"]
 fn crashing_and_underreplicated_services_are_reported() {
     let nodes = faketime::nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let watched = [&managers[0], &managers[1], &managers[2]];
     let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     coffer("service create -d --name steady -- sleep 1000");

@@ -21,7 +21,7 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
     let managers = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
     let authority = Authority::start();
     let external_ca = format!("{},cacert={}", authority.spec("sign"), authority.root().display());
-    nodes[0].coffer(&["cluster", "init", "--external-ca", &external_ca]).succeeded();
+    nodes[0].coffer(&["cluster", "init", "--external-ca", &external_ca]).assert_success();
     join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).assert_ok();
     let watched = managers.each_ref();
     wait_for_warning("two managers are no safer than one", &watched);
@@ -41,7 +41,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
     let manager = WatchedNode::start(&node, &["--memory-budget", "100000"]);
     node.coffer(&["cluster", "init"]).assert_ok();
 
-    node.secret("large", &[b'v'; 90_000]);
+    node.create_secret("large", &[b'v'; 90_000]);
     wait_for_warning("secrets, configs and services use {}% of the memory budget", &[&manager]);
     manager.stop();
     manager.restart(&["--memory-budget", "50000"]);
@@ -52,7 +52,7 @@ fn single_manager_warns_about_memory_and_key_rotation() {
     // A directory in place of the temporary file keeps the new key from being stored.
     let blocker = node.state_dir().join("cluster/keyring.new");
     fs::create_dir(&blocker).unwrap();
-    node.secret("small", b"value");
+    node.create_secret("small", b"value");
     node.coffer(&["cluster", "rotate-keys", "--detach"]).assert_ok();
     wait_for_warning("values are being re-encrypted under a new data key", &[&manager]);
     fs::remove_dir(&blocker).unwrap();
@@ -103,7 +103,8 @@ fn install_root_expiring_in(node: &Node, days: u64) {
     let certificate = node.scratch().path("root.pem");
     let key_path = node.scratch().path("root.key");
     fs::write(&certificate, issue_root(&plan, &key).unwrap()).unwrap();
-    let base64 = coffer_tests::Run::of(Command::new("base64").arg("-w0"), document.expose()).stdout;
+    let base64 =
+        coffer_tests::Run::execute(Command::new("base64").arg("-w0"), document.expose()).stdout;
     let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
     fs::write(&key_path, pem).unwrap();
     let [certificate, key_path] = [&certificate, &key_path].map(|path| path.to_str().unwrap());

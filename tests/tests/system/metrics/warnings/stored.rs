@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_tests::cluster::nodes;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 use crate::access::people::as_root;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -27,16 +27,16 @@ fn certificate_expiring_in(remaining: Duration) -> String {
 fn expiring_stored_certificate_is_reported_until_replaced() {
     const TEXT: &str = "certificates in secrets or configs expire soon or have expired";
     let nodes = nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let watched = [&managers[0], &managers[1], &managers[2]];
-    nodes[0].secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
-    nodes[0].secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
+    nodes[0].create_secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
+    nodes[0].create_secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
     wait_for_warning(TEXT, &watched);
     let output = nodes[1].coffer(&["status"]).stdout;
     assert!(output.contains("secret web-tls on ") && !output.contains("api-tls"), "{output}");
     let rotate_args = ["secret", "rotate", "web-tls", "-"];
     nodes[1]
-        .coffer_reading(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes())
+        .coffer_with_input(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes())
         .assert_ok();
     wait_until_cleared(TEXT, &watched);
 }
@@ -46,7 +46,7 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
 fn secret_expiry_is_reported_until_rotated() {
     const TEXTS: [&str; 2] = ["these secrets expire soon", "these secrets have expired"];
     let nodes = nodes::<2>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let watched = [&managers[0], &managers[1]];
     as_root(&nodes[0], "secret create --generate --expires 3d key");
     wait_for_warning(TEXTS[0], &watched);

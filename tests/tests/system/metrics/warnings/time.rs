@@ -10,7 +10,7 @@ use coffer_tests::wait::{wait_for, wait_until};
 use coffer_tests::{Node, faketime};
 use serde_json::Value;
 
-use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
 use crate::backup::{IDENTITY, RECIPIENT};
 
 const DAY: i64 = 86_400;
@@ -38,14 +38,14 @@ fn cluster_days_ahead(node: &Node) -> Option<i64> {
 }
 
 fn is_valid_now(certificate: &[u8]) -> bool {
-    Validity::of_first(certificate).is_some_and(|validity| {
+    Validity::from_first_certificate(certificate).is_some_and(|validity| {
         (validity.not_before_secs..validity.not_after_secs).contains(&clock::now().secs())
     })
 }
 
 /// Creates things that a jump in time would destroy.
-fn create_perishables(node: &Node) {
-    node.secret("removed", b"value");
+fn create_expiring_objects(node: &Node) {
+    node.create_secret("removed", b"value");
     run(node, "secret rm removed");
     run(node, "secret create db --generate --rotate-every 30d");
     run(node, "cluster join-token create --role worker --ttl 2160h");
@@ -74,10 +74,10 @@ fn wait_until_healthy(node: &Node) {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn leader_with_a_wrong_clock_hands_over_without_damage() {
     let nodes = faketime::nodes::<3>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let first_leader = leader(&nodes.each_ref());
     let skewed = &nodes[first_leader];
-    create_perishables(skewed);
+    create_expiring_objects(skewed);
     faketime::step(skewed, JUMP);
     wait_until("another manager leads", || leader(&nodes.each_ref()) != first_leader);
     let dir = skewed.scratch().path("tls");
@@ -105,8 +105,8 @@ fn leader_with_a_wrong_clock_hands_over_without_damage() {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn minority_of_wrong_clocks_cannot_move_the_time() {
     let nodes = faketime::nodes::<5>();
-    let mut managers = form(&nodes[..2], &[]);
-    create_perishables(&nodes[0]);
+    let mut managers = form_cluster(&nodes[..2], &[]);
+    create_expiring_objects(&nodes[0]);
     for wrong_count in [1, 2] {
         // First one of two managers starts with a wrong clock, and then two of five.
         managers.iter().for_each(WatchedNode::kill);
@@ -131,21 +131,21 @@ fn minority_of_wrong_clocks_cannot_move_the_time() {
 #[ignore = "needs libfaketime: run .ci/run"]
 fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     let nodes = faketime::nodes::<4>();
-    let managers = form(&nodes[..3], &[]);
+    let managers = form_cluster(&nodes[..3], &[]);
     let watched = [&managers[0], &managers[1], &managers[2]];
     let worker = WatchedNode::start(&nodes[3], &[]);
     let node = &nodes[0];
     add_worker(worker.node, node);
-    create_perishables(node);
+    create_expiring_objects(node);
     let script = "while :; do sed '1d;/END/Q' /run/secrets/tls/cert.pem | tr -d '\\n'; echo; sleep 0.3; done";
     let create_command =
         "service create --name api --cert tls --constraint node.role==manager -- sh -c";
-    node.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).succeeded();
+    node.coffer(&create_command.split(' ').chain([script]).collect::<Vec<_>>()).assert_success();
     let task_has_valid_certificate = || {
         let logs = node.coffer(&["service", "logs", "--tail", "1", "api"]).stdout;
         let base64 = logs.split_whitespace().last()?;
         let pem = format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n");
-        Validity::of_first(pem.as_bytes()).map(|_| is_valid_now(pem.as_bytes()))
+        Validity::from_first_certificate(pem.as_bytes()).map(|_| is_valid_now(pem.as_bytes()))
     };
     wait_until("the task has a certificate", || task_has_valid_certificate() == Some(true));
 
@@ -195,7 +195,7 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
 fn wrong_time_in_a_backup_can_be_set_back() {
     let [old, new] = &faketime::nodes::<2>();
     let daemon = old.start_cluster();
-    create_perishables(old);
+    create_expiring_objects(old);
     daemon.stop();
     faketime::step(old, JUMP);
     let daemon = old.start();
@@ -222,7 +222,7 @@ fn outage_deletes_nothing_until_the_hold_ends() {
     let [node] = &faketime::nodes::<1>();
     let manager = WatchedNode::start(node, &[]);
     run(node, "cluster init");
-    create_perishables(node);
+    create_expiring_objects(node);
     for _ in 0..2 {
         manager.kill();
         faketime::step(node, JUMP);

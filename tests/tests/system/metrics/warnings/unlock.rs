@@ -18,16 +18,16 @@ fn managers_that_would_stay_locked_are_reported_everywhere() {
     let second = WatchedNode::start(&nodes[1], &[]);
     let watched = [&first, &second];
     join_all(&nodes);
-    assert!(!first.reports(Warning::of(missing)), "autolock is off");
-    first.node.coffer(&["cluster", "update", "--autolock=true"]).succeeded();
-    let key = first.node.coffer(&["cluster", "unlock-key", "-q"]).word();
+    assert!(!first.reports(Warning::find(missing)), "autolock is off");
+    first.node.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
+    let key = first.node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok_trimmed();
     wait_for_warning(missing, &watched);
 
     second.kill();
     second.restart(&["--unlock-command", set_command(second.node, WORKS).to_str().unwrap()]);
-    let locked = Warning::of("has not unlocked this manager");
+    let locked = Warning::find("has not unlocked this manager");
     wait_until(locked.text, || second.reports(locked) && second.doctor_reports(locked));
-    second.node.coffer_reading(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+    second.node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until_cleared(missing, &watched);
     wait_until_cleared(failing, &watched);
 

@@ -3,7 +3,7 @@
 use coffer_tests::cluster::nodes;
 use coffer_tests::receiver::Receiver;
 
-use super::{form, wait_for_warning, wait_until_cleared};
+use super::{form_cluster, wait_for_warning, wait_until_cleared};
 
 const FAILING: &str = "the webhook is failing";
 const DROPPED: &str = "webhook notifications were dropped";
@@ -13,7 +13,7 @@ const DROPPED: &str = "webhook notifications were dropped";
 fn failing_webhook_and_dropped_notifications_are_reported() {
     // Having two managers is itself a warning, so there is a message to send.
     let nodes = nodes::<2>();
-    let managers = form(&nodes, &[]);
+    let managers = form_cluster(&nodes, &[]);
     let receiver = Receiver::start();
     let watched = [&managers[0], &managers[1]];
     receiver.respond_with(Some(503));

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 use std::{slice, thread};
 
-use coffer_tests::databases::{Database, PORT, with_clients};
+use coffer_tests::databases::{Database, PORT, command_with_clients};
 use coffer_tests::{Run, Scratch, databases, needs, wait_until};
 use serde_json::json;
 
@@ -63,23 +63,23 @@ impl Job {
 
     /// Runs the recipe. `prefix` contains variables or a program to run it with.
     fn run(&self, prefix: &[&str]) -> Run {
-        let mut command = with_clients(slice::from_ref(&self.database), &self.files);
+        let mut command = command_with_clients(slice::from_ref(&self.database), &self.files);
         command.args(["sh", "-ec", AS_TASK]).arg(self.files.dir());
         command.args(self.database.variables()).args(prefix);
         command.arg(self.files.path(&format!("rotate-{}", self.database.kind)));
-        let run = Run::of(command.args(self.database.users()), b"");
+        let run = Run::execute(command.args(self.database.users()), b"");
         assert_no_password(&format!("{run:?}"));
         run
     }
 
     #[track_caller]
-    fn fails(&self, prefix: &[&str], reason: &str) {
+    fn assert_fails(&self, prefix: &[&str], reason: &str) {
         let run = self.run(prefix);
         assert!(run.code == Some(1) && run.stderr.contains(reason), "{reason}: {run:?}");
     }
 
     /// Returns the versions with which a client can log in.
-    fn accepted(&self) -> Vec<usize> {
+    fn accepted_versions(&self) -> Vec<usize> {
         (1..=4)
             .filter(|version| self.database.accepts(self.user(*version), &password(*version)))
             .collect()
@@ -100,50 +100,50 @@ fn assert_no_password(text: &str) {
 #[ignore = "needs PostgreSQL: run .ci/run"]
 fn postgres_recipe_never_breaks_or_leaks_a_password() {
     let mut job = Job::new("postgres");
-    keeps_the_contract(&mut job);
+    check_recipe_contract(&mut job);
     assert!(!job.database.log().contains("PASSWORD 'md5"), "an MD5 hash is enough to log in");
-    job.grant(1, 3).fails(&[], "--rotate-users app_a,app_b");
-    assert_eq!(job.accepted(), [1, 2]);
+    job.grant(1, 3).assert_fails(&[], "--rotate-users app_a,app_b");
+    assert_eq!(job.accepted_versions(), [1, 2]);
 }
 
 #[test]
 #[ignore = "needs MariaDB: run .ci/interop databases"]
 fn mariadb_recipe_never_breaks_or_leaks_a_password() {
     let mut job = Job::new("mariadb");
-    keeps_the_contract(&mut job);
+    check_recipe_contract(&mut job);
 }
 
 #[test]
 #[ignore = "needs Redis: run .ci/interop databases"]
 fn redis_recipe_never_breaks_or_leaks_a_password() {
     let mut job = Job::new("redis");
-    keeps_the_contract(&mut job);
+    check_recipe_contract(&mut job);
 
     let replica = Database::for_test("redis");
     let send = |words: &[&str]| {
         let mut client = replica.command(&["client", "-h", &replica.host, "-p", PORT]);
         client.env("REDISCLI_AUTH", "any").args(["--user", "replica"]).args(words);
-        Run::of(&mut client, b"").assert_ok()
+        Run::execute(&mut client, b"").assert_ok()
     };
     send(&["REPLICAOF", &job.database.host, PORT]);
     wait_until("the replica is connected", || send(&["INFO"]).contains("master_link_status:up"));
-    job.grant(1, 2).fails(&[], "REPLICAS lists 0");
+    job.grant(1, 2).assert_fails(&[], "REPLICAS lists 0");
     job.run(&[&format!("REPLICAS={}:{PORT}", replica.host)]).assert_ok();
     assert!(replica.accepts("app", &password(1)) && replica.accepts("app", &password(2)));
 }
 
 /// Runs the checks that apply to every recipe. Afterward, the server accepts versions 1 and 2.
-fn keeps_the_contract(job: &mut Job) {
+fn check_recipe_contract(job: &mut Job) {
     // Simulate the first run, a rotation round, a destroyed version, and a restore from a backup.
     for versions in [&[1][..], &[1, 2], &[2], &[3, 4]] {
         job.grant(versions[0], versions[versions.len() - 1]).run(&[]).assert_ok();
-        assert_eq!(job.accepted(), versions);
+        assert_eq!(job.accepted_versions(), versions);
     }
     job.grant(2, 1).run(&[]).assert_ok();
     job.database.kill();
-    job.fails(&[], "cannot ");
+    job.assert_fails(&[], "cannot ");
     job.database.start();
-    assert_eq!(job.accepted(), [1, 2], "the change survives a crash");
+    assert_eq!(job.accepted_versions(), [1, 2], "the change survives a crash");
 
     rejects_hostile_values(job);
     survives_being_killed(job);
@@ -163,11 +163,11 @@ fn rejects_hostile_values(job: &Job) {
     values.extend(["rotator", "app*", "app_a app_b", "app\"; --"].map(|user| object(user, "x")));
     for value in values {
         job.grant(2, 3).files.file("standby", value.as_bytes());
-        job.fails(&[], "nothing was changed");
+        job.assert_fails(&[], "nothing was changed");
     }
     job.grant(2, 3).files.file("current", object("rotator", "x").as_bytes());
-    job.fails(&[], "the username field in current");
-    assert_eq!(job.accepted(), [1, 2]);
+    job.assert_fails(&[], "the username field in current");
+    assert_eq!(job.accepted_versions(), [1, 2]);
 }
 
 fn survives_being_killed(job: &Job) {
@@ -188,7 +188,7 @@ fn reads_a_consistent_pair(job: &Job) {
     fs::create_dir(path("before")).unwrap();
     fs::copy(path("admin"), path("before/admin")).unwrap();
     fs::write(path("before/standby"), job.value(2)).unwrap();
-    Run::of(Command::new("mkfifo").arg(path("before/current")), b"").assert_ok();
+    Run::execute(Command::new("mkfifo").arg(path("before/current")), b"").assert_ok();
     symlink("before", path("..data")).unwrap();
     let pipe = path("before/current");
     let data = path("..data");
@@ -201,7 +201,7 @@ fn reads_a_consistent_pair(job: &Job) {
     });
     job.run(&[]).assert_ok();
     assert!(path("..data/current").is_file(), "the recipe should have opened the pipe");
-    assert_eq!(job.accepted(), [1, 2]);
+    assert_eq!(job.accepted_versions(), [1, 2]);
 }
 
 fn reports_servers_that_do_not_respond(job: &Job) {
@@ -209,8 +209,8 @@ fn reports_servers_that_do_not_respond(job: &Job) {
     let listener = TcpListener::bind((host, 0)).unwrap();
     let port = listener.local_addr().unwrap().port().to_string();
     let [_, variable, _] = job.database.variables();
-    job.fails(&["TIMEOUT=1", &variable.replace(PORT, &port)], "no response in 1 s");
-    job.fails(&[&format!("REPLICAS={host}:{PORT} {host}:1")], &format!("{host}:1"));
+    job.assert_fails(&["TIMEOUT=1", &variable.replace(PORT, &port)], "no response in 1 s");
+    job.assert_fails(&[&format!("REPLICAS={host}:{PORT} {host}:1")], &format!("{host}:1"));
 }
 
 fn keeps_passwords_out_of_arguments_and_files(job: &Job) {

@@ -35,16 +35,16 @@ impl<'a> Device<'a> {
         let mut tpm = Self::new(tools, DeviceKind::Tpm, "unlock-tpm");
         tpm.power_on();
         // A power loss counts as a failed attempt. swtpm allows only 3, and a typical PC allows 32.
-        tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=32").succeeded();
+        tpm.run("tpm2_dictionarylockout --setup-parameters --max-tries=32").assert_success();
         tpm
     }
 
     pub(super) fn tang(tools: &'a UnlockTools) -> Self {
         let mut tang =
             Self::new(tools, DeviceKind::Tang { address: unique_address() }, "unlock-tang");
-        tang.run("/usr/libexec/tangd-keygen .").succeeded();
+        tang.run("/usr/libexec/tangd-keygen .").assert_success();
         tang.power_on();
-        tang.run(&format!("curl -fsS -o adv http://{}/adv", tang.address())).succeeded();
+        tang.run(&format!("curl -fsS -o adv http://{}/adv", tang.address())).assert_success();
         tang
     }
 
@@ -103,7 +103,7 @@ impl<'a> Device<'a> {
 
     /// Runs a shell command in the device's directory, where `./recipe` is its unlock command.
     pub(super) fn run(&self, line: &str) -> Run {
-        Run::of(&mut self.shell(line), b"")
+        Run::execute(&mut self.shell(line), b"")
     }
 
     fn command(&self) -> Command {

@@ -26,7 +26,7 @@ struct Rack<'a> {
 
 impl<'a> Rack<'a> {
     fn new(nodes: &'a [Node; 3], devices: Vec<Device<'a>>) -> Self {
-        let disks = nodes.iter().map(BadDisk::under).collect();
+        let disks = nodes.iter().map(BadDisk::mount_for).collect();
         let rng = SeededRng::new(SeededRng::seed());
         let mut rack = Self { nodes, daemons: Vec::new(), disks, devices, rng };
         rack.start_daemons();

@@ -54,14 +54,14 @@ pub(super) fn parse_update(body: &[u8]) -> Result<String, Failure> {
 }
 
 fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<InstanceCheck, Failure> {
-    let ttl_ms = fields.millis("TTL")?;
-    let interval_ms = fields.millis("Interval")?;
+    let ttl_ms = fields.take_millis("TTL")?;
+    let interval_ms = fields.take_millis("Interval")?;
     let targets = (fields.take("HTTP")?, fields.take("TCP")?);
     let check = InstanceCheck {
         id: fields.take("CheckID")?.unwrap_or(id),
         name: fields.take("Name")?.unwrap_or_else(|| format!("Service '{service}' check")),
-        timeout_ms: fields.millis("Timeout")?,
-        deregister_after_ms: fields.millis("DeregisterCriticalServiceAfter")?,
+        timeout_ms: fields.take_millis("Timeout")?,
+        deregister_after_ms: fields.take_millis("DeregisterCriticalServiceAfter")?,
         status: fields.take("Status")?.unwrap_or_else(|| "critical".to_owned()),
         ..InstanceCheck::default()
     };
@@ -99,7 +99,7 @@ impl Fields {
     }
 
     /// Removes a duration, given as text or in nanoseconds. Returns 0 if it is unset.
-    fn millis(&mut self, name: &str) -> Result<u64, Failure> {
+    fn take_millis(&mut self, name: &str) -> Result<u64, Failure> {
         let nanos = match self.take(name)? {
             None => Some(0),
             Some(Value::String(text)) => parse_duration(&text).map(|time| time.as_nanos()),

@@ -88,7 +88,7 @@ pub(super) async fn write(mut request: ApiRequest, path: String) -> Result<Respo
 
 /// Lists a folder. Most clients do not page, so a listing is refused rather than truncated.
 pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Response, Failure> {
-    let start: String = request.query.or_default("after")?;
+    let start: String = request.query.take_or_default("after")?;
     let limit = request.query.take("limit")?.filter(|limit| *limit > 0);
     let mut limit = limit.map_or(u32::MAX, clamp);
     let mut client = KvClient::new(request.channel);
@@ -153,16 +153,16 @@ fn parse_settings(request: &mut ApiRequest) -> Result<v1::KvSettings, Failure> {
         return Err(Failure::unsupported("the parameter \"metadata_cas\"", hint));
     }
     request.body.refuse(&["metadata_cas_required"], hint)?;
-    let delete_after: Option<Duration> = setting(request, "delete_version_after")?;
+    let delete_after: Option<Duration> = take_setting(request, "delete_version_after")?;
     Ok(v1::KvSettings {
-        max_versions: setting(request, "max_versions")?,
-        cas_required: setting(request, "cas_required")?,
+        max_versions: take_setting(request, "max_versions")?,
+        cas_required: take_setting(request, "cas_required")?,
         delete_after_secs: delete_after.map(|after| after.as_secs()),
     })
 }
 
 /// Takes one setting. In a patch, `null` restores its default.
-fn setting<T: Param + Default>(
+fn take_setting<T: Param + Default>(
     request: &mut ApiRequest,
     name: &'static str,
 ) -> Result<Option<T>, Failure> {

@@ -40,7 +40,7 @@ struct PemFile<'a> {
 pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
     request.body.refuse(&["certificate"], "pass serial_number")?;
-    let serial = request.body.or_default::<String>("serial_number")?.replace([':', '-'], "");
+    let serial = request.body.take_or_default::<String>("serial_number")?.replace([':', '-'], "");
     let not_found = || {
         Failure::invalid("certificate with this serial number not found; see: coffer cert ls --all")
     };

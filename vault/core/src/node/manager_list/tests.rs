@@ -35,7 +35,7 @@ fn manager_is_trusted_about_its_own_keys() {
     let newer = ListedManager { keys: vec![KeyPin([20; 32])], ..listed(2) };
     let self_report = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
     let known_ids = BTreeSet::from([id(1), id(2), id(3)]);
-    let managers = confirmed(&known_ids, &[statement_from(3, &[1, 2, 3]), self_report]);
+    let managers = confirmed_managers(&known_ids, &[statement_from(3, &[1, 2, 3]), self_report]);
     assert!(managers.contains(&newer), "{managers:?}");
 }
 
@@ -76,7 +76,7 @@ fn single_manager_cannot_replace_the_trusted_list() {
         let statements: Vec<_> =
             statements.iter().map(|(from, list)| statement_from(*from, list)).collect();
         let before = TrustedManagers { managers: all(initial), electors: all(initial) };
-        let after = before.after(&statements);
+        let after = before.updated_from(&statements);
         assert_eq!(sorted(&after.managers), sorted(&all(managers)), "{case}");
         assert_eq!(sorted(&after.electors), sorted(&all(electors)), "{case}");
     }
@@ -85,10 +85,10 @@ fn single_manager_cannot_replace_the_trusted_list() {
 #[test]
 fn fake_managers_are_dropped_once_honest_ones_return() {
     let trusted = TrustedManagers { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
-    let misled = trusted.after(&[statement_from(9, &[9, 6, 7, 8])]);
+    let misled = trusted.updated_from(&[statement_from(9, &[9, 6, 7, 8])]);
     let colluders = [6, 7, 8, 9].map(|from| statement_from(from, &[9, 6, 7, 8]));
     let honest = [2, 3].map(|from| statement_from(from, &[2, 3]));
-    let after = misled.after(&[&colluders[..], &honest].concat());
+    let after = misled.updated_from(&[&colluders[..], &honest].concat());
     assert_eq!(sorted(&after.managers), [2, 3]);
 }
 
@@ -99,15 +99,15 @@ fn removed_manager_cannot_supply_keys_for_others() {
     let with_forged_key = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
     let lie = Statement { from: id(9), managers: [1, 2, 3].map(with_forged_key).to_vec() };
     let known_ids = BTreeSet::from([1, 2, 3, 9].map(id));
-    let confirmed = confirmed(&known_ids, &[lie.clone(), statement_from(3, &[1, 2, 3])]);
+    let confirmed = confirmed_managers(&known_ids, &[lie.clone(), statement_from(3, &[1, 2, 3])]);
     assert!(
         confirmed.contains(&listed(2)),
         "2 keeps its key even though it did not respond: {confirmed:?}"
     );
     // A worker that received only the false list keeps querying the managers that it knew before.
     let initial = all(&[2, 3, 9]);
-    let misled =
-        TrustedManagers { managers: initial.clone(), electors: initial.clone() }.after(&[lie]);
+    let misled = TrustedManagers { managers: initial.clone(), electors: initial.clone() }
+        .updated_from(&[lie]);
     assert_eq!(
         misled.candidates()[..].iter().filter(|manager| initial.contains(manager)).count(),
         3

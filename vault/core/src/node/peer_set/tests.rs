@@ -14,7 +14,7 @@ fn list(index: u64, ids: &[u8]) -> MemberList {
 }
 
 fn accepted(peers: &PeerSet) -> Vec<u8> {
-    (1..=9).filter(|n| peers.accepted(KeyPin([*n; 32])).is_some()).collect()
+    (1..=9).filter(|n| peers.member_for_key(KeyPin([*n; 32])).is_some()).collect()
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn join_peer_list_is_used_until_log_catches_up() {
 fn list_from_peer_is_used_until_log_catches_up() {
     let mut peers = PeerSet::default();
     peers.set_joined(list(5, &[1, 2]));
-    peers.offer(2, list(8, &[2, 3, 4]));
+    peers.record_offer(2, list(8, &[2, 3, 4]));
     assert_eq!(accepted(&peers), [1, 2, 3, 4]);
     peers.set_logged(list(9, &[2, 3]), Vec::new());
     assert_eq!(accepted(&peers), [2, 3]);
@@ -51,9 +51,9 @@ fn list_from_peer_is_used_until_log_catches_up() {
 fn member_list_from_a_removed_peer_is_discarded() {
     let mut poisoned = PeerSet::default();
     poisoned.set_joined(list(5, &[1, 2, 3]));
-    poisoned.offer(3, list(u64::MAX, &[3, 8, 9]));
+    poisoned.record_offer(3, list(u64::MAX, &[3, 8, 9]));
     // The fake members can neither vouch for each other nor accuse anyone.
-    poisoned.offer(8, list(u64::MAX, &[8, 9]));
+    poisoned.record_offer(8, list(u64::MAX, &[8, 9]));
     poisoned.report_removals(9, [1, 2].into());
     assert_eq!(accepted(&poisoned), [1, 2, 3, 8, 9]);
 

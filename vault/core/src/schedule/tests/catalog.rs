@@ -101,7 +101,7 @@ fn only_visible_changes_raise_the_index() {
     let task = bench.live()[0];
     bench.report(0, task, TaskState::Starting);
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
-    bench.node(0, Availability::Pause);
+    bench.set_availability(0, Availability::Pause);
     expect(&bench, false, &[Health::Critical]);
     bench.report(0, task, TaskState::Running);
     expect(&bench, true, &[Health::Passing]);

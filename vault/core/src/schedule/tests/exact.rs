@@ -1,6 +1,6 @@
 //! Tests of concurrent changes and timing edge cases.
 
-use super::rolling::{renamed, replicated};
+use super::rolling::{replicated, with_command};
 use super::*;
 use crate::service::{Progress, RestartCondition, RestartPolicy, UpdateRules};
 use crate::state::command::ServiceAction;
@@ -14,13 +14,13 @@ fn overlapping_updates_cause_no_gap_or_delay() {
         let update = UpdateRules { order: Order::StartFirst, ..UpdateRules::default() };
         let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(1) });
         bench.converge(0);
-        bench.update(1, |spec| renamed(spec, "second"));
+        bench.update(1, |spec| with_command(spec, "second"));
         bench.settle(1);
         let second = bench.state.tasks().iter().find(|task| task.spec_index > 0).unwrap().id;
         if has_run {
             bench.report(2, second, Running);
         }
-        bench.update(3, |spec| renamed(spec, "third"));
+        bench.update(3, |spec| with_command(spec, "third"));
         bench.settle(3);
         let mut tasks: Vec<_> = bench.state.tasks().iter().collect();
         tasks.sort_by_key(|task| task.created_index);
@@ -81,7 +81,7 @@ fn switching_to_global_drops_replicated_tasks() {
     for (is_global, availability, expected) in
         [(false, Active, 2), (true, Pause, 1), (true, Active, 2)]
     {
-        bench.node(1, availability);
+        bench.set_availability(1, availability);
         bench.update(1, |spec| ServiceSpec { mode: Mode::from_flags(is_global, false), ..spec });
         bench.converge(1);
         let slots: Vec<_> = bench.state.tasks().iter().map(|task| task.slot).collect();
@@ -96,9 +96,9 @@ fn switching_to_global_drops_replicated_tasks() {
 fn monitoring_period_starts_when_the_task_does() {
     let mut bench = Bench::with(1, replicated(1));
     bench.converge(0);
-    bench.update(SECOND, |spec| renamed(spec, "other"));
+    bench.update(SECOND, |spec| with_command(spec, "other"));
     bench.settle(SECOND);
-    bench.turn(SECOND);
+    bench.run_round(SECOND);
     let watching = bench.converge(4 * SECOND);
     assert_eq!(watching.wake_at, Some(Timestamp::from_nanos(9 * SECOND)));
     for (secs, progress) in [(8, Progress::Running), (9, Progress::Done)] {
@@ -116,9 +116,9 @@ fn update_fails_if_long_running_task_exits_early() {
         let restart = RestartPolicy { condition, ..RestartPolicy::default() };
         let mut bench = Bench::with(1, ServiceSpec { restart, ..replicated(2) });
         bench.converge(0);
-        bench.update(1, |spec| renamed(spec, "other"));
+        bench.update(1, |spec| with_command(spec, "other"));
         bench.settle(1);
-        bench.turn(2);
+        bench.run_round(2);
         let new = bench.state.tasks().iter().find(|task| task.spec_index > 0).unwrap().id;
         bench.report(3, new, TaskState::Complete);
         bench.settle(3);

@@ -89,7 +89,7 @@ fn global_job_does_not_rerun_on_a_returning_node() {
     assert_eq!(bench.running_slots(), [0, 0]);
     bench.end_all(0, TaskState::Complete);
     for availability in [Availability::Drain, Availability::Active] {
-        bench.node(1, availability);
+        bench.set_availability(1, availability);
         bench.settle(LATER);
         assert_eq!((bench.running(), bench.counts()), (vec![], [2, 2, 0]), "{availability:?}");
     }
@@ -100,7 +100,7 @@ fn draining_reschedules_job_task_even_if_restarts_disabled() {
     let restart = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let mut bench = Bench::with(2, ServiceSpec { restart, ..job(2, 0) });
     bench.converge(0);
-    bench.node(1, Availability::Drain);
+    bench.set_availability(1, Availability::Drain);
     bench.converge(SECOND);
     assert_eq!((bench.running_slots(), bench.counts()), (vec![1, 2], [2, 0, 0]));
 }

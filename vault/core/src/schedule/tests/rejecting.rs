@@ -10,12 +10,12 @@ impl Bench {
     /// Creates a cluster with a Docker Engine on each node, and a container service.
     pub(super) fn with_engines(nodes: u8, spec: ServiceSpec) -> Self {
         let mut bench = Self::with(nodes, spec);
-        (0..nodes).for_each(|n| bench.engine(n, None));
+        (0..nodes).for_each(|n| bench.set_engine(n, None));
         bench
     }
 
     /// Gives a node an engine, optionally one that has been unresponsive since the given time.
-    fn engine(&mut self, n: u8, engine_silent_since: Option<Timestamp>) {
+    fn set_engine(&mut self, n: u8, engine_silent_since: Option<Timestamp>) {
         let Node { id, addr, hostname, engine_version, .. } =
             Node::clone(self.state.node(node_id(n)).unwrap());
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
@@ -122,7 +122,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     let mut bench = Bench::with_engines(2, ServiceSpec { replicas: 2, ..image() });
     bench.converge(0);
     assert_eq!(bench.spread(2), [1, 1]);
-    bench.engine(0, since);
+    bench.set_engine(0, since);
     bench.converge(2 * SECOND);
     assert_eq!(
         (bench.spread(2), bench.blocker()),
@@ -132,7 +132,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 4, ..spec });
     bench.converge(3 * SECOND);
     assert_eq!(bench.spread(2), [1, 3]);
-    bench.engine(1, since);
+    bench.set_engine(1, since);
     bench.update(4 * SECOND, |spec| ServiceSpec { replicas: 5, ..spec });
     bench.converge(4 * SECOND);
     let reason = "no suitable node (the Docker Engine is not responding on 2 nodes)";
@@ -143,7 +143,7 @@ fn unresponsive_engine_keeps_existing_tasks_but_blocks_new_ones() {
     bench.apply(5 * SECOND, Action::Service(ServiceAction::Create(id, Box::new(command))));
     bench.converge(5 * SECOND);
     assert_eq!(bench.spread(2), [2, 4]);
-    bench.engine(0, None);
+    bench.set_engine(0, None);
     bench.converge(6 * SECOND);
     assert_eq!((bench.spread(2), bench.blocker()), (vec![3, 4], None));
 }
@@ -153,7 +153,7 @@ fn global_service_reports_waiting_for_an_engine() {
     let mut bench = Bench::with_engines(NODES, ServiceSpec { mode: Mode::Global, ..image() });
     bench.converge(0);
     assert_eq!((bench.spread(NODES), bench.blocker()), (vec![1, 1, 1], None));
-    bench.engine(1, Some(Timestamp::from_nanos(SECOND)));
+    bench.set_engine(1, Some(Timestamp::from_nanos(SECOND)));
     assert_eq!(bench.blocker(), None, "the existing task keeps running");
     let task = bench.state.tasks().on_node(node_id(1)).next().unwrap().id;
     bench.report(2 * SECOND, task, TaskState::Failed);
@@ -163,7 +163,7 @@ fn global_service_reports_waiting_for_an_engine() {
     assert_eq!(desired_tasks(&bench.state, service), 3);
     let reason = "no suitable node (the Docker Engine is not responding on 1 node)";
     assert_eq!(bench.blocker().as_deref(), Some(reason));
-    bench.engine(1, None);
+    bench.set_engine(1, None);
     bench.converge(61 * SECOND);
     assert_eq!((bench.spread(NODES), bench.blocker()), (vec![1, 1, 1], None));
 }

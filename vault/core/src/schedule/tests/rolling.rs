@@ -14,7 +14,7 @@ use crate::state::command::{
 /// Helpers that simulate nodes carrying out their assignments.
 impl Bench {
     /// Has every reachable node start and stop its tasks as assigned, then runs the scheduler.
-    pub(super) fn turn(&mut self, ns: u64) -> Plan {
+    pub(super) fn run_round(&mut self, ns: u64) -> Plan {
         let is_reachable = |task: &&Arc<Task>| {
             self.state.node(task.node).is_some_and(|node| node.status == NodeStatus::Ready)
         };
@@ -31,11 +31,11 @@ impl Bench {
         self.settle(ns)
     }
 
-    /// Repeats `turn` without advancing time until the state stops changing.
+    /// Repeats `run_round` without advancing time until the state stops changing.
     pub(super) fn converge(&mut self, ns: u64) -> Plan {
         for _ in 0..200 {
             let before = self.index;
-            let plan = self.turn(ns);
+            let plan = self.run_round(ns);
             if self.index == before {
                 return plan;
             }
@@ -51,14 +51,14 @@ impl Bench {
         assert_eq!(self.apply(ns, Action::Service(ServiceAction::Update(update))), Outcome::Done);
     }
 
-    pub(super) fn node(&mut self, n: u8, availability: Availability) {
+    pub(super) fn set_availability(&mut self, n: u8, availability: Availability) {
         let id = node_id(n);
         let availability = Some(availability);
         let update = NodeUpdate { id, expected: None, role: None, availability, labels: None };
         self.apply(0, Action::Node(NodeAction::Update(update)));
     }
 
-    fn label(&mut self, n: u8, key: &str, value: &str) {
+    fn set_label(&mut self, n: u8, key: &str, value: &str) {
         let labels = Some(Labels::parse([(key.to_owned(), value.to_owned())].into()).unwrap());
         let id = node_id(n);
         let expected = None;
@@ -103,7 +103,7 @@ pub(super) fn placed(constraints: &[&str], preferences: &[&str]) -> Placement {
     Placement::parse(&to_strings(constraints), &to_strings(preferences)).unwrap()
 }
 
-pub(super) fn renamed(spec: ServiceSpec, command: &str) -> ServiceSpec {
+pub(super) fn with_command(spec: ServiceSpec, command: &str) -> ServiceSpec {
     with(spec, |task| task.command = vec![command.to_owned()])
 }
 
@@ -112,15 +112,15 @@ fn tasks_spread_across_available_nodes() {
     let mut bench = Bench::with(3, replicated(6));
     bench.converge(0);
     assert_eq!(bench.spread(3), [2, 2, 2]);
-    bench.node(0, Availability::Pause);
+    bench.set_availability(0, Availability::Pause);
     bench.update(1, |spec| ServiceSpec { replicas: 8, ..spec });
     bench.converge(1);
     assert_eq!(bench.spread(3), [2, 3, 3], "a paused node keeps its tasks");
-    bench.node(1, Availability::Drain);
+    bench.set_availability(1, Availability::Drain);
     bench.converge(2);
     assert_eq!(bench.spread(3), [2, 0, 6], "a drained node loses all its tasks");
-    bench.node(0, Availability::Active);
-    bench.node(1, Availability::Active);
+    bench.set_availability(0, Availability::Active);
+    bench.set_availability(1, Availability::Active);
     bench.converge(3);
     assert_eq!(bench.spread(3), [2, 0, 6], "tasks are not moved unnecessarily");
 }
@@ -129,7 +129,7 @@ fn tasks_spread_across_available_nodes() {
 fn placement_follows_constraints_and_preferences() {
     let mut bench = Bench::with(4, replicated(0));
     for (n, rack) in [(0, "a"), (1, "a"), (2, "a"), (3, "b")] {
-        bench.label(n, "rack", rack);
+        bench.set_label(n, "rack", rack);
     }
     let preferred = placed(&[], &["spread=node.labels.rack"]);
     bench.update(0, |spec| ServiceSpec { replicas: 6, placement: preferred, ..spec });
@@ -194,29 +194,29 @@ fn global_service_runs_one_task_per_suitable_node() {
     let mut bench = Bench::with(4, ServiceSpec { mode: Mode::Global, placement, ..replicated(0) });
     bench.converge(0);
     assert_eq!(bench.spread(4), [1, 1, 0, 1]);
-    bench.node(3, Availability::Pause);
-    bench.node(1, Availability::Drain);
+    bench.set_availability(3, Availability::Pause);
+    bench.set_availability(1, Availability::Drain);
     bench.converge(1);
     assert_eq!(bench.spread(4), [1, 0, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(desired_tasks(&bench.state, service), 1);
-    bench.node(1, Availability::Active);
-    bench.update(2, |spec| renamed(spec, "other"));
+    bench.set_availability(1, Availability::Active);
+    bench.update(2, |spec| with_command(spec, "other"));
     bench.converge(2);
     bench.converge(9 * SECOND);
     assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 0], Progress::Running));
-    bench.node(3, Availability::Active);
+    bench.set_availability(3, Availability::Active);
     bench.converge(9 * SECOND);
     bench.converge(20 * SECOND);
     assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 1], Progress::Done));
 }
 
 /// Returns the numbers of new and old running tasks after each turn.
-fn turns(bench: &mut Bench, ns: u64) -> Vec<(usize, usize)> {
+fn versions_per_round(bench: &mut Bench, ns: u64) -> Vec<(usize, usize)> {
     let mut counts = Vec::new();
     loop {
         let before = bench.index;
-        bench.turn(ns);
+        bench.run_round(ns);
         if bench.index == before {
             return counts;
         }
@@ -236,9 +236,9 @@ fn update_respects_parallelism_and_order() {
         let update = UpdateRules { parallelism, order, ..UpdateRules::default() };
         let mut bench = Bench::with(2, ServiceSpec { update, ..replicated(3) });
         bench.converge(0);
-        bench.update(1, |spec| renamed(spec, "other"));
+        bench.update(1, |spec| with_command(spec, "other"));
         bench.settle(1);
-        let mut counts = turns(&mut bench, 2);
+        let mut counts = versions_per_round(&mut bench, 2);
         counts.dedup();
         assert_eq!(counts, expected, "{parallelism} {order:?}");
         assert_eq!(
@@ -256,7 +256,7 @@ fn update_waits_for_its_delay_between_slots() {
     let update = UpdateRules { delay_ns: 10 * SECOND, ..UpdateRules::default() };
     let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(2) });
     bench.converge(0);
-    bench.update(1, |spec| renamed(spec, "other"));
+    bench.update(1, |spec| with_command(spec, "other"));
     let waiting = bench.converge(SECOND);
     assert_eq!(bench.versions(), (1, 1));
     assert_eq!(waiting.wake_at, Some(Timestamp::from_nanos(11 * SECOND)));
@@ -279,9 +279,9 @@ fn failed_task_triggers_the_update_failure_action() {
             UpdateRules { on_failure, failures_permille: permille, ..UpdateRules::default() };
         let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(4) });
         bench.converge(0);
-        bench.update(1, |spec| renamed(spec, "broken"));
+        bench.update(1, |spec| with_command(spec, "broken"));
         bench.settle(1);
-        bench.turn(2);
+        bench.run_round(2);
         let new = bench.state.tasks().iter().find(|task| task.spec_index > 0).unwrap().id;
         bench.report(3, new, TaskState::Failed);
         bench.settle(3);
@@ -304,7 +304,7 @@ fn update_monitoring_continues_after_task_failure_and_scaling() {
     bench.settle(0);
     let first = bench.live()[0];
     bench.report(SECOND, first, TaskState::Failed);
-    bench.update(2 * SECOND, |spec| renamed(spec, "other"));
+    bench.update(2 * SECOND, |spec| with_command(spec, "other"));
     assert_eq!(bench.progress().0, Progress::Running);
     bench.converge(2 * SECOND);
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 2, ..spec });
@@ -332,7 +332,7 @@ fn new_secret_version_resumes_a_paused_update() {
     bench.converge(10 * SECOND);
     bench.apply(11 * SECOND, rotate(vec![new_version(5, 2)]));
     bench.settle(11 * SECOND);
-    bench.turn(11 * SECOND);
+    bench.run_round(11 * SECOND);
     let newest = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(11 * SECOND, newest, TaskState::Failed);
     bench.converge(11 * SECOND);
@@ -359,7 +359,7 @@ fn manual_rollback_toggles_specs_without_needless_restarts() {
     let refused = bench.apply(1, rollback());
     let name = "web".to_owned();
     assert_eq!(refused, Outcome::Refused(crate::state::command::Refusal::NoPreviousSpec { name }));
-    bench.update(1, |spec| renamed(spec, "other"));
+    bench.update(1, |spec| with_command(spec, "other"));
     assert_eq!(bench.apply(2, rollback()), Outcome::Done);
     bench.converge(3);
     assert_eq!(bench.live(), first, "the tasks already match the restored spec");

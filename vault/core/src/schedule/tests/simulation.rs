@@ -60,7 +60,7 @@ fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
         }),
         Event::Availability(n, index) => {
             let options = [Availability::Active, Availability::Pause, Availability::Drain];
-            bench.node(*n, options[usize::from(*index)]);
+            bench.set_availability(*n, options[usize::from(*index)]);
         }
         Event::Reachable(n, is_up) => {
             let status = if *is_up { NodeStatus::Ready } else { NodeStatus::Down };
@@ -74,7 +74,7 @@ fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
                 bench.report(*now, live[usize::from(*n) % live.len()], state);
             }
         }
-        Event::Turn => drop(bench.turn(*now)),
+        Event::Turn => drop(bench.run_round(*now)),
         Event::Wait(secs) => *now += u64::from(*secs) * SECOND,
         Event::Rollback => {
             bench.apply(*now, Action::Service(ServiceAction::Rollback(Bench::service(), None)));
@@ -134,7 +134,7 @@ proptest! {
         }
         for n in 0..NODES {
             bench.set_node_status(now, n, NodeStatus::Ready);
-            bench.node(n, Availability::Active);
+            bench.set_availability(n, Availability::Active);
         }
         // The restart delay and the update monitoring period are both 5 s.
         for _ in 0..20 {

@@ -12,7 +12,7 @@ fn machine(rack: &str) -> Machine {
     Machine { os, architecture, labels, ..Machine::default() }
 }
 
-fn reading(spec: ServiceSpec) -> ServiceSpec {
+fn with_secret_grant(spec: ServiceSpec) -> ServiceSpec {
     with(spec, |task| task.grants = vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")])
 }
 
@@ -46,7 +46,7 @@ fn web(n: u8) -> ServiceId {
 #[test]
 fn worker_cannot_attract_secrets_with_self_reported_labels() {
     let spread = placed(&[], &["spread=engine.labels.rack"]);
-    let service = reading(ServiceSpec { placement: spread, ..spec("web") });
+    let service = with_secret_grant(ServiceSpec { placement: spread, ..spec("web") });
     let worker_tasks = |rack: &str| {
         let (mut bench, worker) = bench(machine(rack), service.clone());
         for n in 1..8 {
@@ -95,7 +95,7 @@ fn canary_reaches_one_task_of_a_large_service() {
     let mut bench = Bench::with_replicas(0);
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
     let grants = (0..20).map(|number| grant(object, "a", &format!("f{number}"))).collect();
-    let spec = ServiceSpec { replicas: 2_000, ..granting("wide", grants) };
+    let spec = ServiceSpec { replicas: 2_000, ..spec_with_grants("wide", grants) };
     bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(spec))));
     bench.settle(0);
     let version = crate::state::tests::new_version(5, 2);
@@ -127,7 +127,8 @@ fn canary_decisions_do_not_take_quadratic_time() {
         );
         for number in 0..services {
             let grants = (0..1_000).map(|file| grant(id(0), "s0", &format!("f{file}"))).collect();
-            let spec = ServiceSpec { replicas: 0, ..granting(&format!("w{number}"), grants) };
+            let spec =
+                ServiceSpec { replicas: 0, ..spec_with_grants(&format!("w{number}"), grants) };
             bench.apply(0, Action::Service(ServiceAction::Create(web(number), Box::new(spec))));
         }
         let canary =

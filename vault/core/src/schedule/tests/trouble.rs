@@ -30,7 +30,7 @@ impl Bench {
 
     /// Runs `count` tasks in a row, each for `run_secs`. Returns the time at which the next task is
     /// due, in seconds.
-    fn runs(&mut self, count: usize, run_secs: u64, exit_state: TaskState) -> u64 {
+    fn run_tasks(&mut self, count: usize, run_secs: u64, exit_state: TaskState) -> u64 {
         (0..count).fold(0, |secs, _| {
             let task = self.start(secs);
             self.report((secs + run_secs) * SECOND, task, exit_state);
@@ -54,7 +54,7 @@ fn three_consecutive_quick_failures_are_a_crash_loop() {
         (3, 1, TaskState::Shutdown, FINE),
     ] {
         let mut bench = Bench::with_replicas(1);
-        let secs = bench.runs(count, run_secs, exit_state);
+        let secs = bench.run_tasks(count, run_secs, exit_state);
         assert_eq!(bench.problem(secs), expected, "{count} runs of {run_secs} s, {exit_state:?}");
     }
 }
@@ -62,7 +62,7 @@ fn three_consecutive_quick_failures_are_a_crash_loop() {
 #[test]
 fn crash_loop_clears_after_stable_minute_or_update() {
     let mut bench = Bench::with_replicas(1);
-    let secs = bench.runs(3, 1, TaskState::Failed);
+    let secs = bench.run_tasks(3, 1, TaskState::Failed);
     bench.start(secs);
     assert_eq!([59, 60].map(|offset| bench.problem(secs + offset)), [CRASHING, FINE]);
     bench.update(secs * SECOND, with_another_command);
@@ -101,7 +101,7 @@ fn expected_exit_is_not_reported_as_missing() {
         ),
     ] {
         let mut bench = Bench::with(1, ServiceSpec { restart, ..spec("web") });
-        bench.runs(1, 1, exit_state);
+        bench.run_tasks(1, 1, exit_state);
         assert_eq!(bench.problem(3_600), expected, "{restart:?} {exit_state:?}");
     }
 }

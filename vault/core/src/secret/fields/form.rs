@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ring::digest;
 
-use super::{FIELDS_MAX, FieldName, FieldsError, members};
+use super::{FIELDS_MAX, FieldName, FieldsError, parse_members};
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 
@@ -40,7 +40,8 @@ impl Form {
         if !is_object {
             return Ok(Self::default());
         }
-        let digests = members(value.expose())?.keys().map(|name| name_digest(id, name)).collect();
+        let digests =
+            parse_members(value.expose())?.keys().map(|name| name_digest(id, name)).collect();
         Self::of_digests(digests).ok_or(FieldsError::TooManyFields)
     }
 

@@ -9,7 +9,7 @@ use crate::node::{Node, Role};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 use crate::secret::Class;
-use crate::service::needs_root;
+use crate::service::describe_root_only_change;
 use crate::state::State;
 use crate::state::command::{
     Action, Actor, ClusterAction, KeysAction, NodeAction, Refusal, ServiceAction,
@@ -105,7 +105,7 @@ impl State {
         now: Timestamp,
     ) -> Result<(), Refusal> {
         if let Action::Access(PolicyChange::Request(step)) = action {
-            self.policy.require_author(step, rights, now)?;
+            self.policy.require_permitted_caller(step, rights, now)?;
         }
         if rights.is_root() {
             return Ok(());
@@ -115,7 +115,7 @@ impl State {
         {
             return Ok(());
         }
-        let needs = self.needs(action, now);
+        let needs = self.required_rights(action, now);
         // Check the right on the object first, so that no other error reveals a hidden object.
         let mut needs = needs.iter().peekable();
         if let Some(object_right) = needs.next_if(|need| need.kind != Kind::Cluster) {
@@ -154,7 +154,7 @@ impl State {
         {
             return Some(Attribution { detail, ..login });
         }
-        let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
+        let needs = if rights.is_root() { Vec::new() } else { self.required_rights(action, now) };
         let binding = needs.first().and_then(|need| rights.binding_for(need));
         if let Action::Access(PolicyChange::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
@@ -167,10 +167,10 @@ impl State {
     /// Rejects an action that requires root unless the caller is root or an admin over `*`. Such an
     /// admin can add a manager, and is therefore as powerful as root.
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
-        match self.root_only(action) {
+        match self.describe_root_only_action(action) {
             Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
             Some(operation) if rights.identity().is_some() => Err(RefusalKind::Denied
-                .because(format!("only root and admins over '*' may {operation}"))
+                .with_message(format!("only root and admins over '*' may {operation}"))
                 .into()),
             Some(operation) => Err(Refusal::RootOnly { what: operation }),
             None => Ok(()),
@@ -186,15 +186,17 @@ impl State {
 
     /// Describes the part of an action that requires root, if any: adding or removing a manager,
     /// changing the root CA or the unlock key, or gaining root-equivalent access to a node.
-    fn root_only(&self, action: &Action) -> Option<String> {
+    fn describe_root_only_action(&self, action: &Action) -> Option<String> {
         let find_service = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let operation = match action {
-            Action::Service(ServiceAction::Create(_, spec)) => return needs_root(None, Some(spec)),
+            Action::Service(ServiceAction::Create(_, spec)) => {
+                return describe_root_only_change(None, Some(spec));
+            }
             Action::Service(ServiceAction::Update(update)) => {
-                return needs_root(find_service(update.id), Some(&update.spec));
+                return describe_root_only_change(find_service(update.id), Some(&update.spec));
             }
             Action::Service(ServiceAction::Rollback(id, _)) => {
-                return needs_root(find_service(*id), None);
+                return describe_root_only_change(find_service(*id), None);
             }
             Action::Node(NodeAction::Update(update)) => {
                 let is_same =

@@ -100,7 +100,7 @@ impl State {
         let listed = by_change.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
             let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
             let subjects = Sample { first, count: subjects.len(), is_truncated: false };
-            Effect { objects: self.objects_of(&change, reader), subjects, change }
+            Effect { objects: self.affected_objects(&change, reader), subjects, change }
         });
         Effects { listed: listed.collect(), is_truncated }
     }
@@ -112,10 +112,10 @@ impl State {
         reader: &Rights,
         now: Timestamp,
     ) -> Result<Vec<Effect>, AccessRefusal> {
-        reader.require(&RequiredRight::of_all(Verb::See, Kind::Access))?;
+        reader.require(&RequiredRight::on_all(Verb::See, Kind::Access))?;
         let mut bindings = active_bindings(&self.policy, subject, now);
         bindings.retain(|binding| {
-            [Verb::Read, Verb::Use].iter().any(|verb| binding.role.has(*verb, Kind::Secret))
+            [Verb::Read, Verb::Use].iter().any(|verb| binding.role.allows(*verb, Kind::Secret))
         });
         let effect = |names| {
             let verbs = vec![Verb::Read];
@@ -130,7 +130,7 @@ impl State {
                 until: FOREVER,
             };
             Effect {
-                objects: self.objects_of(&change, reader),
+                objects: self.affected_objects(&change, reader),
                 subjects: Sample::default(),
                 change,
             }
@@ -141,7 +141,7 @@ impl State {
             .collect())
     }
 
-    fn objects_of(&self, change: &RightChange, reader: &Rights) -> Option<Sample> {
+    fn affected_objects(&self, change: &RightChange, reader: &Rights) -> Option<Sample> {
         match change.kind {
             kind if !reader.may(Verb::See, kind, change.names.as_str()) => None,
             Kind::Secret => Some(sample(self.secrets(), change)),

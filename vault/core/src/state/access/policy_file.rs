@@ -61,7 +61,7 @@ impl State {
         now: Timestamp,
     ) -> Result<(Vec<Names>, Vec<String>), AccessRefusal> {
         if scope.is_empty() && !rights.may(Verb::See, Kind::Access, "*") {
-            scope = rights.visible(Kind::Access);
+            scope = rights.visible_patterns(Kind::Access);
         }
         let mut facts = self.facts(rights, &scope, now)?;
         self.omit_oidc_identities(&mut facts, |identity| {
@@ -75,7 +75,8 @@ impl State {
         let exported = facts
             .iter()
             .filter(|(fact, _)| !matches!(fact, Fact::Group(name) if with_members.contains(name)));
-        let mut lines: Vec<_> = exported.map(|(fact, until)| self.line_of(fact, *until)).collect();
+        let mut lines: Vec<_> =
+            exported.map(|(fact, until)| self.format_fact(fact, *until)).collect();
         lines.sort();
         Ok((scope, lines))
     }
@@ -96,8 +97,8 @@ impl State {
         let mut changes = Vec::new();
         let mut steps = Vec::new();
         for difference in &differences {
-            let change = self.change_of_fact(difference);
-            let step = step_of(difference, new_id());
+            let change = self.to_fact_change(difference);
+            let step = to_policy_change(difference, new_id());
             let needs = next.rights_for_batch_step(&step, now);
             let missing = || needs.iter().find_map(|need| rights.require(need).err());
             refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
@@ -119,7 +120,7 @@ impl State {
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
         notes.extend(
-            differences.iter().filter_map(|difference| self.note_on_login(difference, &next, now)),
+            differences.iter().filter_map(|difference| self.login_warning(difference, &next, now)),
         );
         let can_manage =
             |rights: &Rights| rights.binding_for_some(Verb::Write, Kind::Access).is_some();
@@ -134,7 +135,7 @@ impl State {
     /// Builds the login for a local user on a manager. The host is resolved to its ID now, because
     /// a node chooses its own name but not its ID.
     pub fn user_login(&self, host: &str, uid: u32) -> Result<Login, Refusal> {
-        let invalid = |text: String| Err(RefusalKind::Invalid.because(text).into());
+        let invalid = |text: String| Err(RefusalKind::Invalid.with_message(text).into());
         if uid == 0 || uid >= TASK_USERS_FIRST {
             return invalid(format!(
                 "user {uid} is root or is reserved for tasks, so it cannot be an identity"
@@ -157,7 +158,7 @@ impl State {
         let mut present = self.facts(rights, &file.scope, now)?;
         let mut desired = file.facts.clone();
         if desired.is_empty() && file.scope.is_empty() && !present.is_empty() {
-            return Err(RefusalKind::Invalid.because(
+            return Err(RefusalKind::Invalid.with_message(
                 "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
             ));
         }
@@ -166,7 +167,7 @@ impl State {
         });
         for user in &file.users {
             desired.insert(
-                self.fact_of_user(user, &present)?,
+                self.resolve_user_line(user, &present)?,
                 Declaration { line: user.line, until: FOREVER },
             );
         }
@@ -187,7 +188,7 @@ impl State {
             }
         }
         notes.truncate(LINE_NOTES_MAX);
-        notes.extend(present.keys().filter_map(|fact| self.note_on_tokens(fact)));
+        notes.extend(present.keys().filter_map(|fact| self.token_warning(fact)));
         let removals = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
         let differences: Vec<_> = removals.chain(additions).collect();
         if differences.len() > PLAN_CHANGES_MAX {
@@ -222,7 +223,7 @@ impl State {
 
     /// Returns a warning for a login that is added to an existing identity. The identity's rights
     /// do not change, but anyone who has the login gains all of them.
-    fn note_on_login(
+    fn login_warning(
         &self,
         (fact, _, declaration): &Difference,
         next: &Policy,
@@ -245,7 +246,7 @@ impl State {
     }
 
     /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
-    fn note_on_tokens(&self, removed: &Fact) -> Option<String> {
+    fn token_warning(&self, removed: &Fact) -> Option<String> {
         let Fact::Identity(name) = removed else { return None };
         let tokens = self.policy.identity(name.as_str())?.tokens.iter();
         let ids = tokens.map(|token| token.digest.to_string()).collect::<Vec<_>>().join(", ");
@@ -254,7 +255,7 @@ impl State {
 
     /// Resolves a `user` login line. An existing login is accepted even if its node is no longer a
     /// manager.
-    fn fact_of_user(
+    fn resolve_user_line(
         &self,
         user: &UserLine,
         present: &BTreeMap<Fact, Timestamp>,
@@ -262,14 +263,14 @@ impl State {
         let UserLine { line, name, host, uid } = user;
         let node = NodeId::parse(host).ok().or_else(|| Some(self.find_node(host).ok()?.id));
         let Some(node) = node else {
-            return Err(on_line(
+            return Err(error_at_line(
                 *line,
                 "the host does not match exactly one node in this cluster. See: coffer node ls",
             ));
         };
         let fact = Fact::Login(name.clone(), Login::User(node, *uid));
         if !present.contains_key(&fact) {
-            self.user_login(host, *uid).map_err(|refusal| on_line(*line, refusal))?;
+            self.user_login(host, *uid).map_err(|refusal| error_at_line(*line, refusal))?;
         }
         Ok(fact)
     }
@@ -301,7 +302,7 @@ impl State {
         if !scope.is_empty() {
             return Ok(facts);
         }
-        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access).with_action(
+        rights.require(&RequiredRight::on_all(Verb::See, Kind::Access).with_action(
             "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
@@ -318,33 +319,35 @@ impl State {
         Ok(facts)
     }
 
-    fn change_of_fact(&self, (fact, before, declaration): &Difference) -> FactChange {
+    fn to_fact_change(&self, (fact, before, declaration): &Difference) -> FactChange {
         FactChange {
-            before: before.map(|until| self.line_of(fact, until)),
-            after: declaration.map(|declaration| self.line_of(fact, declaration.until)),
+            before: before.map(|until| self.format_fact(fact, until)),
+            after: declaration.map(|declaration| self.format_fact(fact, declaration.until)),
             line: declaration.map(|declaration| declaration.line),
             reduces_access: declaration.map(|declaration| declaration.until) < *before,
         }
     }
 
-    fn line_of(&self, fact: &Fact, until: Timestamp) -> String {
+    fn format_fact(&self, fact: &Fact, until: Timestamp) -> String {
         let line = match fact {
             Fact::Identity(name) => format!("identity {name}"),
             Fact::Group(name) => format!("group {name}"),
             Fact::Member { group, member } => format!("group {group} {member}"),
             Fact::Login(name, Login::SshKey(key)) => format!("login {name} ssh {key}"),
             Fact::Login(name, Login::User(node, uid)) => {
-                format!("login {name} user {}:{uid}", self.host_of(*node))
+                format!("login {name} user {}:{uid}", self.host_reference(*node))
             }
             Fact::Login(name, Login::Jwt(login)) => format!("login {name} {login}"),
-            Fact::Grant(subject, role, names) => format!("grant {subject} {role} {}", names.word()),
+            Fact::Grant(subject, role, names) => {
+                format!("grant {subject} {role} {}", names.to_quoted_word())
+            }
         };
         if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
     }
 
     /// Returns the node's hostname if it is a single plain word that resolves back to the node, or
     /// else its ID.
-    fn host_of(&self, id: NodeId) -> String {
+    fn host_reference(&self, id: NodeId) -> String {
         let is_unambiguous = |host: &String| {
             host.bytes().all(|byte| byte.is_ascii_graphic())
                 && NodeId::parse(host).is_err()
@@ -363,14 +366,14 @@ impl FactChange {
         let before = self.before.as_deref().unwrap_or_default();
         let location =
             self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
-        refusal.kind.because(format!("{location}: {text}"))
+        refusal.kind.with_message(format!("{location}: {text}"))
     }
 }
 
-fn step_of((fact, _, declaration): &Difference, id: ObjectId) -> PolicyChange {
+fn to_policy_change((fact, _, declaration): &Difference, id: ObjectId) -> PolicyChange {
     let until = declaration.map_or(FOREVER, |declaration| declaration.until);
     let is_declared = declaration.is_some();
-    let identity = |name| IdentityChange::of(name, id);
+    let identity = |name| IdentityChange::new(name, id);
     let step = |change| PolicyChange::Identity(Box::new(change));
     let group = |name, add, remove| PolicyChange::Group { name, add, remove };
     match (fact.clone(), is_declared) {
@@ -396,12 +399,12 @@ fn step_of((fact, _, declaration): &Difference, id: ObjectId) -> PolicyChange {
     }
 }
 
-fn on_line(line: usize, text: impl Display) -> AccessRefusal {
-    RefusalKind::Invalid.because(format!("line {line}: {text}"))
+fn error_at_line(line: usize, text: impl Display) -> AccessRefusal {
+    RefusalKind::Invalid.with_message(format!("line {line}: {text}"))
 }
 
 fn too_large(count: usize) -> AccessRefusal {
-    RefusalKind::Invalid.because(format!(
+    RefusalKind::Invalid.with_message(format!(
         "this file makes {count} changes, but one apply is limited to {PLAN_CHANGES_MAX} changes and {PLAN_BYTES_MAX} bytes so that it fits in the audit log: apply the changes in several steps"
     ))
 }

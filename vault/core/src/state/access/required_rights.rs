@@ -22,25 +22,25 @@ const TO_WRITE_TEMPLATE: &str = "change this template: a template can read every
 impl State {
     /// Returns the rights that an action requires, starting with the right on the object that it
     /// changes. No right is required on a missing object, because the action fails anyway.
-    /// Root-equivalent actions also require `write` on the cluster; see `root_only`.
-    pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
+    /// Root-equivalent actions also require `write` on the cluster; see `describe_root_only_action`.
+    pub fn required_rights(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
         match action {
-            Action::Secret(action) => self.needs_of_secret(action),
-            Action::Service(action) => self.needs_of_service(action),
+            Action::Secret(action) => self.rights_for_secret_action(action),
+            Action::Service(action) => self.rights_for_service_action(action),
             Action::Node(NodeAction::Update(_) | NodeAction::Confirm(..))
             | Action::Keys(KeysAction::WantEpochAfter(_)) => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Node)]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Node)]
             }
             Action::Node(NodeAction::Remove(..)) => {
-                vec![RequiredRight::of_all(Verb::Remove, Kind::Node)]
+                vec![RequiredRight::on_all(Verb::Remove, Kind::Node)]
             }
             Action::Cluster(
                 ClusterAction::RotateToken(..)
                 | ClusterAction::CreateToken(_)
                 | ClusterAction::RevokeToken(_),
             ) => RequiredRight::to_add_workers().into(),
-            Action::Cert(action) => self.needs_of_cert(action),
-            Action::Acme(action) => self.needs_of_acme(action),
+            Action::Cert(action) => self.required_rights_for_cert(action),
+            Action::Acme(action) => self.rights_for_acme_action(action),
             Action::Access(step) => self.policy.required_rights(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    fn needs_of_secret(&self, action: &SecretAction) -> Vec<RequiredRight> {
+    fn rights_for_secret_action(&self, action: &SecretAction) -> Vec<RequiredRight> {
         match action {
             SecretAction::Create(class, objects) => {
                 let write_rights = objects
@@ -61,7 +61,7 @@ impl State {
                 self.needs_to_update(*class, update.id, update.labels.is_some())
             }
             SecretAction::Consul(action) => vec![action.right()],
-            SecretAction::Kv(action) => self.needs_of_kv(action),
+            SecretAction::Kv(action) => self.required_rights_for_kv(action),
             SecretAction::Rotate(class, versions) => {
                 self.needs_to_switch(*class, versions.iter().map(|version| version.id))
             }
@@ -106,7 +106,7 @@ impl State {
         needs.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
     }
 
-    fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
+    fn rights_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredRight> {
         match action {
             ServiceAction::Create(_, spec) => {
                 let service_right =
@@ -119,10 +119,10 @@ impl State {
                     .collect()
             }
             ServiceAction::Update(update) => {
-                self.needs_to_change(update.id, |_| Some(&update.spec))
+                self.rights_to_change_service(update.id, |_| Some(&update.spec))
             }
             ServiceAction::Rollback(id, _) => {
-                self.needs_to_change(*id, |service| service.previous.as_deref())
+                self.rights_to_change_service(*id, |service| service.previous.as_deref())
             }
             ServiceAction::Remove(id) => Vec::from_iter(
                 self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
@@ -181,7 +181,7 @@ impl State {
     /// Returns the rights required to change a service. A caller who controls what a service runs
     /// can read the secrets and configs granted to it. `use` is required even on those that the
     /// change removes, because running tasks still hold them and a rollback restores them.
-    fn needs_to_change<'a>(
+    fn rights_to_change_service<'a>(
         &'a self,
         id: ServiceId,
         next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
@@ -216,13 +216,13 @@ impl RequiredRight {
     /// Returns the rights required to add workers. A worker receives the secrets of any task
     /// scheduled on it, so a worker join token effectively gives access to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
-        [Self::of_all(Verb::Write, Kind::Node), Self::of_all(Verb::Read, Kind::Secret)]
+        [Self::on_all(Verb::Write, Kind::Node), Self::on_all(Verb::Read, Kind::Secret)]
     }
 
     /// Returns the right required to query plugins. A secret's name and labels form the request to
     /// its plugin, so a caller who controls them can fetch any of the plugin's values.
     pub fn to_ask_drivers() -> Self {
-        Self::of_all(Verb::Write, Kind::Secret).with_action(
+        Self::on_all(Verb::Write, Kind::Secret).with_action(
             "choose what is requested from a plugin: that needs 'write' on all secrets",
         )
     }
@@ -231,7 +231,7 @@ impl RequiredRight {
 /// Returns the most powerful right, `write` on the cluster. The cluster's internal actions also map
 /// to this right, although users never request them.
 fn on_cluster() -> Vec<RequiredRight> {
-    vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+    vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
 }
 
 fn on_service(verb: Verb, service: &Service) -> RequiredRight {

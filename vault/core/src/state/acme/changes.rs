@@ -54,7 +54,7 @@ impl State {
                 is_deactivated: false,
                 expiry_secs: now.secs().saturating_add(IDLE_ACCOUNT_SECS),
             });
-            next.require_room(change.account)?;
+            next.require_within_quotas(change.account)?;
         }
         let account =
             next.account(change.account).filter(|account| account.key.digest() == change.signer);
@@ -62,7 +62,7 @@ impl State {
         let key = self.acme_key_of(&account, now)?;
         Arc::make_mut(next.spent.entry(key.id).or_default())
             .spend(change.nonce, self.time.hold.is_some())?;
-        let reply = self.acme_step(&mut next, account, &change.step, now)?;
+        let reply = self.apply_client_step(&mut next, account, &change.step, now)?;
         Ok((next, key, reply))
     }
 
@@ -73,17 +73,17 @@ impl State {
         now: Timestamp,
     ) -> Result<Arc<ExternalKey>, Problem> {
         if account.is_deactivated {
-            return Err(ProblemKind::Deactivated.because("this account is deactivated"));
+            return Err(ProblemKind::Deactivated.with_detail("this account is deactivated"));
         }
         let key = self.acme.key(account.external_key);
         key.filter(|key| key.is_authorized(&self.policy, now.max(self.clock))).cloned().ok_or_else(|| {
-            ProblemKind::Unauthorized.because(
+            ProblemKind::Unauthorized.with_detail(
                 "the creator of this account's external account key may no longer use its profile; see: coffer cert acme ls",
             )
         })
     }
 
-    fn acme_step(
+    fn apply_client_step(
         &self,
         next: &mut Acme,
         mut account: Account,
@@ -106,7 +106,7 @@ impl State {
             }
             ClientStep::Finalize { order, record, chain } => {
                 let mut order = Arc::unwrap_or_clone(next.order(account.id, *order, now.secs())?);
-                self.require_ordered(&account, &order, record, now)?;
+                self.require_matches_order(&account, &order, record, now)?;
                 let expiry_secs = record.expiry_secs.saturating_add(IDLE_ACCOUNT_SECS);
                 account.expiry_secs = account.expiry_secs.max(expiry_secs);
                 next.put_account(account);
@@ -120,13 +120,14 @@ impl State {
 }
 
 pub(super) fn no_account() -> Problem {
-    ProblemKind::AccountDoesNotExist
-        .because("this account does not exist: register with a key from 'coffer cert acme create'")
+    ProblemKind::AccountDoesNotExist.with_detail(
+        "this account does not exist: register with a key from 'coffer cert acme create'",
+    )
 }
 
 fn require_unused_key(acme: &Acme, key: &AccountKey) -> Result<AccountKey, Problem> {
-    let Some(owner) = acme.account_with(key.digest()) else { return Ok(key.clone()) };
-    let problem = ProblemKind::KeyInUse.because("an account already has this key");
+    let Some(owner) = acme.account_by_key(key.digest()) else { return Ok(key.clone()) };
+    let problem = ProblemKind::KeyInUse.with_detail("an account already has this key");
     Err(Problem { account: Some(owner.id.to_string()), ..problem })
 }
 
@@ -139,7 +140,7 @@ fn add_order(
 ) -> Result<AcmeReply, Problem> {
     let unexpired = next.orders_of(account).filter(|order| now_secs < order.expiry_secs);
     if unexpired.filter(|order| order.is_ready()).count() >= READY_ORDERS_MAX {
-        return Err(ProblemKind::RateLimited.because(format!(
+        return Err(ProblemKind::RateLimited.with_detail(format!(
             "this account has {READY_ORDERS_MAX} open orders: finalize some, or wait a day for them to expire"
         )));
     }
@@ -151,6 +152,6 @@ fn add_order(
         deactivated: BTreeSet::new(),
         chain: None,
     });
-    next.require_room(account)?;
+    next.require_within_quotas(account)?;
     Ok(AcmeReply::NewOrder(order))
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use coffer_pki::acme::{Identifier, NewOrder, Problem, ProblemKind, certificate_id};
+use coffer_pki::acme::{Identifier, NewOrder, Problem, ProblemKind, parse_certificate_id};
 use coffer_pki::workload::{Name, Serial, Summary};
 
 use crate::acme::{Account, ExternalKey, Order};
@@ -16,7 +16,7 @@ const NAMES_SHOWN: usize = 10;
 
 impl State {
     /// Returns the period in which a certificate should be renewed (RFC 9773).
-    pub fn acme_renewal(&self, certificate_id: &str) -> Result<Range<u64>, Problem> {
+    pub fn acme_renewal_window(&self, certificate_id: &str) -> Result<Range<u64>, Problem> {
         let record = self.acme_certificate(certificate_id).ok_or_else(Problem::not_found)?;
         Ok(self.workload.renewal_window(record))
     }
@@ -34,22 +34,23 @@ impl State {
         let profile =
             self.workload.profile(name).ok().filter(|_| is_requested).ok_or_else(|| {
                 ProblemKind::InvalidProfile
-                    .because(format!("this account can only use profile {name}"))
+                    .with_detail(format!("this account can only use profile {name}"))
             })?;
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
         // An order cannot specify a key usage, so it gets every usage that the profile allows.
         request.usage = Some(profile.usage());
         profile
-            .allow(&request)
-            .map_err(|refusal| ProblemKind::RejectedIdentifier.because(refusal.text))?;
+            .check_request(&request)
+            .map_err(|refusal| ProblemKind::RejectedIdentifier.with_detail(refusal.text))?;
         if let Some(end_secs) = order.not_after_secs {
             request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
-            let invalid =
-                |refusal| ProblemKind::Malformed.because(format!("invalid notAfter: {refusal}"));
-            profile.allow(&request).map_err(invalid)?;
+            let invalid = |refusal| {
+                ProblemKind::Malformed.with_detail(format!("invalid notAfter: {refusal}"))
+            };
+            profile.check_request(&request).map_err(invalid)?;
         }
         if let Some(id) = &order.replaces {
-            request.replaces = self.replaced(id, &request)?;
+            request.replaces = self.replaced_serial(id, &request)?;
         }
         Ok(request)
     }
@@ -63,13 +64,13 @@ impl State {
     ) -> Result<CertificateRequest, Problem> {
         if !order.is_ready() {
             let detail = format!("this order is already {}", order.status());
-            return Err(ProblemKind::OrderNotReady.because(detail));
+            return Err(ProblemKind::OrderNotReady.with_detail(detail));
         }
         self.acme_request(account, &order.contents, now)
     }
 
     /// Rejects a certificate that differs from what the order may get now.
-    pub(super) fn require_ordered(
+    pub(super) fn require_matches_order(
         &self,
         account: &Account,
         order: &Order,
@@ -79,17 +80,25 @@ impl State {
         let allowed = self.final_request(account, order, now)?;
         let ttl_secs = record.request.ttl_secs;
         if record.request != (CertificateRequest { ttl_secs, ..allowed }) {
-            return Err(ProblemKind::Unauthorized.because("the certificate differs from the order"));
+            return Err(
+                ProblemKind::Unauthorized.with_detail("the certificate differs from the order")
+            );
         }
         if order.contents.not_after_secs.is_some_and(|secs| secs != record.expiry_secs) {
-            return Err(ProblemKind::Malformed.because("invalid notAfter: the CA expires earlier"));
+            return Err(
+                ProblemKind::Malformed.with_detail("invalid notAfter: the CA expires earlier")
+            );
         }
         Ok(())
     }
 
     /// Returns the certificate that a request replaces. An unknown one is ignored, so that a client
     /// can renew a certificate whose record has expired or is missing from a restored backup.
-    fn replaced(&self, id: &str, new: &CertificateRequest) -> Result<Option<Serial>, Problem> {
+    fn replaced_serial(
+        &self,
+        id: &str,
+        new: &CertificateRequest,
+    ) -> Result<Option<Serial>, Problem> {
         let Some(old) = self.acme_certificate(id) else { return Ok(None) };
         let (kind, reason) = if old.request.holder != new.holder {
             (ProblemKind::Unauthorized, "belongs to another account")
@@ -100,15 +109,15 @@ impl State {
         } else {
             return Ok(Some(old.serial));
         };
-        Err(kind.because(format!("the certificate in 'replaces' {reason}")))
+        Err(kind.with_detail(format!("the certificate in 'replaces' {reason}")))
     }
 
     fn acme_certificate(&self, id: &str) -> Option<&Record> {
-        let (key_id, serial) = certificate_id(id)?;
+        let (key_id, serial) = parse_certificate_id(id)?;
         let record = self.acme_record(serial)?;
         // The CA is gone after a root rotation, which is when clients most need to renew.
         let issuer = self.workload.authority.as_ref()?.ca(record.issuer);
-        let issuer = issuer.and_then(|ca| Summary::of_pem(&ca.certificate));
+        let issuer = issuer.and_then(|ca| Summary::from_pem(&ca.certificate));
         issuer.is_none_or(|issuer| issuer.key_id == key_id).then_some(record)
     }
 
@@ -130,7 +139,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
                 continue;
             }
             _ if subproblems.len() == NAMES_SHOWN => break,
-            Ok(_) => ProblemKind::RejectedIdentifier.because(format!(
+            Ok(_) => ProblemKind::RejectedIdentifier.with_detail(format!(
                 "the external account key allows only {}",
                 truncated_list(&key.spec.names(), NAMES_SHOWN)
             )),
@@ -139,6 +148,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
         subproblems.push((identifier.clone(), problem));
     }
     let Some((Identifier { value, .. }, first)) = subproblems.first() else { return Ok(names) };
-    let summary = first.kind.because(format!("cannot issue a certificate for {value}: {first}"));
+    let summary =
+        first.kind.with_detail(format!("cannot issue a certificate for {value}: {first}"));
     Err(Problem { subproblems, ..summary })
 }

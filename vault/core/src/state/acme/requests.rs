@@ -48,7 +48,7 @@ impl State {
     ) -> Result<AcmeSender<'a>, Problem> {
         let is_unexpired = |account: &&Arc<Account>| now.secs() < account.expiry_secs;
         let (account, key) = match &jws.sender {
-            Sender::Key(key) => (self.acme.account_with(key.digest()).filter(is_unexpired), key),
+            Sender::Key(key) => (self.acme.account_by_key(key.digest()).filter(is_unexpired), key),
             Sender::Account(id) => {
                 let account = ObjectId::parse(id).ok().and_then(|id| self.acme.account(id));
                 (account, &account.filter(is_unexpired).ok_or_else(no_account)?.key)
@@ -86,7 +86,7 @@ impl State {
             (_, _, Operation::Revoke { certificate, reason }) => {
                 self.plan_revocation(&certificate, reason, &sender.key, None)
             }
-            _ => Err(ProblemKind::Malformed.because("this request must be signed with 'kid'")),
+            _ => Err(ProblemKind::Malformed.with_detail("this request must be signed with 'kid'")),
         }
     }
 
@@ -99,7 +99,7 @@ impl State {
     ) -> Result<AcmePlan, Problem> {
         let binding = binding.ok_or_else(|| {
             ProblemKind::ExternalAccountRequired
-                .because("pass the key ID and the HMAC key from 'coffer cert acme create'")
+                .with_detail("pass the key ID and the HMAC key from 'coffer cert acme create'")
         })?;
         // Look up the ID first, so that a client cannot make the manager decrypt a CA's key.
         let id = ObjectId::parse(&binding.key_id).ok().filter(|id| self.acme.key(*id).is_some());
@@ -124,7 +124,7 @@ impl State {
             let id = ObjectId::parse(id).map_err(|_| Problem::not_found())?;
             self.acme.order(account.id, id, now.secs())
         };
-        let malformed = |detail| Err(ProblemKind::Malformed.because(detail));
+        let malformed = |detail| Err(ProblemKind::Malformed.with_detail(detail));
         Ok(match operation {
             Operation::NewAccount { .. } => return malformed("this request must contain 'jwk'"),
             Operation::Account { id, .. } | Operation::Orders { account: id }
@@ -183,15 +183,19 @@ impl State {
         now: Timestamp,
     ) -> Result<AcmePlan, Problem> {
         let request = self.final_request(account, order, now)?;
-        let invalid = |error: CsrError| ProblemKind::BadCsr.because(error.to_string());
+        let invalid = |error: CsrError| ProblemKind::BadCsr.with_detail(error.to_string());
         let csr = Csr::parse(csr).map_err(invalid)?;
         if BTreeSet::from_iter(&csr.names().map_err(invalid)?)
             != BTreeSet::from_iter(&request.names)
         {
-            return Err(ProblemKind::BadCsr.because("the CSR must have exactly the order's names"));
+            return Err(
+                ProblemKind::BadCsr.with_detail("the CSR must have exactly the order's names")
+            );
         }
-        if self.acme.account_with(csr.key.digest()).is_some() {
-            return Err(ProblemKind::BadCsr.because("a certificate cannot use an account's key"));
+        if self.acme.account_by_key(csr.key.digest()).is_some() {
+            return Err(
+                ProblemKind::BadCsr.with_detail("a certificate cannot use an account's key")
+            );
         }
         Ok(AcmePlan::Sign { order: order.id, request: Box::new(request), key: csr.key })
     }
@@ -205,13 +209,13 @@ impl State {
         holder: Option<&Holder>,
     ) -> Result<AcmePlan, Problem> {
         let record =
-            Summary::of_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
+            Summary::from_der(certificate).and_then(|summary| self.acme_record(summary.serial?));
         match record.filter(|record| record.key == signer.digest() || holder == Some(&record.request.holder)) {
-            None => Err(ProblemKind::Unauthorized.because(
+            None => Err(ProblemKind::Unauthorized.with_detail(
                 "sign with the account that ordered this certificate or with the certificate's key, or use: coffer cert revoke",
             )),
             Some(record) if record.revoked.is_some() => {
-                Err(ProblemKind::AlreadyRevoked.because("this certificate is already revoked"))
+                Err(ProblemKind::AlreadyRevoked.with_detail("this certificate is already revoked"))
             }
             Some(record) => Ok(AcmePlan::Revoke(record.serial, reason)),
         }

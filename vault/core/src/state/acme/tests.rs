@@ -18,7 +18,7 @@ fn id(n: u64) -> ObjectId {
     ObjectId::parse(&format!("{n:025}")).unwrap()
 }
 
-fn public(account: ObjectId) -> AccountKey {
+fn account_public_key(account: ObjectId) -> AccountKey {
     AccountKey { algorithm: Algorithm::EdDsa, bytes: account.as_bytes().to_vec() }
 }
 
@@ -26,7 +26,7 @@ fn record(n: u8, request: CertificateRequest) -> Record {
     Record {
         serial: Serial::from_random([n; 20]),
         issuer: id(1),
-        key: public(id(1)).digest(),
+        key: account_public_key(id(1)).digest(),
         request,
         profile_version: 0,
         issued_secs: 1,
@@ -73,7 +73,7 @@ impl Fixture {
         let nonce = Nonce { at_nanos: self.1 * SECOND, random: self.0.index };
         let change = ClientChange {
             account,
-            signer: public(account).digest(),
+            signer: account_public_key(account).digest(),
             nonce,
             step,
             at: Timestamp::from_nanos(nonce.at_nanos),
@@ -91,7 +91,11 @@ impl Fixture {
 
     fn account(&mut self, external_key: ObjectId) -> Result<ObjectId, ProblemKind> {
         let id = id(self.0.index);
-        let step = ClientStep::Register { external_key, key: public(id), contacts: Vec::new() };
+        let step = ClientStep::Register {
+            external_key,
+            key: account_public_key(id),
+            contacts: Vec::new(),
+        };
         self.change(id, step).map(|()| id)
     }
 
@@ -178,7 +182,7 @@ fn reusing_creators_name_does_not_reactivate_key() {
 #[test]
 fn pending_change_by_a_replaced_key_is_refused() {
     let (mut fixture, _, account) = with_account();
-    fixture.change(account, ClientStep::ChangeKey(public(id(99)))).unwrap();
+    fixture.change(account, ClientStep::ChangeKey(account_public_key(id(99)))).unwrap();
     assert_eq!(fixture.order(account), Err(ProblemKind::AccountDoesNotExist));
 }
 

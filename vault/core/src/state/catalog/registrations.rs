@@ -38,7 +38,7 @@ impl State {
             .require(&to_register(new).with_action(purpose))?;
         if self.services.by_name(&Folded::of(name)).is_some() {
             let text = format!("{name} is one of Coffer's services: register under another name");
-            return Err(RefusalKind::Invalid.because(text));
+            return Err(RefusalKind::Invalid.with_message(text));
         }
         let replaced = registrations.replaced_by(new).map(|old| old.serial);
         let retained = registrations
@@ -51,7 +51,7 @@ impl State {
             on_agent.flat_map(|instance| &instance.spec.checks).find(|check| !ids.insert(&check.id))
         {
             let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
-            return Err(RefusalKind::Invalid.because(text));
+            return Err(RefusalKind::Invalid.with_message(text));
         }
         let checks = owned.iter().map(|instance| instance.spec.checks.len()).sum();
         let total = registrations.len().saturating_add(replaced.is_none().into());
@@ -62,7 +62,7 @@ impl State {
         ] {
             if count > max {
                 let text = format!("at most {max} {noun} are allowed: deregister some first");
-                return Err(RefusalKind::Full.because(text));
+                return Err(RefusalKind::Full.with_message(text));
             }
         }
         Ok(())
@@ -78,7 +78,7 @@ impl State {
                 Vec::from_iter(self.registrations.get(*serial).map(|old| to_register(old)))
             }
             RegistrationAction::Report(_) => {
-                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
+                vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
             }
         }
     }

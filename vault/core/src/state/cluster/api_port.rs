@@ -25,7 +25,7 @@ impl State {
     pub(in crate::state) fn need_for_api_secret(&self, id: ObjectId) -> Option<RequiredRight> {
         let purpose =
             "change the API port's certificate or key: that needs root or an admin over '*'";
-        let need = || RequiredRight::of_all(Verb::Write, Kind::Cluster).with_action(purpose);
+        let need = || RequiredRight::on_all(Verb::Write, Kind::Cluster).with_action(purpose);
         self.api_secrets().any(|api_secret| api_secret == id).then(need)
     }
 
@@ -38,7 +38,7 @@ impl State {
             "secret '{}' is in use by the API port. First run: coffer cluster update --api-cert none",
             secret.name
         );
-        Err(RefusalKind::Invalid.because(text).into())
+        Err(RefusalKind::Invalid.with_message(text).into())
     }
 
     /// Rejects a certificate whose secrets were removed after they were looked up.

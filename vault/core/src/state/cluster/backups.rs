@@ -20,11 +20,11 @@ impl State {
             BackupChange::Report(_, Err(_)) => Some("backup failed"),
         };
         let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
-        if cluster.backups.step(stamp.at, step)
+        if cluster.backups.apply(stamp.at, step)
             && let Some(name) = event
         {
             let id = cluster.id.object();
-            stamp.event(ObjectKind::Cluster, EventAction::Update, id, name);
+            stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, name);
         }
         // Advance the workload index to wake the backup controller.
         self.workload_index = stamp.index;

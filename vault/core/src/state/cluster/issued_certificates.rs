@@ -62,7 +62,7 @@ impl IssuedCertificates {
     }
 
     /// Returns the retained records, oldest first.
-    pub fn kept(&self) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
+    pub fn records(&self) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
         self.kept.values()
     }
 
@@ -100,9 +100,9 @@ impl IssuedCertificates {
 
     /// Records a certificate, unless it is already among the retained records.
     fn push(&mut self, now: Timestamp, pem: &str) {
-        let summary = CertificateSummary::of(pem);
+        let summary = CertificateSummary::from_pem(pem);
         if !self.contains(summary.certificate) {
-            self.insert(Record::after(self.count, self.head, now.secs(), summary));
+            self.insert(Record::new_after(self.count, self.head, now.secs(), summary));
         }
     }
 
@@ -138,7 +138,7 @@ impl IssuedCertificates {
         };
         // Also check the certificate in the node's record, because its entry may already have been
         // dropped from the log of issued certificates.
-        let last = CertificateSummary::of(&node.certificate);
+        let last = CertificateSummary::from_pem(&node.certificate);
         let summaries = self.kept.values().map(|record| &record.summary).chain([&last]);
         let affected = summaries
             .filter(|summary| is_affected(summary) && summary.not_after_secs > trusted_secs);

@@ -144,7 +144,7 @@ impl State {
             revoked_at: None,
             returning,
         });
-        stamp.event(ObjectKind::Token, EventAction::Create, id.object(), role_name(role));
+        stamp.record_event(ObjectKind::Token, EventAction::Create, id.object(), role_name(role));
         Ok(Outcome::Created(vec![id.object()]))
     }
 
@@ -157,7 +157,7 @@ impl State {
         let token = self.tokens.get(id).ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
         if token.revoked_at.is_none() {
             let revoked = Token { revoked_at: Some(stamp.at), ..Token::clone(token) };
-            stamp.event(
+            stamp.record_event(
                 ObjectKind::Token,
                 EventAction::Update,
                 id.object(),

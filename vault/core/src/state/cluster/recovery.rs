@@ -37,7 +37,8 @@ impl State {
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
-        let scheduled: Vec<_> = self.scheduled().map(|secret| Secret::clone(secret)).collect();
+        let scheduled: Vec<_> =
+            self.scheduled_secrets().map(|secret| Secret::clone(secret)).collect();
         for mut secret in scheduled {
             secret.pause_rotation(self.index);
             self.secrets.insert(secret);
@@ -48,7 +49,7 @@ impl State {
         self.tokens.revoke_all(self.clock, None);
         // Log everyone out. Otherwise sessions and invitations that were revoked since the backup
         // would become valid again.
-        Arc::make_mut(&mut self.policy).log_all_out();
+        Arc::make_mut(&mut self.policy).revoke_all_sessions();
         self.workload_index = self.index;
         self.catalog_index = self.index;
         self.delivery_index = self.index;

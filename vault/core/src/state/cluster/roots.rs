@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use coffer_pki::root::key_digest;
 use coffer_pki::rotation::{
-    self, AbortError, Ack, BeginError, Finish, Generation, NodeProgress, Phase, RenewalRank,
-    Rotation, RotationOutlook,
+    self, AbortError, Ack, BeginError, Generation, NodeProgress, Phase, RenewalRank, Rotation,
+    RotationEvaluation, RotationOutcome,
 };
 
 use crate::cluster::Cluster;
@@ -46,20 +46,20 @@ impl State {
         // operator's concurrent update does not fail.
         let keeps_version = matches!(step, RotationStep::Enter(..));
         match step {
-            RotationStep::Begin(begin_args) => self.begin_root(stamp, *begin_args)?,
+            RotationStep::Begin(begin_args) => self.begin_root_rotation(stamp, *begin_args)?,
             RotationStep::Enter(id, phase) => {
-                let change = self.change_of(id)?;
+                let change = self.root_change_mut(id)?;
                 let entered = change.rotation.enter(id, phase, stamp.at.secs());
                 change.rotation = entered.map_err(|_| RootRefusal::OutOfStep)?;
             }
             RotationStep::RequestRenewal(id, nodes) => {
-                self.change_of(id)?;
+                self.root_change_mut(id)?;
                 return Ok(self.request_renewals(stamp, &nodes));
             }
             RotationStep::Acknowledge(node, ack) => return self.acknowledge(node, ack),
-            RotationStep::Abort(id) => self.abort_root(stamp, id)?,
+            RotationStep::Abort(id) => self.abort_root_rotation(stamp, id)?,
             RotationStep::Finish(id, phase, tokens) => {
-                self.finish_root(id, phase, tokens.map(|tokens| *tokens))?;
+                self.finish_root_rotation(id, phase, tokens.map(|tokens| *tokens))?;
             }
             RotationStep::SignBy(external) => {
                 let cluster = self.cluster_mut()?;
@@ -77,7 +77,7 @@ impl State {
             (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
         }
         let id = cluster.id.object();
-        stamp.event(ObjectKind::Cluster, EventAction::Update, id, "root");
+        stamp.record_event(ObjectKind::Cluster, EventAction::Update, id, "root");
         Ok(Outcome::Done)
     }
 
@@ -86,13 +86,17 @@ impl State {
     }
 
     /// Returns the rotation in progress, provided that it has this ID.
-    fn change_of(&mut self, id: u64) -> Result<&mut RootChange, Refusal> {
+    fn root_change_mut(&mut self, id: u64) -> Result<&mut RootChange, Refusal> {
         let change = self.cluster_mut()?.roots.change.as_deref_mut();
         let change = change.ok_or(RootRefusal::NoRotation)?;
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
-    fn begin_root(&mut self, stamp: &Stamp, begin_args: BeginRotation) -> Result<(), Refusal> {
+    fn begin_root_rotation(
+        &mut self,
+        stamp: &Stamp,
+        begin_args: BeginRotation,
+    ) -> Result<(), Refusal> {
         self.refuse_old_keys(begin_args.key.iter())?;
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
@@ -150,7 +154,7 @@ impl State {
         stamp: &Stamp,
         id: NodeId,
     ) -> Result<Outcome, Refusal> {
-        self.node_or_refuse(id)?;
+        self.require_node(id)?;
         self.workload_index = stamp.index;
         Ok(self.request_renewals(stamp, &[id]))
     }
@@ -168,50 +172,50 @@ impl State {
     /// duplicate acknowledgment has no effect, and one for a phase that has not started is
     /// rejected.
     fn acknowledge(&mut self, id: NodeId, ack: Ack) -> Result<Outcome, Refusal> {
-        let rotation = self.change_of(ack.rotation)?.rotation;
-        if Some(ack) > rotation.turn() {
+        let rotation = self.root_change_mut(ack.rotation)?.rotation;
+        if Some(ack) > rotation.expected_ack() {
             return Err(RootRefusal::OutOfStep.into());
         }
         self.set_trust(id, |trust| NodeTrust { ack: trust.ack.max(Some(ack)), ..trust });
         Ok(Outcome::Done)
     }
 
-    fn abort_root(&mut self, stamp: &Stamp, id: u64) -> Result<(), Refusal> {
+    fn abort_root_rotation(&mut self, stamp: &Stamp, id: u64) -> Result<(), Refusal> {
         let next = self.cluster_mut()?.roots.last_rotation.saturating_add(1);
-        let change = self.change_of(id)?;
+        let change = self.root_change_mut(id)?;
         let aborted =
             change.rotation.abort(id, next, stamp.at.secs()).map_err(RootRefusal::from)?;
         if let Some(rotation) = aborted {
             change.rotation = rotation;
             self.cluster_mut()?.roots.last_rotation = next;
         } else {
-            self.drop_next()?;
+            self.discard_next_root()?;
         }
         Ok(())
     }
 
     /// Keeps the current root CA and abandons the new one. The new root was already cross-signed,
     /// so it is added to the deny list permanently.
-    fn drop_next(&mut self) -> Result<(), Refusal> {
+    fn discard_next_root(&mut self) -> Result<(), Refusal> {
         let cluster = self.cluster_mut()?;
         if let Some(change) = cluster.roots.change.take() {
-            deny(&mut cluster.roots, &change.certificate);
+            deny_root_key(&mut cluster.roots, &change.certificate);
         }
         self.forget_root_key();
         Ok(())
     }
 
-    fn finish_root(
+    fn finish_root_rotation(
         &mut self,
         id: u64,
         phase: Phase,
         tokens: Option<[Sealed; 2]>,
     ) -> Result<(), Refusal> {
-        let change = self.change_of(id)?;
+        let change = self.root_change_mut(id)?;
         let finish = change.rotation.finish().filter(|_| change.rotation.phase == phase);
-        let Finish { signer, is_denied, .. } = finish.ok_or(RootRefusal::OutOfStep)?;
+        let RotationOutcome { signer, is_denied, .. } = finish.ok_or(RootRefusal::OutOfStep)?;
         if signer != change.generation {
-            return self.drop_next();
+            return self.discard_next_root();
         }
         let tokens = tokens.ok_or(RootRefusal::OutOfStep)?;
         self.refuse_old_keys(tokens.iter())?;
@@ -223,7 +227,7 @@ impl State {
         [cluster.worker_token, cluster.manager_token] = tokens;
         cluster.roots.generation = signer;
         if is_denied {
-            deny(&mut cluster.roots, &old);
+            deny_root_key(&mut cluster.roots, &old);
         }
         // Keep the cross-signed link certificates. They let a node that was offline build a chain
         // of trust from the last root that it knew to the new one.
@@ -245,7 +249,7 @@ impl State {
         let last_rotation = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.workload_mut().exposed_index = index;
         self.close_acme_keys();
-        self.pending_actions.after_loss(index, last_rotation.saturating_add(1));
+        self.pending_actions.schedule_after_manager_removal(index, last_rotation.saturating_add(1));
         if let Some(root) =
             self.cluster.as_mut().and_then(|cluster| Arc::make_mut(cluster).api_root.as_mut())
         {
@@ -270,7 +274,8 @@ impl State {
     pub fn trust_update_for(&self, id: NodeId) -> Option<TrustInstructions> {
         let cluster = self.cluster.as_ref()?;
         let node = self.nodes.get(&id)?;
-        let expected_ack = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
+        let expected_ack =
+            cluster.roots.change.as_ref().and_then(|change| change.rotation.expected_ack());
         let ack = node.trust.ack;
         Some(TrustInstructions {
             bundle: cluster.bundle(),
@@ -292,7 +297,7 @@ impl State {
         &self,
         leader: Option<NodeId>,
         now_secs: u64,
-    ) -> Option<RotationOutlook<NodeId>> {
+    ) -> Option<RotationEvaluation<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
         let progress_of = |node: &Arc<Node>| {
             let rank = match node.role {
@@ -330,7 +335,7 @@ impl State {
             let missing: Vec<_> =
                 self.nodes.values().filter(has_old_key).map(|node| node.id).collect();
             if !missing.is_empty() {
-                return Some(RotationOutlook {
+                return Some(RotationEvaluation {
                     step: rotation::RotationAction::Wait,
                     missing,
                     ..outlook
@@ -341,7 +346,7 @@ impl State {
     }
 }
 
-fn deny(roots: &mut Roots, certificate: &str) {
+fn deny_root_key(roots: &mut Roots, certificate: &str) {
     let Some(digest) = key_digest(certificate) else { return };
     roots.denied.push(KeyPin(*digest.bytes()));
     let surplus = roots.denied.len().saturating_sub(DENIED_MAX);

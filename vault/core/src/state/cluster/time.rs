@@ -26,7 +26,7 @@ pub(crate) type ExpiryMap<'a> = dyn FnMut(Timestamp, fmt::Arguments<'_>) -> Time
 
 /// The credentials that would work again if the time were set back.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Revived {
+pub struct RevivedCredentials {
     /// The description and the expiry of up to `REVIVED_LISTED_MAX` of them.
     pub listed: Vec<(String, Timestamp)>,
     pub count: u64,
@@ -84,11 +84,14 @@ impl State {
 
     /// Lists the expired credentials that would work again if the time went from `now` back to
     /// `to`.
-    pub fn revived_at(&self, now: Timestamp, to: Timestamp) -> Revived {
+    pub fn revived_at(&self, now: Timestamp, to: Timestamp) -> RevivedCredentials {
         let rewind = self.time.rewind(now, to);
-        let mut revived = Revived { shortened_ns: rewind.unexplained_ns, ..Revived::default() };
+        let mut revived = RevivedCredentials {
+            shortened_ns: rewind.unexplained_ns,
+            ..RevivedCredentials::default()
+        };
         self.clone().map_expiries(&mut |until, description| {
-            let moved = rewind.expiry(until);
+            let moved = rewind.adjust_expiry(until);
             let is_revived = until <= now && moved > to;
             revived.count = revived.count.saturating_add(is_revived.into());
             if is_revived && revived.listed.len() < REVIVED_LISTED_MAX {
@@ -155,13 +158,13 @@ impl State {
                 let from = self.clock.to_second();
                 stamp.audit(format!("set the time back from {from} to {}", to.to_second()));
                 stamp.at = to;
-                self.set_back(to);
+                self.rewind_time(to);
                 self.replace_future_certificates(stamp, to);
             }
             TimeChange::SetBack(_) => {}
             TimeChange::EndHold if self.time.is_ahead => {
                 let text = "the hold cannot end while the cluster's time is ahead of the managers' clocks. Correct the clocks or, if they are right, run: coffer cluster time --set-back";
-                return Err(RefusalKind::Invalid.because(text).into());
+                return Err(RefusalKind::Invalid.with_message(text).into());
             }
             TimeChange::EndHold => {
                 stamp.audit("ended the hold".to_owned());
@@ -176,7 +179,7 @@ impl State {
     fn replace_future_certificates(&mut self, stamp: &Stamp, now: Timestamp) {
         let is_future = |node: &&Arc<Node>| {
             node.trust.renewal_requested_secs.is_none()
-                && Validity::of_first(node.certificate.as_bytes())
+                && Validity::from_first_certificate(node.certificate.as_bytes())
                     .is_some_and(|validity| validity.not_before_secs > now.secs())
         };
         let nodes: Vec<_> = self.nodes.values().filter(is_future).map(|node| node.id).collect();
@@ -199,11 +202,11 @@ impl State {
         }
     }
 
-    fn set_back(&mut self, to: Timestamp) {
+    fn rewind_time(&mut self, to: Timestamp) {
         let rewind = self.time.rewind(self.clock, to);
         let mut unmoved = OrdSet::new();
         self.map_expiries(&mut |until, _| {
-            let moved = rewind.expiry(until);
+            let moved = rewind.adjust_expiry(until);
             unmoved.extend((moved >= to && rewind.predates_gap(until)).then_some(moved));
             moved
         });
@@ -212,11 +215,11 @@ impl State {
         Arc::make_mut(&mut self.acme).limit_order_expiries(to.secs().saturating_add(ORDER_SECS));
         for class in [Class::Secret, Class::Config] {
             for object in self.of_class(class).clone().iter() {
-                self.values_mut(class).insert(rewound(object, &rewind));
+                self.values_mut(class).insert(rewind_secret(object, &rewind));
             }
         }
         for deleted in self.trash.clone().oldest_first() {
-            let secret = rewound(&deleted.secret, &rewind);
+            let secret = rewind_secret(&deleted.secret, &rewind);
             self.trash.insert(DeletedSecret { secret, driver: deleted.driver.clone() });
         }
         self.time.begin_era(to, unmoved);
@@ -260,15 +263,15 @@ impl State {
     fn rewind_cluster(&mut self, rewind: &Rewind) {
         self.change_nodes(|node| {
             rewind_meta(&mut node.meta, rewind);
-            node.trust.last_seen_secs = rewind.event_secs(node.trust.last_seen_secs);
+            node.trust.last_seen_secs = rewind.adjust_event_secs(node.trust.last_seen_secs);
             node.trust.renewal_requested_secs =
-                node.trust.renewal_requested_secs.map(|secs| rewind.event_secs(secs));
+                node.trust.renewal_requested_secs.map(|secs| rewind.adjust_event_secs(secs));
         });
         let Some(cluster) = self.cluster.as_mut().map(Arc::make_mut) else { return };
         rewind_meta(&mut cluster.meta, rewind);
-        cluster.roots.resumed_at_secs = rewind.event_secs(cluster.roots.resumed_at_secs);
+        cluster.roots.resumed_at_secs = rewind.adjust_event_secs(cluster.roots.resumed_at_secs);
         if let Some(change) = &mut cluster.roots.change {
-            change.rotation.since_secs = rewind.event_secs(change.rotation.since_secs);
+            change.rotation.since_secs = rewind.adjust_event_secs(change.rotation.since_secs);
         }
         let backups = &mut cluster.backups;
         let events = [&mut backups.set_at]
@@ -284,7 +287,7 @@ impl State {
                     .iter_mut()
                     .flat_map(|webhook| &mut Arc::make_mut(webhook).status.dropped_at),
             );
-        events.for_each(|time| *time = rewind.event(*time));
+        events.for_each(|time| *time = rewind.adjust_event_time(*time));
     }
 
     fn rewind_workloads(&mut self, rewind: &Rewind) {
@@ -292,8 +295,8 @@ impl State {
             let mut service = Service::clone(service);
             rewind_meta(&mut service.meta, rewind);
             if let Some(update) = &mut service.update {
-                update.started_at = rewind.event(update.started_at);
-                update.ended_at = update.ended_at.map(|time| rewind.event(time));
+                update.started_at = rewind.adjust_event_time(update.started_at);
+                update.ended_at = update.ended_at.map(|time| rewind.adjust_event_time(time));
             }
             self.services.insert(service.id.object(), Arc::new(service));
         }
@@ -301,46 +304,48 @@ impl State {
             let mut task = Task::clone(task);
             let events = [&mut task.created_at, &mut task.status.at].into_iter();
             let events = events.chain(&mut task.started).chain(&mut task.stopping_since);
-            events.for_each(|time| *time = rewind.event(*time));
+            events.for_each(|time| *time = rewind.adjust_event_time(*time));
             self.tasks.insert(task);
         }
         if let Some(authority) = self.workload_mut().authority.as_mut().map(Arc::make_mut) {
-            authority.changed_secs = rewind.event_secs(authority.changed_secs);
+            authority.changed_secs = rewind.adjust_event_secs(authority.changed_secs);
         }
     }
 }
 
 fn rewind_meta(meta: &mut Meta, rewind: &Rewind) {
-    meta.created_at = rewind.event(meta.created_at);
-    meta.updated_at = rewind.event(meta.updated_at);
+    meta.created_at = rewind.adjust_event_time(meta.created_at);
+    meta.updated_at = rewind.adjust_event_time(meta.updated_at);
 }
 
 /// Returns a secret or config with its dates and its schedule moved.
-fn rewound(before: &Secret, rewind: &Rewind) -> Secret {
+fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
     let mut object = before.clone();
     rewind_meta(&mut object.meta, rewind);
     for version in object.versions.iter_mut() {
-        version.created_at = rewind.event(version.created_at);
+        version.created_at = rewind.adjust_event_time(version.created_at);
     }
     if before.versions.lifecycle().is_none() {
         return object;
     }
     object.change_lifecycle(|lifecycle| {
         let events = lifecycle.canary_started_at.iter_mut().chain(lifecycle.destroyed.values_mut());
-        events.for_each(|time| *time = rewind.event(*time));
+        events.for_each(|time| *time = rewind.adjust_event_time(*time));
         for (number, deleted_at) in &mut lifecycle.deleted {
             // A deletion that is still to come keeps its date if the version predates the jump.
             let is_new =
                 before.version(*number).is_some_and(|version| version.created_at > rewind.to);
             if *deleted_at <= rewind.from || is_new {
-                *deleted_at = rewind.expiry(*deleted_at);
+                *deleted_at = rewind.adjust_expiry(*deleted_at);
             }
         }
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
             let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
             rotation.next_at = rotation.next_at.min(latest);
             let events = [&mut rotation.step_at].into_iter().chain(&mut rotation.last_at);
-            events.chain(&mut rotation.retry_at).for_each(|time| *time = rewind.event(*time));
+            events
+                .chain(&mut rotation.retry_at)
+                .for_each(|time| *time = rewind.adjust_event_time(*time));
         }
     });
     object

@@ -268,7 +268,9 @@ impl ServiceAction {
                 [id.object()].into_iter().chain(granted).collect()
             }
             // List only killed tasks. A kill is the only task change that a user can request.
-            Self::ChangeTasks(changes) => changes.iter().filter_map(TaskChange::killed).collect(),
+            Self::ChangeTasks(changes) => {
+                changes.iter().filter_map(TaskChange::killed_task).collect()
+            }
             Self::ReportTasks(..) | Self::ReportVolumes(..) | Self::Registration(_) => Vec::new(),
         }
     }
@@ -294,7 +296,7 @@ impl NodeAction {
 }
 
 impl TaskChange {
-    fn killed(&self) -> Option<ObjectId> {
+    fn killed_task(&self) -> Option<ObjectId> {
         if let Self::Desire(id, TaskState::KILL) = self { Some(id.object()) } else { None }
     }
 }

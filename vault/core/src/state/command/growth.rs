@@ -44,7 +44,7 @@ impl Growth {
 
     /// Returns the saturating difference.
     #[must_use]
-    pub fn without(self, other: Self) -> Self {
+    pub fn saturating_sub(self, other: Self) -> Self {
         Self {
             memory_bytes: self.memory_bytes.saturating_sub(other.memory_bytes),
             tasks: self.tasks.saturating_sub(other.tasks),
@@ -196,7 +196,7 @@ impl State {
             let is_limited = need.verb == Verb::Write && !rights.may(need.verb, need.kind, "*");
             rights.binding_for(&need).filter(|_| is_limited).map(|binding| binding.names.clone())
         };
-        Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
+        Names::widest(self.required_rights(action, now).into_iter().filter_map(prefix))
     }
 
     /// Rejects a change that would push a name prefix over its quota (`share`). `in_flight` lists
@@ -325,7 +325,7 @@ mod tests {
     use crate::id::{NodeId, ObjectId};
     use crate::name::ServiceName;
     use crate::secret::Class;
-    use crate::service::tests::{grant, granting, spec};
+    use crate::service::tests::{grant, spec, spec_with_grants};
     use crate::state::command::{NodeUpdate, UpdateObject, UpdateService};
     use crate::state::tests::{at, cluster, create_secret};
 
@@ -381,7 +381,8 @@ mod tests {
         }
         let [object, node, ..] = changes(LONG / 2);
         assert_eq!([object, node].map(|action| state.growth(&action)), [Growth::default(); 2]);
-        let with_grant = granting("web", vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")]);
+        let with_grant =
+            spec_with_grants("web", vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")]);
         assert!(with_grant.memory_bytes() > spec("web").memory_bytes());
     }
 
@@ -403,7 +404,7 @@ mod tests {
         let zero = Growth::default();
         let large = Growth { memory_bytes: 9_999, tasks: 9 };
         assert_eq!(state.check_capacity(None, zero, large, 1_000), Ok(()));
-        assert_eq!(large.with(large).without(large), large);
+        assert_eq!(large.with(large).saturating_sub(large), large);
     }
     #[test]
     fn total_task_count_is_limited() {

@@ -25,7 +25,7 @@ impl OutcomeCache {
 
     /// Caches a request's outcome. Evicts the oldest outcomes if the cache has too many entries, or
     /// if its entries refer to too many objects in total.
-    pub fn remember(&mut self, id: RequestId, outcome: Outcome, objects_max: usize) {
+    pub fn insert(&mut self, id: RequestId, outcome: Outcome, objects_max: usize) {
         self.object_count = self.object_count.saturating_add(count_objects(&outcome));
         match self.outcomes.insert(id, outcome) {
             None => self.order.push_back(id),
@@ -76,7 +76,7 @@ mod tests {
         let mut requests = OutcomeCache::default();
         let id = |n: usize| RequestId(u128::try_from(n).unwrap().to_le_bytes());
         for n in 0..=REQUESTS_KEPT {
-            requests.remember(id(n), Outcome::Done, 0);
+            requests.insert(id(n), Outcome::Done, 0);
         }
         assert_eq!(requests.outcome(id(0)), None);
         assert_eq!(requests.outcome(id(1)), Some(&Outcome::Done));
@@ -98,7 +98,7 @@ mod tests {
             (5, large(), &[2, 3, 4, 5]),
             (6, Outcome::Created(vec![ObjectId::from_entropy([1; 17]); 30]), &[6]),
         ] {
-            requests.remember(id(n), outcome, 20);
+            requests.insert(id(n), outcome, 20);
             let cached: Vec<_> = requests.iter().map(|(RequestId(id), _)| id[0]).collect();
             assert_eq!(cached, expected, "after {n}");
         }

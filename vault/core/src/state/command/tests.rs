@@ -5,7 +5,7 @@ use crate::id::TokenId;
 use crate::node::NodeStatus;
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::{Class, VersionRef};
-use crate::service::tests::{grant, granting, spec};
+use crate::service::tests::{grant, spec, spec_with_grants};
 use crate::state::command::{ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction};
 use crate::state::table::LookupError;
 use crate::state::tests::create_cluster;
@@ -130,7 +130,7 @@ fn actions_list_their_objects_for_the_audit_log() {
         (
             Action::Service(ServiceAction::Create(
                 id(1).into(),
-                Box::new(granting("web", vec![grant(id(2), "a", "a")])),
+                Box::new(spec_with_grants("web", vec![grant(id(2), "a", "a")])),
             )),
             &[1, 2],
         ),

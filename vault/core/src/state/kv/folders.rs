@@ -22,7 +22,7 @@ impl Folder {
 impl Rights {
     /// Checks that the caller may see at least one name in a folder, whether or not it exists.
     pub fn require_within(&self, folder: &Folder) -> Result<(), AccessRefusal> {
-        if self.visible(Kind::Secret).iter().any(|names| folder.overlaps(names)) {
+        if self.visible_patterns(Kind::Secret).iter().any(|names| folder.overlaps(names)) {
             return Ok(());
         }
         self.require(&folder.right(Verb::See))
@@ -76,7 +76,7 @@ impl State {
     ) -> Vec<String> {
         let mut keys: Vec<String> = Vec::new();
         // The patterns are sorted and disjoint, so each continues where the last one stopped.
-        for names in rights.visible(class.into()) {
+        for names in rights.visible_patterns(class.into()) {
             if names.is_all() || names.is_path() {
                 let after = keys.last().map_or(after, String::as_str).to_owned();
                 let remaining = limit.saturating_sub(keys.len());
@@ -118,10 +118,10 @@ impl State {
         let used = self.path_keys(rights, Class::Secret, "", "", KEYS_MAX.saturating_add(1));
         if used.len() > KEYS_MAX {
             let text = format!("cannot list more than {KEYS_MAX} mounts: use 'coffer secret ls'");
-            return Err(RefusalKind::Full.because(text));
+            return Err(RefusalKind::Full.with_message(text));
         }
         let used = used.iter().filter_map(|key| MountName::parse(key.trim_end_matches('/')).ok());
-        let visible = rights.visible(Kind::Secret);
+        let visible = rights.visible_patterns(Kind::Secret);
         let configured = self.mounts.keys().cloned().chain(MountName::built_in()).filter(|name| {
             let folder = name.folder();
             visible.iter().any(|names| folder.overlaps(names))

@@ -26,7 +26,7 @@ impl State {
         if origin.is_destroyed
             || origin.deleted_at.is_some_and(|deleted_at| deleted_at <= self.clock)
         {
-            self.refuse_followed(secret, &[number].into())?;
+            self.require_unreferenced(secret, &[number].into())?;
         }
         if let Some(version) = secret.versions.last_mut() {
             version.created_at = origin.created_at;

@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Rejects a rotation without a condition if the object requires check-and-set.
-    pub fn allow_unconditional(&self, class: Class, object: &Secret) -> Result<(), Refusal> {
+    pub fn check_unconditional_write(&self, class: Class, object: &Secret) -> Result<(), Refusal> {
         if !self.write_rules(class, object).cas_required {
             return Ok(());
         }
@@ -89,7 +89,7 @@ impl State {
         }
         if !self.mounts.contains_key(&name) && self.mounts.len() >= MOUNTS_MAX {
             let text = format!("at most {MOUNTS_MAX} mounts can have settings: remove some first");
-            return Err(RefusalKind::Full.because(text).into());
+            return Err(RefusalKind::Full.with_message(text).into());
         }
         let old = self.mounts.get(&name).cloned().unwrap_or_default();
         let mount = Mount {

@@ -19,7 +19,7 @@ impl State {
     /// Returns an object's retained and destroyed versions, ordered by number.
     pub fn version_statuses(&self, object: &Secret) -> Vec<VersionStatus> {
         let lifecycle = object.lifecycle();
-        let followed = LazyCell::new(|| self.followed([object]));
+        let followed = LazyCell::new(|| self.referenced_versions([object]));
         let retained =
             object.versions.iter().map(|version| (version.number, version.created_at, false));
         let destroyed =
@@ -66,7 +66,7 @@ impl State {
             object.lifecycle().deleted.get(number).is_some_and(|deleted_at| *deleted_at <= now)
         };
         let due: Vec<_> = versions.into_iter().filter(is_due).collect();
-        let followed = self.followed(due.iter().map(|(object, _)| *object));
+        let followed = self.referenced_versions(due.iter().map(|(object, _)| *object));
         let deleted =
             due.into_iter().find(|(object, number)| !followed.contains(&(object.id, *number)));
         let Some((object, number)) = deleted else { return Ok(()) };
@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Returns the versions that services, a canary or the API port depend on.
-    fn followed<'a>(
+    fn referenced_versions<'a>(
         &self,
         objects: impl IntoIterator<Item = &'a Secret>,
     ) -> BTreeSet<(ObjectId, u32)> {
@@ -150,7 +150,7 @@ impl State {
         let detail = format!("{mark:?} {}", listed.join(" ")).to_lowercase();
         stamp.audited = Some((String::new(), detail));
         if mark != Mark::Undelete {
-            self.refuse_followed(&secret, &numbers)?;
+            self.require_unreferenced(&secret, &numbers)?;
         }
         for number in numbers {
             match mark {
@@ -172,7 +172,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn refuse_followed(
+    pub(super) fn require_unreferenced(
         &self,
         secret: &Secret,
         numbers: &BTreeSet<u32>,

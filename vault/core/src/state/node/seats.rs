@@ -50,8 +50,8 @@ impl State {
         raft_id: u64,
         change: SeatChange,
     ) -> Result<Outcome, Refusal> {
-        let node = self.node_or_refuse(id)?;
-        let seat = node.seat.after(change).filter(|_| node.raft_id == Some(raft_id));
+        let node = self.require_node(id)?;
+        let seat = node.seat.with_change(change).filter(|_| node.raft_id == Some(raft_id));
         let node = Node { seat: seat.ok_or(Refusal::OutOfSequence)?, ..node };
         if change == SeatChange::FinishDemotion {
             self.finish_demotion(stamp, node);

@@ -58,28 +58,28 @@ impl NodeTable {
         if self.get(&node.id).is_none_or(|before| catalog_view(before) != catalog_view(&node)) {
             self.has_catalog_change = true;
         }
-        self.forget_keys(node.id);
+        self.unindex_keys(node.id);
         for pin in &node.pins {
             self.keys.insert(*pin, node.id);
         }
         self.label_bytes = self.label_bytes.saturating_add(node.labels.memory_bytes());
         let before = self.records.insert(node.id, Arc::new(node));
-        self.forget_labels(before);
+        self.unindex_labels(before);
     }
 
     pub(in crate::state) fn remove(&mut self, id: &NodeId) {
         self.has_catalog_change = true;
-        self.forget_keys(*id);
+        self.unindex_keys(*id);
         let before = self.records.remove(id);
-        self.forget_labels(before);
+        self.unindex_labels(before);
     }
 
-    fn forget_labels(&mut self, before: Option<Arc<Node>>) {
+    fn unindex_labels(&mut self, before: Option<Arc<Node>>) {
         let bytes = before.map_or(0, |node| node.labels.memory_bytes());
         self.label_bytes = self.label_bytes.saturating_sub(bytes);
     }
 
-    fn forget_keys(&mut self, id: NodeId) {
+    fn unindex_keys(&mut self, id: NodeId) {
         let pins = self.records.get(&id).map(|node| node.pins.clone()).unwrap_or_default();
         for pin in pins {
             if self.keys.get(&pin) == Some(&id) {

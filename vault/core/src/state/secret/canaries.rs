@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
-use crate::secret::canary_timers::can_be_tried;
+use crate::secret::canary_timers::has_canary_services;
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
@@ -42,7 +42,7 @@ impl State {
         let granted = canaries()
             .find(|object| self.grants_of(object.id).any(|grant| grant.version == current));
         let Some(object) =
-            granted.filter(|_| !canaries().any(|object| can_be_tried(self, object.id)))
+            granted.filter(|_| !canaries().any(|object| has_canary_services(self, object.id)))
         else {
             return Ok(());
         };
@@ -50,7 +50,7 @@ impl State {
             "no service can take part in a canary of '{}'. Continue without a canary, or grant its current version as a file to a service with --secret-update live",
             object.name
         );
-        Err(RefusalKind::Invalid.because(text).into())
+        Err(RefusalKind::Invalid.with_message(text).into())
     }
 
     /// Returns the outcome of an object's last canary.
@@ -163,7 +163,7 @@ impl State {
         };
         if let Some(changed) = targets.into_iter().map(finish).collect() {
             let result = failure.map_or(CanaryResult::Passed, CanaryResult::Failed);
-            self.put_with(stamp, class, changed, &result);
+            self.store_with_canary_result(stamp, class, changed, &result);
         }
         Outcome::Done
     }
@@ -184,7 +184,7 @@ impl State {
         let started_at = before.canary_started_at(before.version(version)?);
         let result = result.clone();
         let old = format!("v{version} running");
-        let new = format!("v{version} {}", result.word());
+        let new = format!("v{version} {}", result.display_name());
         let outcome = CanaryOutcome { version, started_at, ended_at: stamp.at, result };
         self.canary_authors.remove(&after.id);
         self.canary_outcomes.insert(after.id, Arc::new(outcome));

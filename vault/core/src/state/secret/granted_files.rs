@@ -77,7 +77,7 @@ pub(in crate::state) fn require_servable(grant: &Grant, object: &Secret) -> Resu
     let name = &object.name;
     let text =
         format!("cannot grant {class} '{name}': {reason}. Check the grant's field and version");
-    Err(RefusalKind::Invalid.because(text).into())
+    Err(RefusalKind::Invalid.with_message(text).into())
 }
 
 /// Rejects a template that is a JSON object, because rendering it could produce invalid JSON.
@@ -89,7 +89,7 @@ pub(in crate::state) fn refuse_object_template(
         return Ok(());
     }
     let text = "a template cannot have fields: store it as raw text";
-    Err(RefusalKind::Invalid.because(text).into())
+    Err(RefusalKind::Invalid.with_message(text).into())
 }
 
 fn breakage<'a>(grant: &'a Grant, before: &Secret, after: &Secret) -> Option<Breakage<'a>> {

@@ -52,7 +52,7 @@ impl State {
     pub(crate) fn initial_versions(&self, spec: &TaskSpec) -> Vec<HeldVersion> {
         let files = spec.grants.iter().filter(|grant| grant.is_file());
         let held = files.filter_map(|grant| Some(grant.held(self.version_of(grant)?)));
-        ordered(held)
+        sort_and_dedup(held)
     }
 
     /// Returns the time of the latest change to any secret or config that the spec refers to by
@@ -208,8 +208,12 @@ impl State {
     /// its node.
     fn canary_rank(&self, task: &Task, orders: &mut CanaryOrders) -> Option<u8> {
         if task.slot > 0 {
-            let slots =
-                || self.first_slots(task.service, u8::MAX).into_iter().zip(0..=u8::MAX).collect();
+            let slots = || {
+                self.first_canary_slots(task.service, u8::MAX)
+                    .into_iter()
+                    .zip(0..=u8::MAX)
+                    .collect()
+            };
             return orders.slots.entry(task.service).or_insert_with(slots).get(&task.slot).copied();
         }
         let nodes = || self.canary_nodes(task.service).zip(0..=u8::MAX).collect();
@@ -218,14 +222,14 @@ impl State {
 
     /// Returns the slots whose tasks receive a new version first in a canary. Tasks on Docker
     /// Engines are excluded because they would have to be replaced.
-    pub(crate) fn first_slots(&self, service: ServiceId, count: u8) -> BTreeSet<u64> {
+    pub(crate) fn first_canary_slots(&self, service: ServiceId, count: u8) -> BTreeSet<u64> {
         let on_engines = self.tasks.of_service(service).filter(|task| self.is_on_engine(task));
         let on_engines: BTreeSet<u64> = on_engines.map(|task| task.slot).collect();
         (1..).filter(|slot| !on_engines.contains(slot)).take(count.into()).collect()
     }
 
     /// Returns the nodes on which a global service receives a new version first in a canary.
-    pub(crate) fn first_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
+    pub(crate) fn first_canary_nodes(&self, service: ServiceId, count: u8) -> BTreeSet<NodeId> {
         self.canary_nodes(service).take(count.into()).collect()
     }
 
@@ -310,7 +314,7 @@ impl State {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
         let mut held =
-            ordered(held.into_iter().filter(|version| granted.contains(&version.object)));
+            sort_and_dedup(held.into_iter().filter(|version| granted.contains(&version.object)));
         held.truncate(spec.grants.len());
         Some(held)
     }
@@ -321,7 +325,7 @@ impl State {
     /// memory.
     pub(in crate::state) fn drop_old(&self, class: Class, object: &mut Secret) {
         let limit = self.version_limit(class, object);
-        if !object.is_past(limit) {
+        if !object.exceeds_limit(limit) {
             return object.prune_lifecycle(limit);
         }
         let mut needed = self.pins(object);
@@ -344,7 +348,7 @@ impl State {
             let running = tasks.filter(|task| self.may_hold_unreported(task));
             let Some(min_seen) = running.map(|task| task.seen).min() else { continue };
             let moves = self
-                .moves_followed(object, service)
+                .label_history(object, service)
                 .filter(|label_move| label_move.index > min_seen);
             numbers.extend(moves.map(|label_move| label_move.number));
         }
@@ -366,7 +370,7 @@ impl State {
     /// Returns the history of the version labels that a service's grants use for this object. The
     /// grants of a removed service are unknown, so in that case the history of all labels is
     /// returned.
-    fn moves_followed<'a>(
+    fn label_history<'a>(
         &self,
         object: &'a Secret,
         service: ServiceId,
@@ -391,7 +395,7 @@ impl State {
         service: ServiceId,
         matches: impl Fn(u32) -> bool,
     ) -> u64 {
-        let moves = self.moves_followed(object, service);
+        let moves = self.label_history(object, service);
         let moves = moves.filter(|label_move| {
             matches(label_move.number) && label_move.label != VersionLabel::standby()
         });
@@ -400,7 +404,7 @@ impl State {
 
     /// Counts a service's tasks that hold or may hold a version. A task may hold the version if a
     /// label that the task follows has pointed to that version since the task's node last reported.
-    fn may_hold(&self, object: &Secret, number: u32, service: ServiceId) -> u64 {
+    fn count_possible_holders(&self, object: &Secret, number: u32, service: ServiceId) -> u64 {
         let until = self.last_move(object, service, |moved| moved == number);
         let held = HeldVersion::new(object.id, number);
         let tasks = self.tasks.of_service(service).filter(|task| {
@@ -419,7 +423,8 @@ impl State {
         number: u32,
     ) -> Result<(), Refusal> {
         let services = self.services_holding(object.id).into_iter();
-        let holders = services.map(|service| (service, self.may_hold(object, number, service)));
+        let holders =
+            services.map(|service| (service, self.count_possible_holders(object, number, service)));
         let mut holders: Vec<_> = holders
             .filter(|(_, tasks)| *tasks > 0)
             .map(|(service, tasks)| HolderName { service: self.holder_name(service), tasks })
@@ -450,6 +455,6 @@ impl State {
 }
 
 /// Sorts and deduplicates the versions.
-fn ordered(held: impl Iterator<Item = HeldVersion>) -> Vec<HeldVersion> {
+fn sort_and_dedup(held: impl Iterator<Item = HeldVersion>) -> Vec<HeldVersion> {
     held.collect::<BTreeSet<_>>().into_iter().collect()
 }

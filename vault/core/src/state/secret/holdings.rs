@@ -239,7 +239,7 @@ impl State {
             if !self.is_ready(node) {
                 return Some(format!("{name} is down: showing the holders that it last reported"));
             }
-            let reason = self.volume_report(node)?.blind_spot_for(&is_relevant)?;
+            let reason = self.volume_report(node)?.incomplete_reason(&is_relevant)?;
             Some(format!("holders on {name} may be missing: {reason}"))
         };
         nodes.into_iter().filter_map(explain).collect()
@@ -302,7 +302,7 @@ impl State {
             self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
         });
         for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
-            if self.has_lasting_lag(object, now) {
+            if self.has_persistent_lag(object, now) {
                 problems.lagging.push((class, object.name.to_string()));
             }
         }
@@ -324,7 +324,7 @@ impl State {
         })
     }
 
-    fn has_lasting_lag(&self, object: &Secret, now: Timestamp) -> bool {
+    fn has_persistent_lag(&self, object: &Secret, now: Timestamp) -> bool {
         let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
         self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
             Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_) => true,

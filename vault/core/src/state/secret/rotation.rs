@@ -11,7 +11,7 @@ pub use due::DueStep;
 use crate::access::{Kind, RefusalKind, Rights, Verb};
 use crate::id::ServiceId;
 use crate::secret::canary::Failure;
-use crate::secret::canary_timers::can_be_tried;
+use crate::secret::canary_timers::has_canary_services;
 use crate::secret::rotation::{Rotation, RotationAction, RoundStep};
 use crate::secret::{Class, Secret};
 use crate::service::Service;
@@ -126,7 +126,7 @@ impl State {
             }
             DueStep::Halt(version) => {
                 rotation.enter(RoundStep::Halted { version }, stamp.at);
-                rotation.failure = Some(due::halted(&secret, version));
+                rotation.failure = Some(due::canary_failure(&secret, version));
                 format!("halted: the canary of v{version} failed")
             }
             DueStep::Report(problem) => {
@@ -162,7 +162,7 @@ impl State {
         let version = new.number;
         let new = NewVersion { activate: false, canary: 0, ..new };
         let secret = self.with_version(stamp, Class::Secret, &secret, new)?;
-        self.put(stamp, Class::Secret, vec![secret]);
+        self.store_objects(stamp, Class::Secret, vec![secret]);
         rotation.enter(RoundStep::Testing { version, since_index: stamp.index }, stamp.at);
         Ok(match older.as_slice() {
             [] => format!("created v{version}"),
@@ -183,14 +183,14 @@ impl State {
         let mut secret = before.clone();
         let requested = rotation.schedule.canary;
         // A canary that no task takes part in must not be reported as passed.
-        let tasks = if can_be_tried(self, before.id) { requested } else { 0 };
+        let tasks = if has_canary_services(self, before.id) { requested } else { 0 };
         if tasks == 0 {
             self.make_current(&mut secret, version);
         } else {
             secret.start_canary(tasks, stamp.at);
         }
         self.protect_grants(Class::Secret, before, &secret)?;
-        self.put(stamp, Class::Secret, vec![secret]);
+        self.store_objects(stamp, Class::Secret, vec![secret]);
         if tasks == 0 {
             let note = if requested == 0 { "" } else { "; no service could take part in a canary" };
             return Ok(rotation.complete(version, stamp.at) + note);
@@ -203,7 +203,7 @@ impl State {
     /// Records a failed attempt and schedules the next one.
     fn fail(&self, stamp: &Stamp, rotation: &mut Rotation, failure: Failure) -> String {
         let delay_secs = 2_u64.saturating_pow(rotation.failures).min(RETRY_SECS_MAX);
-        rotation.retry_at = Some(after(stamp.at, delay_secs));
+        rotation.retry_at = Some(add_secs(stamp.at, delay_secs));
         rotation.failures = rotation.failures.saturating_add(1);
         rotation.failure = Some(failure);
         format!("failed: {}", self.audited_problem(rotation).unwrap_or_default())
@@ -228,7 +228,7 @@ impl Rotation {
     /// Ends the round. The interval counts from now, so missed rounds are skipped.
     fn end_round(&mut self, now: Timestamp) {
         self.enter(RoundStep::Idle, now);
-        self.next_at = after(now, self.schedule.every_secs);
+        self.next_at = add_secs(now, self.schedule.every_secs);
     }
 
     fn complete(&mut self, version: u32, now: Timestamp) -> String {
@@ -265,10 +265,10 @@ impl Secret {
     }
 }
 
-fn after(time: Timestamp, secs: u64) -> Timestamp {
+fn add_secs(time: Timestamp, secs: u64) -> Timestamp {
     time.plus(secs.saturating_mul(1_000_000_000))
 }
 
 fn invalid(text: impl Into<String>) -> Refusal {
-    RefusalKind::Invalid.because(text.into()).into()
+    RefusalKind::Invalid.with_message(text.into()).into()
 }

@@ -120,7 +120,7 @@ impl State {
             let service = self.service_named(&usage.volume);
             let expected = service.and_then(|service| by_node.get(&(service.id, node))).cloned();
             let expected = expected.unwrap_or_else(|| deliveries(service, object));
-            let versions = Comparison::new(object, &consumer.held, expected).of_loaded_files();
+            let versions = Comparison::new(object, &consumer.held, expected).retain_loaded_files();
             let is_lagging = versions.has_unexpected() || !self.is_ready(node);
             let lag = is_lagging.then(|| RecipientStatus::Lagging(self.lag(node, usage, consumer)));
             let recipient = versions.recipient(consumer.kind, consumer.name.clone(), node, lag);
@@ -207,7 +207,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Ignores the grants that a consumer does not use. A unit may load only some of the files.
-    fn of_loaded_files(mut self) -> Self {
+    fn retain_loaded_files(mut self) -> Self {
         if !self.has_unexpected() {
             self.expected.retain(|(_, expected)| self.held.contains(expected));
         }

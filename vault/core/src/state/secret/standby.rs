@@ -37,7 +37,9 @@ impl State {
         if (secret.current(), secret.next) == (1, 2) {
             return None;
         }
-        let pins = self.services_granted(secret.id).filter_map(|service| pin(service, secret));
+        let pins = self
+            .services_granted(secret.id)
+            .filter_map(|service| find_pinned_grant(service, secret));
         let canary = secret.canary_version().map(|version| {
             let reason =
                 format!("a canary is testing version {version}: wait for it, or roll it back");
@@ -78,9 +80,10 @@ impl HolderSearch<'_> {
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
-        let task_blockers = services.iter().filter_map(|service| self.among_tasks(*service));
+        let task_blockers = services.iter().filter_map(|service| self.find_task_blocker(*service));
         most_urgent(
-            task_blockers.chain(nodes.into_iter().filter_map(|node| self.among_volumes(node))),
+            task_blockers
+                .chain(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node))),
         )
     }
 
@@ -92,7 +95,7 @@ impl HolderSearch<'_> {
         held.iter().any(|held| self.covers(held) && *held != self.expected)
     }
 
-    fn among_tasks(&self, id: ServiceId) -> Option<Blocker> {
+    fn find_task_blocker(&self, id: ServiceId) -> Option<Blocker> {
         let Self { state, secret, expected } = self;
         let service = state.services.get(id.object());
         if expected.is_standby && service.is_some_and(|service| service.spec.is_job()) {
@@ -117,19 +120,19 @@ impl HolderSearch<'_> {
         } else {
             format!("check 'coffer service ps {name}' and that node's log")
         };
-        Some(self.behind(&name, &format!("a task of {name}"), task.node, &advice))
+        Some(self.lagging_holder_blocker(&name, &format!("a task of {name}"), task.node, &advice))
     }
 
-    fn among_volumes(&self, node: NodeId) -> Option<Blocker> {
+    fn find_volume_blocker(&self, node: NodeId) -> Option<Blocker> {
         let report = self.state.volume_report(node)?;
         let consumer_blockers = report.volumes.iter().filter_map(|usage| {
             let outdated = usage.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
             let first = outdated.min_by_key(|consumer| !needs_manual_restart(consumer))?;
-            Some(self.of_consumer(node, &usage.volume, first))
+            Some(self.consumer_blocker(node, &usage.volume, first))
         });
         // A container or unit may have started with these versions since the report.
         let stale = report.volumes.iter().find(|usage| self.is_behind(&usage.shown)).map(|usage| {
-            self.behind(
+            self.lagging_holder_blocker(
                 &usage.volume,
                 &format!("volume {}", usage.volume),
                 node,
@@ -140,24 +143,39 @@ impl HolderSearch<'_> {
             let consumed = usage.consumers.iter().flat_map(|consumer| &consumer.held);
             usage.shown.iter().chain(consumed).any(|held| self.covers(held))
         };
-        let blind_spot = report.blind_spot_for(is_relevant).map(|reason| {
-            self.behind("", "a container or unit", node, &format!("repair that node ({reason})"))
+        let blind_spot = report.incomplete_reason(is_relevant).map(|reason| {
+            self.lagging_holder_blocker(
+                "",
+                "a container or unit",
+                node,
+                &format!("repair that node ({reason})"),
+            )
         });
         most_urgent(consumer_blockers.chain(stale).chain(blind_spot))
     }
 
-    fn of_consumer(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Blocker {
+    fn consumer_blocker(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Blocker {
         let is_stuck =
             needs_manual_restart(consumer) || self.state.restart_failure(volume).is_some();
         let action = if is_stuck { "restart it" } else { "wait for it" };
         let advice = format!("{action}, and see 'coffer volume ps {volume}'");
-        let blocker =
-            self.behind(volume, &format!("{} {}", consumer.kind, consumer.name), node, &advice);
+        let blocker = self.lagging_holder_blocker(
+            volume,
+            &format!("{} {}", consumer.kind, consumer.name),
+            node,
+            &advice,
+        );
         Blocker { is_lasting: blocker.is_lasting || is_stuck, ..blocker }
     }
 
     /// Describes a holder that is behind. `advice` applies unless its node is down.
-    fn behind(&self, service: &str, holder: &str, node: NodeId, advice: &str) -> Blocker {
+    fn lagging_holder_blocker(
+        &self,
+        service: &str,
+        holder: &str,
+        node: NodeId,
+        advice: &str,
+    ) -> Blocker {
         let host = self.state.node_name(node);
         let is_down = self.is_down(node);
         let problem = if self.expected.is_standby {
@@ -176,7 +194,7 @@ impl HolderSearch<'_> {
 }
 
 /// Finds a grant of a version other than the current one, whether or not the service has tasks.
-fn pin(service: &Service, secret: &Secret) -> Option<Blocker> {
+fn find_pinned_grant(service: &Service, secret: &Secret) -> Option<Blocker> {
     let is_pin = |grant: &&Grant| {
         grant.object == secret.id
             && !grant.is_standby()

@@ -74,7 +74,7 @@ impl State {
                 "cannot rename secret '{}', because its driver looks up the value by name. Create a new secret with --driver instead",
                 source.name
             );
-            return Err(RefusalKind::Invalid.because(text).into());
+            return Err(RefusalKind::Invalid.with_message(text).into());
         }
         Ok(())
     }
@@ -104,8 +104,8 @@ impl State {
         self.require_transferable(Transfer::Move, &secret, &name)?;
         // A watcher may be allowed to see only one of the names. The removal also lets audit
         // queries find the secret by its old name.
-        stamp.event(ObjectKind::Secret, EventAction::Remove, id, secret.name.shared());
-        stamp.event(ObjectKind::Secret, EventAction::Create, id, name.shared());
+        stamp.record_event(ObjectKind::Secret, EventAction::Remove, id, secret.name.shared());
+        stamp.record_event(ObjectKind::Secret, EventAction::Create, id, name.shared());
         stamp.audited = Some((String::new(), format!("renamed to {name}")));
         self.rename_grants(id, &name);
         // `updated_at` is kept, because the scheduler takes it as the time of the last new value.

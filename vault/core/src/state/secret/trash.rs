@@ -41,7 +41,7 @@ impl Rights {
         if ids.is_empty() {
             let text =
                 format!("deleted secret {reference} not found; see: coffer secret ls --deleted");
-            return Err(RefusalKind::NotFound.because(text).into());
+            return Err(RefusalKind::NotFound.with_message(text).into());
         }
         Ok(ids)
     }
@@ -63,7 +63,7 @@ impl Rights {
         let live = live.filter(|secret| self.may(Verb::See, Kind::Secret, secret.name.as_str()));
         if live.is_none() && self.find_deleted(state, reference, 1).is_err() {
             let text = format!("secret {reference} not found: --purge needs a name or a full ID");
-            return Err(RefusalKind::NotFound.because(text).into());
+            return Err(RefusalKind::NotFound.with_message(text).into());
         }
         Ok(live.map(|secret| secret.id))
     }
@@ -82,17 +82,17 @@ impl State {
     }
 
     /// Returns every object of a class that has sealed values, including deleted secrets.
-    pub fn with_deleted(&self, class: Class) -> impl Iterator<Item = &Secret> {
+    pub fn objects_including_deleted(&self, class: Class) -> impl Iterator<Item = &Secret> {
         let deleted = self.trash.oldest_first().take_while(move |_| class.is_secret());
         self.of_class(class).iter().map(AsRef::as_ref).chain(deleted.map(|deleted| &deleted.secret))
     }
 
     /// Returns the time at which a deleted secret expires under the current setting.
     pub fn expiry_of(&self, deleted: &DeletedSecret) -> Timestamp {
-        deleted.deleted_at().plus(self.deleted_kept_secs().saturating_mul(1_000_000_000))
+        deleted.deleted_at().plus(self.trash_retention_secs().saturating_mul(1_000_000_000))
     }
 
-    fn deleted_kept_secs(&self) -> u64 {
+    fn trash_retention_secs(&self) -> u64 {
         self.cluster().map_or(0, |cluster| cluster.settings.deleted_kept_secs())
     }
 
@@ -142,7 +142,7 @@ impl State {
             team.is_path()
                 && !is_delegated
                 && is_narrower
-                && binding.role.has(Verb::Write, Kind::Config)
+                && binding.role.allows(Verb::Write, Kind::Config)
         });
         let mut secrets: Vec<_> =
             self.trash.matching(team.clone(), None).filter(is_outside(nested)).collect();
@@ -155,7 +155,7 @@ impl State {
             TrashStep::Undelete => Verb::Write,
             TrashStep::Purge => Verb::Remove,
             TrashStep::Expire | TrashStep::MakeRoom(_) => {
-                return vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)];
+                return vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)];
             }
         };
         let required_right = |id: &ObjectId| {
@@ -167,7 +167,7 @@ impl State {
 
     /// Keeps a secret that is being removed. A running canary is aborted.
     pub(in crate::state) fn keep_deleted(&mut self, stamp: &Stamp, secret: &Secret) {
-        if self.deleted_kept_secs() > 0 {
+        if self.trash_retention_secs() > 0 {
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
             let driver = self.drivers.get(&secret.id).cloned();
             let secret = Secret { meta, canary: 0, ..secret.clone() };
@@ -211,7 +211,7 @@ impl State {
         };
         for deleted in ids.into_iter().filter_map(|id| self.trash.remove(id)) {
             let Secret { id, name, .. } = &deleted.secret;
-            stamp.event(ObjectKind::Secret, EventAction::Remove, *id, name.shared());
+            stamp.record_event(ObjectKind::Secret, EventAction::Remove, *id, name.shared());
         }
         Ok(Outcome::Done)
     }
@@ -224,7 +224,7 @@ impl State {
                 let text = format!(
                     "cannot undelete {name}: a secret with that name already exists. Rename it first with 'coffer secret mv'"
                 );
-                return Err(RefusalKind::Invalid.because(text).into());
+                return Err(RefusalKind::Invalid.with_message(text).into());
             }
             if !names.insert(name.folded()) {
                 return Err(Refusal::NamedTwice { kind, name: name.clone() });
@@ -233,7 +233,7 @@ impl State {
         for deleted in ids.iter().filter_map(|id| self.trash.remove(*id)) {
             let DeletedSecret { secret, driver } = Arc::unwrap_or_clone(deleted);
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
-            stamp.event(kind, EventAction::Create, secret.id, secret.name.shared());
+            stamp.record_event(kind, EventAction::Create, secret.id, secret.name.shared());
             self.drivers.extend(driver.map(|driver| (secret.id, driver)));
             let mut secret = Secret { meta, ..secret };
             secret.pause_rotation(stamp.index);

@@ -175,7 +175,7 @@ impl State {
         }
         let blind_spot = self.nodes_running(service).into_iter().find_map(|node| {
             let reason =
-                self.volume_report(node)?.blind_spot_for(|usage| usage.volume == volume)?;
+                self.volume_report(node)?.incomplete_reason(|usage| usage.volume == volume)?;
             Some((self.node_name(node), reason.to_owned()))
         });
         blind_spot

@@ -72,7 +72,7 @@ fn actor(session: &str) -> Actor {
 }
 
 fn change(name: &str, fill: impl FnOnce(&mut IdentityChange)) -> Action {
-    let mut change = IdentityChange::of(subject(name), id_of(name));
+    let mut change = IdentityChange::new(subject(name), id_of(name));
     fill(&mut change);
     Action::Access(PolicyChange::Identity(Box::new(change)))
 }
@@ -87,11 +87,11 @@ fn log_in(session: &str, ssh_key: &str, code: Option<&str>) -> Action {
     Action::Access(PolicyChange::Login { session: key_of(session), by: fingerprint, code })
 }
 
-fn give(text: &str, until: Timestamp) -> Action {
+fn grant_role(text: &str, until: Timestamp) -> Action {
     Action::Access(PolicyChange::Grant(binding(text, until)))
 }
 
-fn take(text: &str) -> Action {
+fn revoke_role(text: &str) -> Action {
     Action::Access(PolicyChange::Revoke(binding(text, FOREVER)))
 }
 
@@ -110,8 +110,11 @@ fn secret(name: &str) -> Action {
     ))
 }
 
-fn reading(name: &str, secrets: &[&str]) -> ServiceSpec {
-    granting(name, secrets.iter().map(|secret| grant(id_of(secret), secret, secret)).collect())
+fn spec_with_secrets(name: &str, secrets: &[&str]) -> ServiceSpec {
+    spec_with_grants(
+        name,
+        secrets.iter().map(|secret| grant(id_of(secret), secret, secret)).collect(),
+    )
 }
 
 fn create(spec: ServiceSpec) -> Action {
@@ -130,14 +133,14 @@ fn update(spec: ServiceSpec) -> Action {
 impl World {
     /// Creates a cluster with these bindings. Each subject is logged in, with a session and an SSH
     /// key named after it.
-    fn of(bindings: &[&str]) -> Self {
+    fn with_bindings(bindings: &[&str]) -> Self {
         let mut world = Self { state: cluster(), now: Timestamp::from_nanos(SECOND) };
         for text in bindings {
             let name = text.split(' ').next().unwrap();
             if world.state.policy().identity(name).is_none() {
-                world.root([invite(name, name), log_in(name, name, Some(name))]);
+                world.apply_as_root([invite(name, name), log_in(name, name, Some(name))]);
             }
-            world.root(text.contains(' ').then(|| give(text, FOREVER)));
+            world.apply_as_root(text.contains(' ').then(|| grant_role(text, FOREVER)));
         }
         world
     }
@@ -156,11 +159,11 @@ impl World {
         }
     }
 
-    fn root(&mut self, actions: impl IntoIterator<Item = Action>) {
+    fn apply_as_root(&mut self, actions: impl IntoIterator<Item = Action>) {
         actions.into_iter().for_each(|action| self.apply(None, action).unwrap());
     }
 
-    fn by(&mut self, session: &str, action: Action) -> Result<(), Refusal> {
+    fn apply_as(&mut self, session: &str, action: Action) -> Result<(), Refusal> {
         self.apply(Some(actor(session)), action)
     }
 
@@ -168,7 +171,7 @@ impl World {
     /// success.
     fn error_for(&self, session: &str, action: Action) -> String {
         self.clone()
-            .by(session, action)
+            .apply_as(session, action)
             .err()
             .map_or_else(String::new, |refusal| refusal.to_string())
     }
@@ -183,7 +186,7 @@ impl World {
 }
 
 fn shop() -> World {
-    let mut world = World::of(&[
+    let mut world = World::with_bindings(&[
         "lead admin shop-*",
         "dev developer shop-*",
         "ci deployer shop-*",
@@ -192,12 +195,12 @@ fn shop() -> World {
         "audit auditor *",
         "boss admin *",
     ]);
-    world.root(["shop-db", "shop-key", "shopping", "bank-db"].map(secret));
-    world.root([
-        create(reading("shop-web", &["shop-db"])),
-        create(reading("shop-pay", &["bank-db"])),
+    world.apply_as_root(["shop-db", "shop-key", "shopping", "bank-db"].map(secret));
+    world.apply_as_root([
+        create(spec_with_secrets("shop-web", &["shop-db"])),
+        create(spec_with_secrets("shop-pay", &["bank-db"])),
     ]);
-    world.root([create(reading("bank-web", &["shop-key"]))]);
+    world.apply_as_root([create(spec_with_secrets("bank-web", &["shop-key"]))]);
     world
 }
 
@@ -218,7 +221,7 @@ fn token(role: Role) -> Action {
 fn each_role_allows_exactly_its_actions() {
     let world = shop();
     let read = |name| Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
-    let scaled = ServiceSpec { replicas: 3, ..reading("shop-pay", &["bank-db"]) };
+    let scaled = ServiceSpec { replicas: 3, ..spec_with_secrets("shop-pay", &["bank-db"]) };
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
     let create_with_driver = Action::Secret(SecretAction::Create(
         Class::Secret,
@@ -243,10 +246,10 @@ fn each_role_allows_exactly_its_actions() {
             Action::Secret(SecretAction::Read(vec![(id_of("shop-db"), 1), (id_of("bank-db"), 1)])),
             "boss",
         ),
-        (create(reading("shop-api", &[])), "lead dev ci ops boss"),
-        (create(reading("shop-api", &["shop-db"])), "lead dev ci boss"),
-        (create(reading("shop-api", &["bank-db"])), "boss"),
-        (update(reading("shop-pay", &[])), "boss"),
+        (create(spec_with_secrets("shop-api", &[])), "lead dev ci ops boss"),
+        (create(spec_with_secrets("shop-api", &["shop-db"])), "lead dev ci boss"),
+        (create(spec_with_secrets("shop-api", &["bank-db"])), "boss"),
+        (update(spec_with_secrets("shop-pay", &[])), "boss"),
         (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
         (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
         (Action::Service(ServiceAction::Remove(id_of("shop-web").into())), "lead dev ci boss"),
@@ -262,10 +265,10 @@ fn each_role_allows_exactly_its_actions() {
             })),
             "boss",
         ),
-        (give("ops developer shop-db", FOREVER), "lead boss"),
-        (give("lead admin *", FOREVER), "boss"),
-        (take("app reader shop-db"), "lead boss"),
-        (take("boss admin *"), "boss"),
+        (grant_role("ops developer shop-db", FOREVER), "lead boss"),
+        (grant_role("lead admin *", FOREVER), "boss"),
+        (revoke_role("app reader shop-db"), "lead boss"),
+        (revoke_role("boss admin *"), "boss"),
         (invite("eve", "code"), "boss"),
         (join("empty", "lead"), "boss"),
     ] {
@@ -280,14 +283,14 @@ fn each_role_allows_exactly_its_actions() {
 fn registry_credentials_and_plugin_labels_require_extra_rights() {
     let mut world = shop();
     let registry_spec = |name| {
-        with(reading("shop-x", &[name]), |task| {
+        with(spec_with_secrets("shop-x", &[name]), |task| {
             task.grants[0].purpose = crate::service::Purpose::Registry;
         })
     };
     assert_eq!(world.error_for("ci", create(registry_spec("shop-db"))), "");
     assert!(world.error_for("ci", create(registry_spec("bank-db"))).starts_with("ci may not use"));
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    world.root([Action::Secret(SecretAction::Create(
+    world.apply_as_root([Action::Secret(SecretAction::Create(
         Class::Secret,
         vec![NewObject { driver, ..new_secret(9, "shop-y") }],
     ))]);
@@ -310,7 +313,7 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
 #[test]
 fn rollback_requires_use_of_restored_grants() {
     let mut world = shop();
-    world.root([update(reading("shop-pay", &[]))]);
+    world.apply_as_root([update(spec_with_secrets("shop-pay", &[]))]);
     let rollback = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
     assert!(world.error_for("dev", rollback()).starts_with("dev may not use secret/bank-db"));
     assert_eq!(world.error_for("boss", rollback()), "");
@@ -337,8 +340,9 @@ fn denial_names_missing_right_but_no_hidden_objects() {
     ] {
         assert_eq!(world.error_for(session, action), expected);
     }
-    let grant_error =
-        |name| world.error_for("dev", create(reading("shop-x", &[name]))).replace(name, "");
+    let grant_error = |name| {
+        world.error_for("dev", create(spec_with_secrets("shop-x", &[name]))).replace(name, "")
+    };
     assert_eq!(
         grant_error("bank-db"),
         grant_error("bank-none"),
@@ -348,14 +352,18 @@ fn denial_names_missing_right_but_no_hidden_objects() {
 
 #[test]
 fn grant_cannot_outlast_the_granters_own_rights() {
-    let mut world = World::of(&["temp", "bob developer *", "eve"]);
+    let mut world = World::with_bindings(&["temp", "bob developer *", "eve"]);
     let hour = world.later(3_600);
     let past_hour = world.later(3_601);
-    world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
+    world.apply_as_root([
+        grant_role("temp admin *", hour),
+        join("ops", "bob"),
+        grant_role("ops operator *", FOREVER),
+    ]);
     let resume = change("bob", |bob| bob.is_suspended = Some(false));
     for action in [
-        give("temp admin *", past_hour),
-        give("eve reader a", FOREVER),
+        grant_role("temp admin *", past_hour),
+        grant_role("eve reader a", FOREVER),
         invite("bob", "code"),
         join("ops", "temp"),
         resume,
@@ -365,30 +373,32 @@ fn grant_cannot_outlast_the_granters_own_rights() {
             "{action:?}"
         );
     }
-    assert_eq!(world.error_for("temp", give("eve admin *", hour)), "");
+    assert_eq!(world.error_for("temp", grant_role("eve admin *", hour)), "");
     world.now = hour;
     assert!(!world.rights("temp").may(Verb::See, Of::Node, ""));
 }
 
 #[test]
 fn removing_a_subject_removes_its_bindings() {
-    let mut world = World::of(&["bob developer *"]);
-    world.root([join("team", "bob"), give("team admin *", FOREVER)]);
-    world.root(["team", "bob"].map(|name| Action::Access(PolicyChange::Remove(subject(name)))));
-    let mut untouched = World::of(&[]).state.policy().clone();
+    let mut world = World::with_bindings(&["bob developer *"]);
+    world.apply_as_root([join("team", "bob"), grant_role("team admin *", FOREVER)]);
+    world.apply_as_root(
+        ["team", "bob"].map(|name| Action::Access(PolicyChange::Remove(subject(name)))),
+    );
+    let mut untouched = World::with_bindings(&[]).state.policy().clone();
     untouched.set_index(world.state.index());
     assert_eq!(world.state.policy(), &untouched);
-    assert!(world.error_for("boss", give("bob admin *", FOREVER)).contains("not logged in"));
+    assert!(world.error_for("boss", grant_role("bob admin *", FOREVER)).contains("not logged in"));
     assert!(
-        world.apply(None, give("bob admin *", FOREVER)).is_err(),
+        world.apply(None, grant_role("bob admin *", FOREVER)).is_err(),
         "no name can be claimed in advance"
     );
 }
 
 #[test]
 fn nested_groups_and_joining_built_in_groups_are_rejected() {
-    let mut world = World::of(&["bob"]);
-    world.root([join("team", "bob")]);
+    let mut world = World::with_bindings(&["bob"]);
+    world.apply_as_root([join("team", "bob")]);
     for action in [
         join("all", "team"),
         join("local:coffer", "bob"),
@@ -409,22 +419,24 @@ fn default_policy_binds_only_the_socket_group() {
     let bindings =
         |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
     let socket = ["local:coffer developer *", "local:coffer operator *"];
-    let mut world = World::of(&[]);
+    let mut world = World::with_bindings(&[]);
     assert_eq!(bindings(&world.state), socket);
     let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::CLUSTER });
     assert_eq!(world.apply(member(), token(Role::Worker)), Ok(()));
     assert!(matches!(world.apply(member(), token(Role::Manager)), Err(Refusal::RootOnly { .. })));
-    assert!(world.apply(member(), give("local:coffer admin *", FOREVER)).is_err());
-    world.root([take(socket[0])]);
+    assert!(world.apply(member(), grant_role("local:coffer admin *", FOREVER)).is_err());
+    world.apply_as_root([revoke_role(socket[0])]);
     assert!(world.apply(member(), secret("a")).is_err());
 }
 
 #[test]
 fn attribution_includes_identity_login_and_binding() {
     let mut world = shop();
-    world.root([join("bank", "dev"), give("bank admin bank-*", FOREVER)]);
-    let attribution =
-        world.state.attribute(&world.rights("dev"), &give("ci reader bank-db", FOREVER)).unwrap();
+    world.apply_as_root([join("bank", "dev"), grant_role("bank admin bank-*", FOREVER)]);
+    let attribution = world
+        .state
+        .attribute(&world.rights("dev"), &grant_role("ci reader bank-db", FOREVER))
+        .unwrap();
     assert!(
         attribution.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"),
         "{}",
@@ -438,16 +450,17 @@ fn attribution_includes_identity_login_and_binding() {
 
 #[test]
 fn binding_limit_ignores_expired_bindings() {
-    let mut world = World::of(&["bob"]);
+    let mut world = World::with_bindings(&["bob"]);
     let end = world.later(1);
-    world.root(
-        (0..crate::limits::SUBJECT_BINDINGS_MAX).map(|n| give(&format!("bob reader s{n}"), end)),
+    world.apply_as_root(
+        (0..crate::limits::SUBJECT_BINDINGS_MAX)
+            .map(|n| grant_role(&format!("bob reader s{n}"), end)),
     );
     assert!(
-        matches!(world.apply(None, give("bob reader a", FOREVER)), Err(Refusal::Access(refusal)) if refusal.kind == RefusalKind::Full)
+        matches!(world.apply(None, grant_role("bob reader a", FOREVER)), Err(Refusal::Access(refusal)) if refusal.kind == RefusalKind::Full)
     );
     world.now = end;
-    world.root([give("bob reader a", FOREVER)]);
+    world.apply_as_root([grant_role("bob reader a", FOREVER)]);
     assert_eq!(world.state.policy().bindings_of("bob").len(), 1);
 }
 
@@ -456,7 +469,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
     let mut world = shop();
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
-    world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
+    world.apply_as_root([Action::Secret(SecretAction::Create(Class::Secret, vec![template]))]);
     let id = id_of("shop-conf");
     let number = 2;
     let version = NewVersion {
@@ -470,12 +483,15 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
         expected: None,
         expires: None,
     };
-    world.root([update(reading("shop-web", &["shop-db", "shop-conf"]))]);
+    world.apply_as_root([update(spec_with_secrets("shop-web", &["shop-db", "shop-conf"]))]);
     assert_eq!(
-        world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version.clone()]))),
+        world.apply_as(
+            "dev",
+            Action::Secret(SecretAction::Rotate(Class::Secret, vec![version.clone()]))
+        ),
         Ok(())
     );
-    world.root([update(reading("shop-pay", &["bank-db", "shop-conf"]))]);
+    world.apply_as_root([update(spec_with_secrets("shop-pay", &["bank-db", "shop-conf"]))]);
     for action in [
         Action::Secret(SecretAction::Rotate(
             Class::Secret,
@@ -498,9 +514,9 @@ fn failing_task_cannot_regain_a_removed_secret() {
     for (after, expected) in [(&["shop-key"][..], "bank-db"), (&[], "")] {
         let mut world = shop();
         let id = id_of("shop-pay");
-        world.root([update(reading("shop-pay", after))]);
+        world.apply_as_root([update(spec_with_secrets("shop-pay", after))]);
         let transition = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::Service(ServiceAction::ChangeTasks(vec![
+        world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![
             TaskChange::UpdateTransition(id.into(), world.state.index(), transition),
         ]))]);
         let grants = &world.state.services().get(id).unwrap().spec.task.grants;
@@ -511,10 +527,11 @@ fn failing_task_cannot_regain_a_removed_secret() {
 #[test]
 fn team_cannot_use_the_last_binding_slots() {
     let mut world = shop();
-    let bound = (0..200)
-        .take_while(|n| world.by("lead", give(&format!("app reader shop-{n}"), FOREVER)).is_ok());
+    let bound = (0..200).take_while(|n| {
+        world.apply_as("lead", grant_role(&format!("app reader shop-{n}"), FOREVER)).is_ok()
+    });
     assert_eq!(bound.count(), 89, "in addition to its existing binding");
-    assert_eq!(world.error_for("boss", give("app reader bank-db", FOREVER)), "");
+    assert_eq!(world.error_for("boss", grant_role("app reader bank-db", FOREVER)), "");
 }
 
 #[test]

@@ -18,7 +18,7 @@ struct Drill {
     index: u64,
 }
 
-fn external() -> Vec<HttpsUrl> {
+fn external_urls() -> Vec<HttpsUrl> {
     vec![HttpsUrl::parse("https://ca.internal/sign").unwrap()]
 }
 
@@ -96,7 +96,7 @@ impl Drill {
     }
 
     #[track_caller]
-    fn reach(&mut self, phase: Option<Phase>) {
+    fn run_until_phase(&mut self, phase: Option<Phase>) {
         for _ in 0..STEPS_MAX {
             if self.phase() == phase {
                 return;
@@ -110,7 +110,7 @@ impl Drill {
     /// trusts only that root.
     #[track_caller]
     fn finish(&mut self) {
-        self.reach(None);
+        self.run_until_phase(None);
         for node in self.state.nodes() {
             let instructions = self.state.trust_update_for(node.id).unwrap();
             assert_eq!((node.trust.issuer, instructions.bundle.as_str()), (Generation(2), "new"));
@@ -125,7 +125,7 @@ fn node_can_join_in_every_rotation_phase() {
     for phase in PHASES {
         let mut drill = Drill::new();
         drill.begin();
-        drill.reach(Some(phase));
+        drill.run_until_phase(Some(phase));
         let signer = drill.state.cluster().unwrap().signer().generation;
         let old = Generation(1);
         let new = Generation(2);
@@ -145,7 +145,7 @@ fn roles_can_change_in_every_rotation_phase() {
         let mut drill = Drill::new();
         drill.act(admit_by(9, Role::Worker, Generation(1)));
         drill.begin();
-        drill.reach(Some(phase));
+        drill.run_until_phase(Some(phase));
         let promoted = drill.act(Action::Node(NodeAction::Update(change(9, Role::Manager))));
         assert_eq!(promoted, Outcome::Done, "{phase:?}");
         drill.index += 1;
@@ -160,11 +160,11 @@ fn roles_can_change_in_every_rotation_phase() {
 fn external_ca_works_with_or_without_local_root_key() {
     let mut drill = Drill::new();
     let sign_by = |external| Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external)));
-    assert_eq!(drill.act(sign_by(external())), Outcome::Done);
-    assert_eq!(drill.state.cluster().unwrap().signer().external, external());
+    assert_eq!(drill.act(sign_by(external_urls())), Outcome::Done);
+    assert_eq!(drill.state.cluster().unwrap().signer().external, external_urls());
     assert_eq!(drill.act(sign_by(Vec::new())), Outcome::Done, "the managers have the key, too");
     drill.begin();
-    let refused = drill.act(sign_by(external()));
+    let refused = drill.act(sign_by(external_urls()));
     assert_eq!(refused, Outcome::Refused(RootRefusal::Running.into()));
     drill.finish();
 
@@ -178,7 +178,7 @@ fn external_ca_works_with_or_without_local_root_key() {
         link: String::new(),
         back_link: String::new(),
         lifetime_secs: None,
-        external: external(),
+        external: external_urls(),
     };
     drill.act(Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(change)))));
     for phase in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {

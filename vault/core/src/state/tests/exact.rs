@@ -162,7 +162,7 @@ fn desired_and_reported_task_states_only_advance() {
 #[test]
 fn change_indexes_track_the_last_relevant_entry() {
     let mut state = with_secret();
-    let spec = Box::new(granting("web", vec![grant(id(5), "a", "a")]));
+    let spec = Box::new(spec_with_grants("web", vec![grant(id(5), "a", "a")]));
     state.run(7, at(25, Action::Service(ServiceAction::Create(id(7).into(), spec))));
     let before = state.workload_index();
     let version = new_version(5, 2);
@@ -219,7 +219,7 @@ fn with_all() -> State {
         5,
         at(50, Action::Secret(SecretAction::Create(Class::Config, vec![new_secret(6, "a")]))),
     );
-    let service = granting("two", vec![grant(id(5), "a", "a")]);
+    let service = spec_with_grants("two", vec![grant(id(5), "a", "a")]);
     let service_id = ServiceId::from_entropy(entropy(8));
     state.run(6, at(60, Action::Service(ServiceAction::Create(service_id, Box::new(service)))));
     let digest = Some(KeyDigest([7; 32]));
@@ -254,15 +254,18 @@ fn restored_state_equals_the_original() {
     state
         .issued()
         .revoked()
-        .for_each(|(serial, revoked)| builder.revoked(serial.to_vec(), revoked));
+        .for_each(|(serial, revoked)| builder.add_revocation(serial.to_vec(), revoked));
     builder.cluster(Cluster::clone(state.cluster().unwrap()));
     state.nodes().for_each(|node| builder.node(Node::clone(node)));
-    state.issued().kept().for_each(|record| builder.issued(record.as_ref().clone()));
+    state
+        .issued()
+        .records()
+        .for_each(|record| builder.add_issued_certificate(record.as_ref().clone()));
     for class in [Class::Secret, Class::Config] {
         state
             .of_class(class)
             .iter()
-            .for_each(|object| builder.versioned(class, object.as_ref().clone()));
+            .for_each(|object| builder.add_object(class, object.as_ref().clone()));
     }
     state.services().iter().for_each(|service| builder.service(Service::clone(service)));
     state.tasks().iter().for_each(|task| builder.task(Task::clone(task)));

@@ -10,11 +10,11 @@ fn day(number: u64) -> Timestamp {
     Timestamp::from_nanos(number * 86_400_000_000_000)
 }
 
-fn dated(number: u64) -> ExpiryChange {
+fn expires_on_day(number: u64) -> ExpiryChange {
     ExpiryChange::of_date(Some(day(number)))
 }
 
-fn aged(days: u32) -> ExpiryChange {
+fn expires_after_days(days: u32) -> ExpiryChange {
     ExpiryChange { max_age_secs: Some(days * DAY_SECS), ..ExpiryChange::default() }
 }
 
@@ -41,19 +41,19 @@ fn with_expiry(expiry: ExpiryChange) -> State {
 }
 
 /// Returns every expiry time in the index.
-fn indexed(state: &State) -> Vec<Timestamp> {
+fn indexed_expiries(state: &State) -> Vec<Timestamp> {
     state.expiry_problems(day(9_999)).expired.iter().map(|secret| secret.expires_at).collect()
 }
 
 #[test]
 fn warning_starts_ahead_of_the_earlier_deadline() {
     for (change, warning_day, expiry_day) in [
-        (dated(200), 186, 200),
-        (aged(90), 176, 190),
-        (aged(8), 106, 108),
-        (ExpiryChange { date: Some(day(150)), ..aged(90) }, 136, 150),
-        (ExpiryChange { date: Some(day(300)), ..aged(90) }, 176, 190),
-        (ExpiryChange { warn_secs: Some(60 * DAY_SECS), ..dated(200) }, 140, 200),
+        (expires_on_day(200), 186, 200),
+        (expires_after_days(90), 176, 190),
+        (expires_after_days(8), 106, 108),
+        (ExpiryChange { date: Some(day(150)), ..expires_after_days(90) }, 136, 150),
+        (ExpiryChange { date: Some(day(300)), ..expires_after_days(90) }, 176, 190),
+        (ExpiryChange { warn_secs: Some(60 * DAY_SECS), ..expires_on_day(200) }, 140, 200),
     ] {
         let state = with_expiry(change);
         let counts = [warning_day - 1, warning_day, expiry_day - 1, expiry_day].map(|today| {
@@ -66,7 +66,7 @@ fn warning_starts_ahead_of_the_earlier_deadline() {
 
 #[test]
 fn deadline_follows_the_current_version() {
-    let mut state = with_expiry(dated(200));
+    let mut state = with_expiry(expires_on_day(200));
     let pending = NewVersion { activate: false, expires: Some(day(300)), ..new_version(5, 3) };
     let activate = SecretAction::Activate(Class::Secret, vec![(id(5), VersionRef::Number(3))], 0);
     let rollback = || Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
@@ -75,22 +75,22 @@ fn deadline_follows_the_current_version() {
         (102, rollback(), Some(200)),
         (103, rotate(vec![pending]), Some(200)),
         (104, Action::Secret(activate), Some(300)),
-        (105, update(aged(10)), Some(113)),
+        (105, update(expires_after_days(10)), Some(113)),
         (106, rotate(vec![new_version(5, 4)]), Some(116)),
         (107, rollback(), Some(113)),
-        (108, update(aged(0)), Some(300)),
-        (109, update(dated(0)), None),
-        (110, update(dated(400)), Some(400)),
+        (108, update(expires_after_days(0)), Some(300)),
+        (109, update(expires_on_day(0)), None),
+        (110, update(expires_on_day(400)), Some(400)),
         (111, Action::Secret(SecretAction::Remove(Class::Secret, id(5))), None),
     ] {
         run(&mut state, today, action);
-        assert_eq!(indexed(&state), Vec::from_iter(expected.map(day)), "day {today}");
+        assert_eq!(indexed_expiries(&state), Vec::from_iter(expected.map(day)), "day {today}");
     }
 }
 
 #[test]
 fn dates_are_dropped_with_their_versions() {
-    let mut state = with_expiry(dated(200));
+    let mut state = with_expiry(expires_on_day(200));
     for number in 2..10 {
         run(&mut state, 101, rotate(vec![new_version(5, number)]));
     }
@@ -101,15 +101,15 @@ fn dates_are_dropped_with_their_versions() {
 fn expiry_counts_against_the_memory_budget() {
     let mut state = with_expiry(ExpiryChange::default());
     let before = state.total_memory_bytes();
-    let growth = state.growth(&update(dated(200))).memory_bytes;
-    run(&mut state, 101, update(dated(200)));
+    let growth = state.growth(&update(expires_on_day(200))).memory_bytes;
+    run(&mut state, 101, update(expires_on_day(200)));
     assert!((before + 1..=before + growth).contains(&state.total_memory_bytes()));
-    assert_eq!(state.growth(&update(dated(0))).memory_bytes, 0);
+    assert_eq!(state.growth(&update(expires_on_day(0))).memory_bytes, 0);
 }
 
 #[test]
 fn expires_filter_selects_by_deadline() {
-    let state = with_expiry(dated(200));
+    let state = with_expiry(expires_on_day(200));
     let secret = state.secrets().get(id(5)).unwrap();
     let parse = |value| Filters::parse(Class::Secret, [("expires", value)].into_iter());
     for (value, today, expected) in [
@@ -124,7 +124,7 @@ fn expires_filter_selects_by_deadline() {
         ("1970-07-19", 100, false),
         ("1970-07-20", 100, true),
     ] {
-        let is_listed = parse(value).unwrap().admit_expiry(secret, day(today));
+        let is_listed = parse(value).unwrap().matches_expiry(secret, day(today));
         assert_eq!(is_listed, expected, "{value} on day {today}");
     }
     for value in ["", "30", "+3d", "99999999d", "2030-02-30"] {
@@ -136,7 +136,7 @@ fn expires_filter_selects_by_deadline() {
 fn warning_names_the_ten_closest_secrets() {
     let mut state = cluster();
     for n in 20..32 {
-        run(&mut state, 1, create(n, dated(n.into())));
+        run(&mut state, 1, create(n, expires_on_day(n.into())));
     }
     let warnings =
         warnings(&HealthFacts { expiry: state.expiry_problems(day(99)), ..HealthFacts::default() });

@@ -44,7 +44,7 @@ pub(super) fn with_tasks() -> State {
     let mut state = with_secret();
     for (n, name, slots) in [(20, "web", &[30_u8, 31][..]), (21, "api", &[32])] {
         let grants = vec![grant(id(5), "a", "x")];
-        let spec = ServiceSpec { replicas: 2, ..granting(name, grants) };
+        let spec = ServiceSpec { replicas: 2, ..spec_with_grants(name, grants) };
         state.run(3, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
         let create = |(slot, id): (u64, &u8)| {
             let id = task(*id);
@@ -356,7 +356,7 @@ fn only_labels_that_tasks_follow_protect_a_version() {
         [(20, grant_of(VersionRef::Label(blue.clone()))), (21, grant_of(VersionRef::Number(1)))];
     for (n, grant) in grants {
         let name = ["blue", "pinned"][usize::from(n - 20)];
-        let spec = granting(name, vec![grant]);
+        let spec = spec_with_grants(name, vec![grant]);
         state.run(4, at(30, Action::Service(ServiceAction::Create(service(n), Box::new(spec)))));
         let id = task(n);
         let service = service(n);

@@ -222,7 +222,7 @@ fn pruning_many_removed_nodes_is_fast() {
     let mut builder = StateBuilder::default();
     builder.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 0..removed {
-        builder.removed_node(numbered(n), 2_000_000_000);
+        builder.removed_node(numbered_node_id(n), 2_000_000_000);
     }
     let mut state = builder.finish();
     let secs = |secs: u64| secs * 1_000_000_000;
@@ -242,18 +242,18 @@ fn pruning_many_removed_nodes_is_fast() {
     assert_eq!(remove_one(20, 4, end), 1, "only the node that was just removed remains");
 }
 
-fn numbered(n: u32) -> NodeId {
+fn numbered_node_id(n: u32) -> NodeId {
     let mut entropy = entropy(0);
     entropy[1..5].copy_from_slice(&n.to_be_bytes());
     NodeId::from_entropy(entropy)
 }
 
 /// Returns a cluster of `count` workers that have never connected.
-fn crowded(count: usize) -> State {
+fn cluster_with_workers(count: usize) -> State {
     let mut builder = StateBuilder::default();
     builder.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 1..=u32::try_from(count).unwrap() {
-        builder.node(Node { id: numbered(n), pins: Vec::new(), ..node(3, Role::Worker) });
+        builder.node(Node { id: numbered_node_id(n), pins: Vec::new(), ..node(3, Role::Worker) });
     }
     builder.finish()
 }
@@ -266,7 +266,7 @@ fn workers_cannot_use_slots_reserved_for_managers() {
         (worker_max, Err(Refusal::TooManyNodes { max: worker_max }), Ok(())),
         (NODES_MAX - 1, Err(Refusal::TooManyNodes { max: worker_max }), Ok(())),
     ] {
-        let state = crowded(count);
+        let state = cluster_with_workers(count);
         assert_eq!(state.check_node_limit(Role::Worker), worker, "{count}");
         assert_eq!(state.check_node_limit(Role::Manager), manager, "{count}");
     }
@@ -274,7 +274,7 @@ fn workers_cannot_use_slots_reserved_for_managers() {
 
 #[test]
 fn node_limit_is_exact() {
-    let mut state = crowded(NODES_MAX - 1);
+    let mut state = cluster_with_workers(NODES_MAX - 1);
     assert!(matches!(state.run(10, at(20, admit(3, Role::Worker))), Outcome::Created(_)));
     let refused = state.run(11, at(20, admit(4, Role::Worker)));
     assert_eq!(refused, Outcome::Refused(Refusal::TooManyNodes { max: NODES_MAX }));

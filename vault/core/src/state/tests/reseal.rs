@@ -6,7 +6,7 @@ use super::*;
 #[test]
 fn values_are_never_resealed_under_an_older_key() {
     let mut state = with_secret();
-    assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
+    assert_eq!(state.count_sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
     let sealed_under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
     let reseal = |location, epoch| {
         Action::Keys(KeysAction::Reseal(vec![Resealed { location, sealed: sealed_under(epoch) }]))
@@ -17,9 +17,9 @@ fn values_are_never_resealed_under_an_older_key() {
     for location in cluster_sealed_values(&state) {
         state.run(4, at(30, reseal(location, 2)));
     }
-    assert_eq!(state.sealed_before(Epoch(2)), 0);
+    assert_eq!(state.count_sealed_before(Epoch(2)), 0);
     state.run(5, at(30, reseal(version, 1)));
-    assert_eq!(state.sealed_before(Epoch(2)), 0, "an older key never comes back");
+    assert_eq!(state.count_sealed_before(Epoch(2)), 0, "an older key never comes back");
     state.run(6, at(30, reseal(SealedAt::Version(Class::Secret, id(99), 1), 2)));
 }
 

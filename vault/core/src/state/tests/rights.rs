@@ -14,7 +14,7 @@ use crate::state::command::{
     UpdateService,
 };
 
-fn by(caller: Caller, action: Action) -> Command {
+fn command_from(caller: Caller, action: Action) -> Command {
     let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::CLUSTER };
     Command { actor: Some(actor), ..at(30, action) }
 }
@@ -123,7 +123,7 @@ fn root_only_actions_are_denied_to_operators_on_apply() {
     let state = with_services(managers(2));
     for (action, is_root_only) in root_only_cases() {
         for (caller, expected) in [(Caller::Operator, is_root_only), (Caller::Root, false)] {
-            let outcome = state.clone().run(70, by(caller, action.clone()));
+            let outcome = state.clone().run(70, command_from(caller, action.clone()));
             assert_eq!(is_for_root(&outcome), expected, "{caller:?}: {action:?}: {outcome:?}");
         }
         let outcome = state.clone().run(70, at(30, action.clone()));
@@ -150,13 +150,13 @@ fn rootless_owner_is_root_only_in_rootless_clusters() {
     assert!(is_root(&state));
     describe_as(&mut state, 61, 3, false);
     assert!(!is_root(&state), "the other manager runs as root");
-    assert!(is_for_root(&state.run(62, by(Caller::Owner, token(Role::Manager)))));
+    assert!(is_for_root(&state.run(62, command_from(Caller::Owner, token(Role::Manager)))));
     describe_as(&mut state, 63, 3, true);
     assert!(is_root(&state));
     assert!(!state.is_root(None) && !state.is_root(Some(Caller::Manager)));
 }
 
-fn described(hostname: &str, zone: Option<&str>) -> Action {
+fn describe_worker(hostname: &str, zone: Option<&str>) -> Action {
     let labels = zone.map(|zone| ("zone".to_owned(), zone.to_owned())).into_iter().collect();
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
     let hostname = hostname.to_owned();
@@ -166,7 +166,7 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
 }
 
 /// Returns whether worker 4's hostname, its `zone` label, and the node as a whole are confirmed.
-fn confirmed(state: &State) -> [bool; 3] {
+fn confirmation_flags(state: &State) -> [bool; 3] {
     let node = state.node(node_id(4)).unwrap();
     [node.has_confirmed_hostname(), node.has_confirmed_label("zone"), node.is_confirmed()]
 }
@@ -175,43 +175,49 @@ fn confirmed(state: &State) -> [bool; 3] {
 fn worker_hostname_stays_confirmed_only_while_unchanged() {
     let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
-    assert_eq!(confirmed(&state), [false; 3], "the node has not described itself");
-    state.run(61, at(31, described("db-1", None)));
-    assert_eq!(confirmed(&state), [false; 3], "the name is only self-reported");
+    assert_eq!(confirmation_flags(&state), [false; 3], "the node has not described itself");
+    state.run(61, at(31, describe_worker("db-1", None)));
+    assert_eq!(confirmation_flags(&state), [false; 3], "the name is only self-reported");
     let reported = state.node(node_id(4)).unwrap().reported();
     // The node renames itself while the operator is reviewing it.
-    state.run(62, at(32, described("db-2", None)));
-    state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), reported))));
-    assert_eq!(confirmed(&state), [false, true, false], "nobody confirmed db-2");
+    state.run(62, at(32, describe_worker("db-2", None)));
+    state.run(
+        63,
+        command_from(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), reported))),
+    );
+    assert_eq!(confirmation_flags(&state), [false, true, false], "nobody confirmed db-2");
     for (index, action, expected) in [
-        (64, described("db-1", None), [true; 3]),
-        (65, described("db-1", Some("a")), [true, false, false]),
-        (66, described("db-2", None), [false, true, false]),
-        (67, described("db-1", None), [true; 3]),
+        (64, describe_worker("db-1", None), [true; 3]),
+        (65, describe_worker("db-1", Some("a")), [true, false, false]),
+        (66, describe_worker("db-2", None), [false, true, false]),
+        (67, describe_worker("db-1", None), [true; 3]),
     ] {
         state.run(index, at(33, action.clone()));
-        assert_eq!(confirmed(&state), expected, "{action:?}");
+        assert_eq!(confirmation_flags(&state), expected, "{action:?}");
     }
-    state.run(68, at(34, described("db-3", None)));
-    assert_eq!(confirmed(&state), [false, true, false]);
-    state.run(69, by(Caller::Root, Action::Node(NodeAction::Update(change(4, Role::Manager)))));
-    assert_eq!(confirmed(&state), [true; 3], "root made it a manager");
+    state.run(68, at(34, describe_worker("db-3", None)));
+    assert_eq!(confirmation_flags(&state), [false, true, false]);
+    state.run(
+        69,
+        command_from(Caller::Root, Action::Node(NodeAction::Update(change(4, Role::Manager)))),
+    );
+    assert_eq!(confirmation_flags(&state), [true; 3], "root made it a manager");
 }
 
 #[test]
 fn former_manager_is_trusted_while_its_description_is_unchanged() {
     let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
-    state.run(61, at(31, described("db-1", Some("a"))));
+    state.run(61, at(31, describe_worker("db-1", Some("a"))));
     state.nodes.insert(Node { confirmed: None, ..Node::clone(state.node(node_id(4)).unwrap()) });
     for (index, action, expected) in [
-        (63, described("db-1", Some("a")), [true; 3]),
-        (64, described("db-9", Some("a")), [false, true, false]),
-        (65, described("db-1", Some("a")), [true; 3]),
-        (66, described("db-1", Some("b")), [true, false, false]),
+        (63, describe_worker("db-1", Some("a")), [true; 3]),
+        (64, describe_worker("db-9", Some("a")), [false, true, false]),
+        (65, describe_worker("db-1", Some("a")), [true; 3]),
+        (66, describe_worker("db-1", Some("b")), [true, false, false]),
     ] {
         state.run(index, at(33, action.clone()));
-        assert_eq!(confirmed(&state), expected, "{action:?}");
+        assert_eq!(confirmation_flags(&state), expected, "{action:?}");
     }
 }
 
@@ -230,7 +236,7 @@ fn ambiguous_node_reference_lists_both_matches() {
         ("host-4", "host-4", vec![node_id(4)]),
         (first.as_str(), first.as_str(), vec![first]),
     ] {
-        state.run(61, at(31, described(hostname, None)));
+        state.run(61, at(31, describe_worker(hostname, None)));
         let matches = state.find_node(reference).map(|node| vec![node.id]);
         let matches = matches.unwrap_or_else(|refusal| {
             let Refusal::AmbiguousNode { nodes, .. } = refusal else { panic!("{refusal}") };

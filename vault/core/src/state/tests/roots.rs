@@ -43,7 +43,7 @@ fn begin_step(id: u64, to: u32) -> RotationStep {
 }
 
 /// Applies a step at time `secs`.
-fn take(state: &mut State, secs: u64, step: RotationStep) -> Outcome {
+fn apply_step(state: &mut State, secs: u64, step: RotationStep) -> Outcome {
     state.run(secs, at(secs * 1_000_000_000, Action::Cluster(ClusterAction::Root(step))))
 }
 
@@ -52,13 +52,13 @@ fn refused(refusal: RootRefusal) -> Outcome {
 }
 
 /// Returns a cluster with managers 2 and 3 and worker 5, whose root rotation has reached `phase`.
-fn rotating(phase: Phase) -> State {
+fn cluster_in_phase(phase: Phase) -> State {
     let mut state = managers(2);
     state.run(59, at(59, admit(5, Role::Worker)));
-    assert_eq!(take(&mut state, 60, begin_step(1, 2)), Outcome::Done);
+    assert_eq!(apply_step(&mut state, 60, begin_step(1, 2)), Outcome::Done);
     for next in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {
         if next <= phase {
-            assert_eq!(take(&mut state, 61, RotationStep::Enter(1, next)), Outcome::Done);
+            assert_eq!(apply_step(&mut state, 61, RotationStep::Enter(1, next)), Outcome::Done);
         }
     }
     state
@@ -89,7 +89,7 @@ fn out_of_order_rotation_step_changes_nothing() {
         (finish(1, Retiring), Some(NoRotation)),
     ]) {
         let before = state.cluster().cloned();
-        let outcome = take(&mut state, secs, step.clone());
+        let outcome = apply_step(&mut state, secs, step.clone());
         assert_eq!(outcome, refusal.map_or(Outcome::Done, refused), "{step:?}");
         assert_eq!(state.cluster() == before.as_ref(), refusal.is_some(), "{step:?}");
     }
@@ -112,18 +112,18 @@ fn rotation_records_the_new_root_and_its_links() {
     let mut state = managers(2);
     let before = state.issued().count();
     let first = BeginRotation { link: String::new(), lifetime_secs: Some(3_600), ..begin(1, 2) };
-    assert_eq!(take(&mut state, 60, RotationStep::Begin(Box::new(first))), Outcome::Done);
+    assert_eq!(apply_step(&mut state, 60, RotationStep::Begin(Box::new(first))), Outcome::Done);
     assert_eq!(state.issued().count(), before + 2, "the empty link is not recorded");
-    take(&mut state, 61, RotationStep::Abort(1));
-    take(&mut state, 62, begin_step(2, 3));
+    apply_step(&mut state, 61, RotationStep::Abort(1));
+    apply_step(&mut state, 62, begin_step(2, 3));
     assert_eq!(
         state.cluster().unwrap().roots.lifetime_secs,
         Some(3_600),
         "the last configured lifetime is kept"
     );
     state.run(63, at(63, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
-    take(&mut state, 64, RotationStep::Abort(2));
-    assert_eq!(take(&mut state, 65, begin_step(3, 4)), Outcome::Refused(Refusal::OldKey));
+    apply_step(&mut state, 64, RotationStep::Abort(2));
+    assert_eq!(apply_step(&mut state, 65, begin_step(3, 4)), Outcome::Refused(Refusal::OldKey));
 }
 
 #[test]
@@ -131,8 +131,8 @@ fn nodes_are_asked_to_acknowledge_until_they_do() {
     let instructions = |state: &State, n| state.trust_update_for(node_id(n)).unwrap();
     let quiet =
         |bundle: &str| TrustInstructions { bundle: bundle.into(), ack: None, should_renew: false };
-    assert_eq!(instructions(&rotating(Phase::Prepared), 3), quiet("pem"));
-    let mut state = rotating(Phase::Trusting);
+    assert_eq!(instructions(&cluster_in_phase(Phase::Prepared), 3), quiet("pem"));
+    let mut state = cluster_in_phase(Phase::Trusting);
     let ack = |rotation, turn| Ack { rotation, turn };
     let ack_request = TrustInstructions { ack: Some(ack(1, 1)), ..quiet("pemnew") };
     assert_eq!(
@@ -140,20 +140,20 @@ fn nodes_are_asked_to_acknowledge_until_they_do() {
         (ack_request.clone(), None)
     );
     for wrong_ack in [ack(1, 2), ack(2, 1)] {
-        let outcome = take(&mut state, 62, RotationStep::Acknowledge(node_id(3), wrong_ack));
+        let outcome = apply_step(&mut state, 62, RotationStep::Acknowledge(node_id(3), wrong_ack));
         assert_eq!(
             (outcome, instructions(&state, 3)),
             (refused(RootRefusal::OutOfStep), ack_request.clone())
         );
     }
-    take(&mut state, 63, RotationStep::Acknowledge(node_id(3), ack(1, 1)));
+    apply_step(&mut state, 63, RotationStep::Acknowledge(node_id(3), ack(1, 1)));
     assert_eq!((instructions(&state, 3), instructions(&state, 2)), (quiet("pemnew"), ack_request));
-    take(&mut state, 64, RotationStep::Enter(1, Phase::Reissuing));
-    take(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
+    apply_step(&mut state, 64, RotationStep::Enter(1, Phase::Reissuing));
+    apply_step(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
     assert_eq!(instructions(&state, 3).ack, Some(ack(1, 2)));
     for reported in [ack(1, 2), ack(1, 1)] {
         assert_eq!(
-            take(&mut state, 66, RotationStep::Acknowledge(node_id(3), reported)),
+            apply_step(&mut state, 66, RotationStep::Acknowledge(node_id(3), reported)),
             Outcome::Done
         );
         assert_eq!(
@@ -171,9 +171,9 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
             state.trust_update_for(node_id(n)).is_some_and(|instructions| instructions.should_renew)
         })
     };
-    let mut state = rotating(Phase::Reissuing);
+    let mut state = cluster_in_phase(Phase::Reissuing);
     assert_eq!(renews(&state), [false, false]);
-    take(&mut state, 62, RotationStep::RequestRenewal(1, vec![node_id(3)]));
+    apply_step(&mut state, 62, RotationStep::RequestRenewal(1, vec![node_id(3)]));
     assert_eq!(renews(&state), [false, true]);
     let renew = |issuer| {
         let pin = KeyPin([33; 32]);
@@ -188,13 +188,13 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     assert_eq!(by_old, refused(RootRefusal::Signer), "the old root no longer signs");
     assert_eq!(state.run(64, at(64, renew(NEW))), Outcome::Done);
     assert_eq!(renews(&state), [false, false]);
-    take(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
+    apply_step(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
     assert_eq!(renews(&state), [true, false]);
 }
 
 #[test]
 fn leader_renews_last_and_unresponsive_nodes_are_skipped() {
-    let mut state = rotating(Phase::Reissuing);
+    let mut state = cluster_in_phase(Phase::Reissuing);
     let report = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
     state.run(62, at(62, report(5, NodeStatus::Ready)));
     let next = |state: &State, leader: Option<u8>, secs| {
@@ -262,9 +262,9 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         let certificate = new.clone();
         let link = String::new();
         let first = BeginRotation { mode, certificate, link, ..begin(1, 2) };
-        assert_eq!(take(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
+        assert_eq!(apply_step(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
         for (secs, step) in (3..).zip(steps) {
-            assert_eq!(take(&mut state, secs, step.clone()), Outcome::Done, "{step:?}");
+            assert_eq!(apply_step(&mut state, secs, step.clone()), Outcome::Done, "{step:?}");
         }
         let roots = Roots { generation, last_used: NEW, last_rotation, denied, ..Roots::default() };
         assert_eq!(state.cluster().unwrap().roots, roots, "{mode:?}");
@@ -274,8 +274,8 @@ fn aborted_or_compromised_root_is_denied_permanently() {
 
 #[test]
 fn rotation_phases_do_not_bump_the_cluster_version() {
-    let mut state = rotating(Phase::Prepared);
+    let mut state = cluster_in_phase(Phase::Prepared);
     let before = state.cluster().unwrap().meta.version_index;
-    assert_eq!(take(&mut state, 62, RotationStep::Enter(1, Phase::Trusting)), Outcome::Done);
+    assert_eq!(apply_step(&mut state, 62, RotationStep::Enter(1, Phase::Trusting)), Outcome::Done);
     assert_eq!(state.cluster().unwrap().meta.version_index, before);
 }

@@ -24,7 +24,7 @@ fn service(state: &State) -> &Service {
 /// Returns a state with the service "web", whose only task is granted secret 5.
 fn with_service(follow: Follow) -> State {
     let mut state = with_secret();
-    let spec = granting("web", vec![grant(id(5), "a", "x")]);
+    let spec = spec_with_grants("web", vec![grant(id(5), "a", "x")]);
     let spec = Box::new(with(spec, |task| task.follow = follow));
     state.run(3, at(30, Action::Service(ServiceAction::Create(service_id(), spec))));
     let id = TaskId::from_entropy(entropy(30));
@@ -109,7 +109,7 @@ fn stopping_task_or_removed_grant_gets_no_updates() {
             let mut state = with_service(follow);
             assert_eq!(versions(&state), (vec![Some(1)], 2));
             if is_running {
-                state.run(4, at(40, running(task)));
+                state.run(4, at(40, report_running(task)));
             }
             state.run(5, at(40, rotate(vec![new_version(5, 2)])));
             let expected = if is_running { followed } else { Some(2) };
@@ -139,7 +139,7 @@ fn node_is_sent_only_its_own_tasks_and_values() {
     let before = state.assignments(node);
     let expected = ValueKey { class: Class::Secret, object: id(5), version: 1, field: None };
     assert_eq!(assignment::values(&before), BTreeSet::from([expected]));
-    state.run(4, at(40, running(task)));
+    state.run(4, at(40, report_running(task)));
     let after = state.assignments(node);
     assert!(
         after != before && after[&task].is_unchanged_from(&before[&task]),
@@ -162,7 +162,7 @@ fn task_status(state: &State, task: TaskId) -> TaskStatus {
     state.tasks().get(task).unwrap().status.clone()
 }
 
-fn running(task: TaskId) -> Action {
+fn report_running(task: TaskId) -> Action {
     let state = TaskState::Running;
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
@@ -201,8 +201,8 @@ fn pinned_service_keeps_the_version_it_was_granted() {
     let spec = service(&state).spec.clone();
     state.run(6, at(40, update(None, ServiceSpec { replicas: 2, ..spec.clone() })));
     assert_eq!(pinned(&state), VersionRef::Number(1), "an unrelated update keeps the pin");
-    let regranted = with(spec, |task| task.grants = vec![grant(id(5), "a", "x")]);
-    state.run(7, at(40, update(None, regranted)));
+    let spec_with_new_grant = with(spec, |task| task.grants = vec![grant(id(5), "a", "x")]);
+    state.run(7, at(40, update(None, spec_with_new_grant)));
     assert_eq!(pinned(&state), VersionRef::Number(2));
 }
 

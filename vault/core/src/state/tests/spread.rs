@@ -22,7 +22,7 @@ fn find(state: &State, name: &str) -> Recipient {
         .unwrap()
 }
 
-fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
+fn recipient_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
     let Recipient { held, expected: desired, status, .. } = find(state, name);
     (held, desired, status)
 }
@@ -31,12 +31,12 @@ fn facts(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) 
 fn only_canaries_should_have_the_pending_version() {
     let state = &mut canary::with_canary();
     canary::report(state, 30, TaskState::Preparing, 1);
-    assert_eq!(facts(state, "web.1"), (vec![], Some(2), Starting));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![], Some(2), Starting));
     for n in [30, 31] {
         canary::report(state, n, TaskState::Running, 1);
     }
-    assert_eq!(facts(state, "web.1"), (vec![1], Some(2), LoadFailed));
-    assert_eq!(facts(state, "web.2"), (vec![1], Some(1), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), LoadFailed));
+    assert_eq!(recipient_summary(state, "web.2"), (vec![1], Some(1), Settled));
     assert_eq!(["web.1", "web.2"].map(|name| find(state, name).is_canary), [true, false]);
 }
 
@@ -59,7 +59,7 @@ fn lag_reason_depends_on_secret_update_mode() {
     ] {
         let state = &mut with_secret();
         let version = VersionRef::parse(version).unwrap();
-        let mut spec = granting("web", vec![Grant { version, ..grant(id(5), "a", "x") }]);
+        let mut spec = spec_with_grants("web", vec![Grant { version, ..grant(id(5), "a", "x") }]);
         Arc::make_mut(&mut spec.task).follow = follow;
         let id = task(30);
         let service = service(20);
@@ -69,26 +69,33 @@ fn lag_reason_depends_on_secret_update_mode() {
         run(state, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));
         canary::report(state, 30, TaskState::Running, 1);
         run(state, rotate(vec![new_version(5, 2)]));
-        assert_eq!(facts(state, "web.1"), (vec![1], Some(desired), status), "{follow:?}");
+        assert_eq!(
+            recipient_summary(state, "web.1"),
+            (vec![1], Some(desired), status),
+            "{follow:?}"
+        );
     }
 }
 
 #[test]
 fn holding_the_new_version_as_standby_still_lags() {
-    let state = &mut standby::verifying();
+    let state = &mut standby::state_with_standby();
     standby::report(state, TaskState::Running, [1, 2]);
-    assert_eq!(facts(state, "web.1"), (vec![1, 2], Some(1), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(1), Settled));
     run(state, standby::activate(2, 0));
-    assert_eq!(facts(state, "web.1"), (vec![1, 2], Some(2), Lagging(Lag::Delivering)));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(2), Lagging(Lag::Delivering)));
     standby::report(state, TaskState::Running, [2, 1]);
-    assert_eq!(facts(state, "web.1"), (vec![2, 1], Some(2), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![2, 1], Some(2), Settled));
 }
 
 #[test]
 fn units_wait_for_restarts_and_down_nodes() {
-    let state = &mut volumes::rotated();
+    let state = &mut volumes::state_after_rotation();
     volumes::report(state, 3, 2, Restart::Wanted);
-    assert_eq!(facts(state, "shop.service"), (vec![1], Some(2), Lagging(Lag::AwaitsRestart)));
+    assert_eq!(
+        recipient_summary(state, "shop.service"),
+        (vec![1], Some(2), Lagging(Lag::AwaitsRestart))
+    );
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
     for name in ["shop.service", "shop.2"] {
         assert_eq!(find(state, name).status, Lagging(Lag::NodeDown), "{name}");

@@ -23,7 +23,7 @@ fn create(n: u8, name: &str, versions: &[&str]) -> Action {
         version: VersionRef::parse(text).unwrap(),
         ..grant(id(5), "a", text)
     };
-    let spec = granting(name, versions.iter().map(to_grant).collect());
+    let spec = spec_with_grants(name, versions.iter().map(to_grant).collect());
     Action::Service(ServiceAction::Create(service(n), Box::new(spec)))
 }
 
@@ -31,7 +31,7 @@ fn change(change: TaskChange) -> Action {
     Action::Service(ServiceAction::ChangeTasks(vec![change]))
 }
 
-fn pending(number: u32) -> Action {
+fn add_pending_version(number: u32) -> Action {
     rotate(vec![NewVersion { activate: false, ..new_version(5, number) }])
 }
 
@@ -42,9 +42,9 @@ pub(super) fn activate(number: u32, canary: u8) -> Action {
 
 /// Returns a state in which a task of "web" has version 1 as `current` and the pending version 2 as
 /// `standby`.
-pub(super) fn verifying() -> State {
+pub(super) fn state_with_standby() -> State {
     let mut state = with_secret();
-    run(&mut state, pending(2));
+    run(&mut state, add_pending_version(2));
     run(&mut state, create(20, "web", &["current", "standby"]));
     let id = task(30);
     let service = service(20);
@@ -66,7 +66,7 @@ pub(super) fn report(state: &mut State, task_state: TaskState, versions: [u32; 2
     run(state, Action::Service(ServiceAction::ReportTasks(node(), vec![report])));
 }
 
-fn assigned(state: &State) -> Vec<u32> {
+fn assigned_versions(state: &State) -> Vec<u32> {
     state.assignments(node())[&task(30)].versions.iter().flatten().copied().collect()
 }
 
@@ -86,12 +86,15 @@ fn assert_waits(state: &State, text: &str) {
 
 #[test]
 fn standby_is_pending_then_previous_then_current() {
-    let state = &mut verifying();
-    for (action, expected) in
-        [(activate(2, 0), [2, 1]), (pending(3), [2, 3]), (destroy(3), [2, 1]), (destroy(1), [2, 2])]
-    {
+    let state = &mut state_with_standby();
+    for (action, expected) in [
+        (activate(2, 0), [2, 1]),
+        (add_pending_version(3), [2, 3]),
+        (destroy(3), [2, 1]),
+        (destroy(1), [2, 2]),
+    ] {
         run(state, action);
-        assert_eq!(assigned(state), expected);
+        assert_eq!(assigned_versions(state), expected);
         report(state, TaskState::Running, expected);
     }
     assert_eq!(state.holders(id(5)).map(|holder| holder.tasks).sum::<u64>(), 1);
@@ -100,7 +103,7 @@ fn standby_is_pending_then_previous_then_current() {
 
 #[test]
 fn task_that_missed_the_swap_blocks_and_lags() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     run(state, activate(2, 0));
     for (versions, text) in [([1, 2], "coffer service ps web"), ([2, 1], "")] {
         report(state, TaskState::Running, versions);
@@ -111,7 +114,7 @@ fn task_that_missed_the_swap_blocks_and_lags() {
 
 #[test]
 fn version_in_transit_blocks_until_the_node_reports() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     assert_waits(state, "");
     run(state, activate(2, 1));
     assert_waits(state, "a canary is testing");
@@ -124,7 +127,7 @@ fn version_in_transit_blocks_until_the_node_reports() {
 #[test]
 fn pins_take_precedence_even_without_tasks() {
     for version in ["1", "previous"] {
-        let state = &mut verifying();
+        let state = &mut state_with_standby();
         run(state, activate(2, 0));
         run(state, create(21, "old", &[version]));
         assert_waits(state, &format!("service old is pinned to @{version}"));
@@ -133,7 +136,7 @@ fn pins_take_precedence_even_without_tasks() {
 
 #[test]
 fn removed_service_blocks_until_its_task_stops() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     run(state, Action::Service(ServiceAction::Remove(service(20))));
     run(state, activate(2, 0));
     assert_waits(state, "wait for it to stop");
@@ -143,7 +146,7 @@ fn removed_service_blocks_until_its_task_stops() {
 
 #[test]
 fn lost_node_blocks_for_longer_than_a_day() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     run(state, activate(2, 0));
     run(state, Action::Node(NodeAction::Report(vec![(node(), NodeStatus::Down)])));
     let orphans = |state: &State| {
@@ -165,7 +168,7 @@ fn lost_node_blocks_for_longer_than_a_day() {
 
 #[test]
 fn outdated_consumers_and_incomplete_reports_block_rounds() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     run(state, activate(2, 0));
     report(state, TaskState::Running, [2, 1]);
     for (mounted, loaded, blind_spot, text) in [
@@ -189,8 +192,8 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
 
 #[test]
 fn new_key_waits_for_tasks_that_follow_standby() {
-    let state = &mut verifying();
-    run(state, pending(3));
+    let state = &mut state_with_standby();
+    run(state, add_pending_version(3));
     assert!(state.lacking_pending(secret(state)).is_some());
     report(state, TaskState::Running, [1, 3]);
     assert_eq!(state.lacking_pending(secret(state)), None);
@@ -198,26 +201,26 @@ fn new_key_waits_for_tasks_that_follow_standby() {
 
 #[test]
 fn task_on_an_engine_keeps_its_pair() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     let engine = Some(Engine::default());
     state.nodes.insert(Node { engine, ..Node::clone(state.node(node()).unwrap()) });
     run(state, activate(2, 0));
-    assert_eq!(assigned(state), [1, 2]);
+    assert_eq!(assigned_versions(state), [1, 2]);
     assert_waits(state, "a task of web");
 }
 
 #[test]
 fn canary_task_must_load_the_swapped_pair() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     run(state, activate(2, 1));
-    assert_eq!(assigned(state), [2, 1]);
+    assert_eq!(assigned_versions(state), [2, 1]);
     report(state, TaskState::Running, [1, 2]);
     assert!(decide(state, state.clock(), &mut CanaryTimers::default())[0].failure.is_some());
 }
 
 #[test]
 fn failure_before_the_canary_started_is_ignored() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     report(state, TaskState::Failed, [1, 2]);
     run(state, activate(2, 1));
     assert_eq!(decide(state, state.clock(), &mut CanaryTimers::default()), []);
@@ -225,7 +228,7 @@ fn failure_before_the_canary_started_is_ignored() {
 
 #[test]
 fn awaited_task_on_a_lost_node_does_not_stop_its_job() {
-    let state = &mut verifying();
+    let state = &mut state_with_standby();
     let set = RotationAction::Change(id(5), RotationChange::Set(Schedule::every(3_600)));
     run(state, Action::Secret(SecretAction::Rotation(Box::new(set))));
     run(state, nodes::admit(7, Role::Worker));

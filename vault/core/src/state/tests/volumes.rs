@@ -17,12 +17,15 @@ fn run(state: &mut State, action: Action) -> Outcome {
 
 /// Returns a state in which the volume "shop" provides secret 5 on nodes 2 and 3, but not on node
 /// 4. Version 2 is current.
-pub(super) fn rotated() -> State {
+pub(super) fn state_after_rotation() -> State {
     let mut state = managers(3);
     run(&mut state, create_secret(5, "a"));
     let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
-    let spec =
-        ServiceSpec { labels, replicas: 2, ..granting("shop", vec![grant(id(5), "a", "x")]) };
+    let spec = ServiceSpec {
+        labels,
+        replicas: 2,
+        ..spec_with_grants("shop", vec![grant(id(5), "a", "x")])
+    };
     run(&mut state, Action::Service(ServiceAction::Create(service(20), Box::new(spec))));
     let create = |n: u8| {
         let id = task(n);
@@ -56,7 +59,7 @@ fn lags(state: &State) -> Vec<Option<Lag>> {
 
 #[test]
 fn only_one_updated_node_restarts_at_a_time() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     assert!(!report(state, 2, 1, Restart::Wanted));
     assert!(report(state, 2, 2, Restart::Wanted));
     assert!(!report(state, 3, 2, Restart::Granted), "a node cannot take the turn itself");
@@ -66,7 +69,7 @@ fn only_one_updated_node_restarts_at_a_time() {
 
 #[test]
 fn down_node_holds_versions_but_does_not_block_restarts() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     assert!(report(state, 3, 2, Restart::Wanted));
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
     assert_eq!(lags(state), [Some(Lag::NodeDown)]);
@@ -75,7 +78,7 @@ fn down_node_holds_versions_but_does_not_block_restarts() {
 
 #[test]
 fn a_failure_stops_restarts_until_the_next_version() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     report(state, 2, 2, Restart::Failed("it exited".into()));
     assert!(!report(state, 3, 2, Restart::Wanted));
     assert!(matches!(lags(state)[..], [Some(Lag::RestartFailed(_)), Some(Lag::RestartFailed(_))]));
@@ -85,7 +88,7 @@ fn a_failure_stops_restarts_until_the_next_version() {
 
 #[test]
 fn node_cannot_report_a_volume_it_never_had() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     report(state, 4, 2, Restart::Failed("forged".into()));
     assert_eq!(lags(state), []);
     assert!(report(state, 2, 2, Restart::Wanted));
@@ -93,7 +96,7 @@ fn node_cannot_report_a_volume_it_never_had() {
 
 #[test]
 fn volume_with_a_consumer_cannot_be_removed() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     let check = |state: &State| state.require_unused(state.service_named("shop").unwrap());
     assert_eq!(check(state), Ok(()));
     report(state, 3, 2, Restart::Idle);
@@ -102,7 +105,7 @@ fn volume_with_a_consumer_cannot_be_removed() {
 
 #[test]
 fn volume_counts_as_outdated_until_node_reports_containers() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     let status = TaskStatus {
         state: TaskState::Running,
         at: Timestamp::default(),
@@ -125,7 +128,7 @@ fn volume_counts_as_outdated_until_node_reports_containers() {
 
 #[test]
 fn unresponsive_engine_affects_only_its_mounted_volumes() {
-    let state = &mut rotated();
+    let state = &mut state_after_rotation();
     let volume = "shop".to_owned();
     let shown = vec![held(5, 2)];
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
@@ -137,8 +140,8 @@ fn unresponsive_engine_affects_only_its_mounted_volumes() {
 
 #[test]
 fn canary_prefers_a_running_node_with_a_consumer() {
-    let state = &mut rotated();
-    let first = |state: &State| Vec::from_iter(state.first_nodes(service(20), 1));
+    let state = &mut state_after_rotation();
+    let first = |state: &State| Vec::from_iter(state.first_canary_nodes(service(20), 1));
     let (lower, higher) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };
     assert_eq!(first(state), [node_id(lower)]);
     report(state, higher, 2, Restart::Idle);

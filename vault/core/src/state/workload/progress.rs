@@ -75,7 +75,7 @@ pub struct CertificateProblems {
 }
 
 impl Rights {
-    pub fn sees_certificate(&self, record: &Record) -> bool {
+    pub fn can_see_certificate(&self, record: &Record) -> bool {
         self.may(Verb::See, Kind::Cert, record.request.scope()) || self.oversees(record)
     }
 
@@ -95,18 +95,20 @@ impl Rights {
         let digits = reference.replace(':', "").to_ascii_lowercase();
         let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_hex || !(SERIAL_DIGITS_MIN..=40).contains(&digits.len()) {
-            return Err(RefusalKind::Invalid.because(format!(
+            return Err(RefusalKind::Invalid.with_message(format!(
                 "expected a serial number, or at least its first {SERIAL_DIGITS_MIN} hexadecimal digits; see: coffer cert ls"
             )));
         }
         let matches = state.workload.records.with_prefix(&digits);
-        let mut visible = matches.filter(|record| self.sees_certificate(record));
+        let mut visible = matches.filter(|record| self.can_see_certificate(record));
         match (visible.next(), visible.next()) {
             (Some(record), None) => Ok(record),
-            (Some(_), Some(_)) => Err(RefusalKind::Invalid
-                .because(format!("several serial numbers start with {digits}: use more digits"))),
-            (None, _) => Err(RefusalKind::NotFound
-                .because(format!("certificate {digits} not found; see: coffer cert ls --all"))),
+            (Some(_), Some(_)) => Err(RefusalKind::Invalid.with_message(format!(
+                "several serial numbers start with {digits}: use more digits"
+            ))),
+            (None, _) => Err(RefusalKind::NotFound.with_message(format!(
+                "certificate {digits} not found; see: coffer cert ls --all"
+            ))),
         }
     }
 }
@@ -253,7 +255,7 @@ impl State {
             failing: services(&is_failing),
             unloaded: services(&is_unloaded),
             cut_off: self.expired_on_lost_nodes(now_secs),
-            overdue: self.overdue_outside(now_secs),
+            overdue: self.overdue_external_certificates(now_secs),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
             is_ca_exposed: self.is_exposed_to_former_manager(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
@@ -279,7 +281,7 @@ impl State {
 
     /// Returns the overdue certificates that Coffer does not renew itself. Most clients do not say
     /// which certificate they are renewing, so a later one for the same names counts as a renewal.
-    fn overdue_outside(&self, now_secs: u64) -> Vec<(String, String)> {
+    fn overdue_external_certificates(&self, now_secs: u64) -> Vec<(String, String)> {
         let mut overdue = BTreeSet::new();
         for record in self.workload.records.after(None) {
             let request = &record.request;

@@ -90,7 +90,7 @@ impl CertificateGrant {
         variables: Variables,
     ) -> Result<CertificateRequest, AccessRefusal> {
         let invalid = |reason: String| {
-            RefusalKind::Invalid.because(format!("certificate {}: {reason}", self.target))
+            RefusalKind::Invalid.with_message(format!("certificate {}: {reason}", self.target))
         };
         let templates = if self.dns.is_empty() {
             profile.exact_templates(&variables)
@@ -144,7 +144,8 @@ impl State {
                 Per::Service => Variables { service: example.service, ..Variables::default() },
                 Per::Task => Variables { address: Some(Ipv4Addr::UNSPECIFIED.into()), ..example },
             };
-            let allowed = profile.allow(&grant.request(&profile, Holder::User, variables)?);
+            let allowed =
+                profile.check_request(&grant.request(&profile, Holder::User, variables)?);
             let has_networks = !profile.spec().ip.is_empty() && !profile.allows_node_address();
             let depends_on_node = has_networks
                 && grant.addresses.contains(&CertificateAddress::Node)
@@ -170,7 +171,7 @@ impl State {
         };
         let grant =
             self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
-                RefusalKind::Denied.because("the service no longer has this certificate")
+                RefusalKind::Denied.with_message("the service no longer has this certificate")
             })?;
         let holder = holder_of(task, grant);
         let shared = self.workload.shared.get(&(service.id, grant.digest()));
@@ -230,7 +231,7 @@ impl State {
         };
         let shared = self.workload.shared.get(&(task.service, grant.digest()))?;
         let record = self.workload.certificate(shared.serial)?;
-        self.workload.profile(&request.profile).ok()?.allow(&record.request).ok()?;
+        self.workload.profile(&request.profile).ok()?.check_request(&record.request).ok()?;
         let is_valid = self.certificate_status(record, now_secs).is_in_use();
         is_valid.then(|| TaskCertificatePlan::Share(Arc::clone(record), Arc::clone(shared)))
     }
@@ -259,7 +260,7 @@ impl State {
         let assigned =
             task.and_then(|task| Some((&**self.services.get(task.service.object())?, &**task)));
         assigned.ok_or_else(|| {
-            RefusalKind::Denied.because(format!("task {id} is not assigned to this node"))
+            RefusalKind::Denied.with_message(format!("task {id} is not assigned to this node"))
         })
     }
 
@@ -370,7 +371,7 @@ impl State {
     }
 
     pub(in crate::state) fn forget_holdings(&mut self, task: TaskId) {
-        self.workload_mut().records.forget_task(task);
+        self.workload_mut().records.mark_task_replaced(task);
         let holdings = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
         for key in holdings.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.workload_mut().holdings.remove(&key);

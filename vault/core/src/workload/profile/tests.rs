@@ -38,14 +38,15 @@ fn every_name_must_be_allowed() {
         ("*.a.test", false, false),
         ("", false, false),
     ] {
-        let allowed = [&plain, &wildcard].map(|profile| profile.allow(&request(names)).is_ok());
+        let allowed =
+            [&plain, &wildcard].map(|profile| profile.check_request(&request(names)).is_ok());
         assert_eq!(allowed, [plain_allows, wildcard_allows], "{names}");
     }
 }
 
 #[test]
 fn default_profile_allows_only_the_services_own_names() {
-    let allows = |names| Profile::built_in().allow(&request(names)).is_ok();
+    let allows = |names| Profile::built_in().check_request(&request(names)).is_ok();
     assert!(allows("web web.localhost web.coffer.internal a.web.coffer.internal"));
     for name in ["db", "localhost", "127.0.0.1", "web.db.coffer.internal", "aweb.coffer.internal"] {
         assert!(!allows(name), "{name}");
@@ -58,7 +59,7 @@ fn hostname_cannot_widen_a_pattern() {
     for (hostname, is_allowed) in [("a.b", true), ("*.b", false), (".b", false), ("", false)] {
         let mut request = request("a.b.test");
         request.variables.hostname = Some(hostname.into());
-        assert_eq!(profile.allow(&request).is_ok(), is_allowed, "{hostname:?}");
+        assert_eq!(profile.check_request(&request).is_ok(), is_allowed, "{hostname:?}");
     }
 }
 
@@ -78,7 +79,8 @@ fn excessive_requests_are_refused_with_the_limit() {
         (Some(3_599), None, "it allows 1h to 30d"),
         (None, Some(Usage::Both), "use=both; it allows use=server"),
     ] {
-        let refusal = profile.allow(&CertificateRequest { usage, ttl_secs, ..request("a.test") });
+        let refusal =
+            profile.check_request(&CertificateRequest { usage, ttl_secs, ..request("a.test") });
         assert!(refusal.as_ref().unwrap_err().text.contains(expected), "{refusal:?}");
     }
 }
@@ -88,7 +90,7 @@ fn terms_come_from_the_profile_and_holder() {
     let terms = |spec, holder| {
         Profile::parse(spec)
             .unwrap()
-            .allow(&CertificateRequest { holder, ..request("a.test") })
+            .check_request(&CertificateRequest { holder, ..request("a.test") })
             .unwrap()
     };
     let plain = Terms { usage: Usage::Server, ttl_secs: 7 * DAY, common_name: None, uri: None };

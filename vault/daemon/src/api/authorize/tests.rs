@@ -66,7 +66,9 @@ fn random_loopback() -> std::net::SocketAddr {
     ([127, a | 1, b, c.clamp(1, 254)], 2377).into()
 }
 
-async fn meet_twice(barrier: Arc<tokio::sync::Barrier>) -> Result<Response<Body>, Infallible> {
+async fn wait_on_barrier_twice(
+    barrier: Arc<tokio::sync::Barrier>,
+) -> Result<Response<Body>, Infallible> {
     barrier.wait().await;
     barrier.wait().await;
     Ok(Response::new(Body::empty()))
@@ -174,7 +176,8 @@ async fn abandoned_change_finishes_and_is_audited() {
         // The handler waits at the barrier twice: when it starts, and before it finishes.
         let barrier = Arc::new(tokio::sync::Barrier::new(2));
         let handler_barrier = Arc::clone(&barrier);
-        let inner = service_fn(move |_: Request<Body>| meet_twice(Arc::clone(&handler_barrier)));
+        let inner =
+            service_fn(move |_: Request<Body>| wait_on_barrier_twice(Arc::clone(&handler_barrier)));
         let request = Request::builder().uri(call.path()).extension(Peer { uid, ..PEER });
         let gate = GateLayer::new(Arc::clone(&daemon)).layer(inner);
         let client = tokio::spawn(gate.oneshot(request.body(Body::empty()).unwrap()));

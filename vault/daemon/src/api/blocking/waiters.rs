@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{Binding, Rights};
-use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_core::state::State;
 use coffer_core::state::command::ObjectKind;
 use coffer_manager::Manager;
@@ -25,7 +25,7 @@ use crate::api::connection_slots::{ConnectionSlot, ConnectionSlots};
 use crate::node::Daemon;
 
 /// The limit on waiting queries. Beyond it, the caller with the most loses its oldest.
-const WAITERS: Share = Share { total: 8_192, per_key: 2_048 };
+const WAITERS: ConnectionLimits = ConnectionLimits { total: 8_192, per_key: 2_048 };
 /// How often rights are checked, once for each login. They can expire without a log entry.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum pause between checks of the log, which batches the entries of a busy cluster.
@@ -114,7 +114,7 @@ impl Waiters {
             if is_due && !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
                 return;
             }
-            tokio::join!(throttle.end().take(), sleep(PAUSE_MIN));
+            tokio::join!(throttle.end().wait(), sleep(PAUSE_MIN));
             timeout_at(check_at, applied.changed()).await.ok();
         }
     }
@@ -156,12 +156,12 @@ impl Login {
 
 impl Waiter {
     /// Waits until the result or the caller's rights may have changed.
-    pub(super) async fn woken(&mut self) -> Result<(), Status> {
+    pub(super) async fn wait_for_change(&mut self) -> Result<(), Status> {
         let Self { context, slot, topic, bindings, is_leaderless } = self;
         if let Some(reservation) = &context.reserved {
             reservation.release();
         }
-        let slot = slot.get_or_insert_with(|| context.waiters.slots.take(context.payer));
+        let slot = slot.get_or_insert_with(|| context.waiters.slots.acquire(context.payer));
         let is_serving = slot.run_while_held(async {
             tokio::select! {
                 changed = topic.changed() => changed.is_ok(),

@@ -16,8 +16,8 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_core::template;
 use coffer_manager::Manager;
-use coffer_manager::client::wire::{port_from, time_of};
-use coffer_manager::node_sessions::Assigned;
+use coffer_manager::client::wire::{decode_port, nanos_to_period};
+use coffer_manager::node_sessions::NodeAssignments;
 use coffer_os::clock;
 use coffer_proto::swarmkit::assignment::Item;
 use coffer_proto::swarmkit::assignment_change::AssignmentAction;
@@ -30,14 +30,14 @@ use tonic::Status;
 use super::engines::{self, templates};
 use super::task_message::{task_to, wire_id};
 
-type Messages = mpsc::Sender<Result<AssignmentsMessage, Status>>;
+type MessageSender = mpsc::Sender<Result<AssignmentsMessage, Status>>;
 
 /// Streams assignments to a node until its session ends or it disconnects.
 pub(in crate::api) async fn stream_assignments(
     manager: Arc<Manager>,
     node: NodeId,
-    mut assigned: watch::Receiver<Assigned>,
-    messages: Messages,
+    mut assigned: watch::Receiver<NodeAssignments>,
+    messages: MessageSender,
 ) {
     let view = manager.consensus().view();
     // Whether a node is a Docker Engine never changes.
@@ -60,13 +60,13 @@ pub(in crate::api) async fn stream_assignments(
             // An engine stops any task missing from the first message, so that message cannot be
             // split, yet old engines have a low message size limit. Send the tasks that the engine
             // may already know first, and the rest in later messages.
-            let known_tasks = known_to(&manager, &current);
-            if outgoing.change(&manager, &before, &known_tasks).await.is_err() {
+            let known_tasks = possibly_known_tasks(&manager, &current);
+            if outgoing.send_diff(&manager, &before, &known_tasks).await.is_err() {
                 return;
             }
             before = Arc::new(known_tasks);
         }
-        if outgoing.change(&manager, &before, &current).await.is_err() {
+        if outgoing.send_diff(&manager, &before, &current).await.is_err() {
             return;
         }
         before = current;
@@ -79,7 +79,7 @@ pub(in crate::api) async fn stream_assignments(
 
 /// Returns the tasks that an engine may already know: those that it has reported on, plus as many
 /// others as fit in one message.
-fn known_to(manager: &Manager, current: &Assignments) -> Assignments {
+fn possibly_known_tasks(manager: &Manager, current: &Assignments) -> Assignments {
     let view = manager.consensus().view();
     let task_size = |task: &Assignment| {
         let value_size = |key: ValueKey| {
@@ -106,7 +106,7 @@ struct Disconnected;
 
 /// The state of one assignment stream, including the changes not yet sent.
 struct AssignmentStream {
-    messages: Messages,
+    messages: MessageSender,
     /// Set for a stock Docker Engine, which needs tasks in SwarmKit's format.
     engine: Option<NodeId>,
     /// The sequence number of the last message.
@@ -136,7 +136,7 @@ impl AssignmentStream {
     }
 
     /// Sends the differences between `before` and `current`.
-    async fn change(
+    async fn send_diff(
         &mut self,
         manager: &Arc<Manager>,
         before: &Assignments,
@@ -148,7 +148,7 @@ impl AssignmentStream {
         for (id, task) in current {
             let task = match self.engine {
                 _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
-                Some(node) => self.for_engine(manager, *id, node, task).await?,
+                Some(node) => self.prepare_engine_task(manager, *id, node, task).await?,
                 None => Some(task_to(*id, task)),
             };
             let Some(task) = task else { continue };
@@ -202,14 +202,14 @@ impl AssignmentStream {
 
     /// Sends a task's rendered templates to an engine, and returns the task's description. If
     /// rendering fails for a new task, the task is rejected instead.
-    async fn for_engine(
+    async fn prepare_engine_task(
         &mut self,
         manager: &Arc<Manager>,
         id: TaskId,
         node: NodeId,
         task: &Assignment,
     ) -> Result<Option<swarmkit::Task>, Disconnected> {
-        let mut outgoing = engines::task(id, node, task, registry(manager, task));
+        let mut outgoing = engines::task(id, node, task, registry_credentials(manager, task));
         let Some(container) = outgoing.spec.as_mut().and_then(|spec| spec.container.as_mut())
         else {
             return Ok(Some(outgoing));
@@ -235,7 +235,9 @@ impl AssignmentStream {
         for ((class, id), value) in rendered {
             let data = value.content.expose().to_vec();
             let bytes = value.content.len();
-            let meta = Some(swarmkit::Meta { created_at: Some(time_of(value.created_at.nanos())) });
+            let meta = Some(swarmkit::Meta {
+                created_at: Some(nanos_to_period(value.created_at.nanos())),
+            });
             let spec = Some(swarmkit::SecretSpec { data, templating: None });
             self.add(
                 AssignmentAction::Update,
@@ -250,14 +252,14 @@ impl AssignmentStream {
     async fn add(
         &mut self,
         action: AssignmentAction,
-        item: Item,
+        assignment: Item,
         bytes: usize,
     ) -> Result<(), Disconnected> {
         // A task that is granted many long paths can be more than half of the limit by itself.
         if self.engine.is_none() && self.bytes > 0 && bytes > ASSIGNMENT_BYTES_MAX / 4 {
             self.send(true).await?;
         }
-        let assignment = Some(swarmkit::Assignment { item: Some(item) });
+        let assignment = Some(swarmkit::Assignment { item: Some(assignment) });
         self.part.push(AssignmentChange { assignment, action: action.into() });
         // Allow for the overhead of IDs and numbers.
         self.bytes = self.bytes.saturating_add(bytes).saturating_add(256);
@@ -301,7 +303,7 @@ let version = key.version;
     let decrypted = opened.ok()??;
     // This buffer, and the transport's, are wiped when they are freed.
     let data = decrypted.content.expose().to_vec();
-    let created_at = time_of(decrypted.created_at.nanos());
+    let created_at = nanos_to_period(decrypted.created_at.nanos());
     let bytes = data.len();
     let driver = || swarmkit::Driver { name: template::DRIVER.to_owned(), ..Default::default() };
     let templating = decrypted.is_template.then(driver);
@@ -315,7 +317,7 @@ let version = key.version;
 
 /// Returns the registry credentials for an engine's task. If they are unavailable, the engine
 /// reports why the pull failed.
-fn registry(manager: &Arc<Manager>, task: &Assignment) -> Option<String> {
+fn registry_credentials(manager: &Arc<Manager>, task: &Assignment) -> Option<String> {
     let key = task.registry()?;
     let image = task.spec.as_ref().and_then(|spec| spec.image.as_ref())?;
     let opened = Values::Sealed(Arc::clone(manager)).get(key).transpose()?;
@@ -346,12 +348,17 @@ pub(in crate::api) fn reports(
         let task = state.tasks().get(id).filter(|task| task.node == node);
         let Some(task) = task.filter(|task| !task.status.state.has_ended()) else { continue };
         // Skip updates that change nothing, so that repeated reports cause no writes.
-        newest.extend(state.filter_report(task, report(id, update)?).map(|report| (id, report)));
+        newest.extend(
+            state.filter_report(task, parse_task_report(id, update)?).map(|report| (id, report)),
+        );
     }
     Ok(newest.into_values().collect())
 }
 
-fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport, Status> {
+fn parse_task_report(
+    task: TaskId,
+    update: swarmkit::TaskStatusUpdate,
+) -> Result<TaskReport, Status> {
     let status = update.status.unwrap_or_default();
     let state = TaskState::from_number(status.state).filter(|state| *state <= TaskState::Rejected);
     let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
@@ -363,7 +370,7 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
     let exit_code = status.container.as_ref().map(|container| container.exit_code);
     let exit_code = exit_code.filter(|_| state.has_ended());
-    let ports = status.port_status.iter().flat_map(|status| &status.ports).filter_map(port_from);
+    let ports = status.port_status.iter().flat_map(|status| &status.ports).filter_map(decode_port);
     let container = status.container.map(|container| {
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
     });
@@ -391,7 +398,7 @@ mod tests {
             ..Default::default()
         };
         let update = swarmkit::TaskStatusUpdate { status: Some(status), ..Default::default() };
-        let report = report(TaskId::from_entropy([1; 17]), update).unwrap();
+        let report = parse_task_report(TaskId::from_entropy([1; 17]), update).unwrap();
         assert_eq!(report.status.error, "\u{20ac}".repeat(TASK_ERROR_BYTES_MAX / 3));
     }
 }

@@ -68,9 +68,11 @@ impl Daemon {
         let node = NodeId::parse(&request.node)
             .map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if node != manager.node_id() {
-            return self.relay.ask(node, request).await;
+            return self.relay.request_page(node, request).await;
         }
-        Files { audit: manager.audit().clone(), opens: self.opens()? }.page(request, false).await
+        Files { audit: manager.audit().clone(), opens: self.access_log_dir()? }
+            .page(request, false)
+            .await
     }
 }
 

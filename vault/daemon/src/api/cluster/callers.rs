@@ -40,7 +40,7 @@ pub(in crate::api) fn member<T>(
     state: &State,
 ) -> Result<NodeId, Status> {
     let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
-    let member = key.and_then(|key| manager.member_with(key, state));
+    let member = key.and_then(|key| manager.member_by_key(key, state));
     member.ok_or_else(|| Status::permission_denied("the caller is not a member of Raft"))
 }
 

@@ -139,7 +139,7 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
 }
 
 /// Returns the next heartbeat period, with jitter to spread the load.
-fn next_beat() -> swarmkit::Period {
+fn next_heartbeat_period() -> swarmkit::Period {
     let spread = u64::try_from(WORKER_BEAT_SPREAD.as_millis()).unwrap_or(0);
     let jitter = u64::from(u16::from_le_bytes(entropy::random())) % (2 * spread + 1);
     let millis = u64::try_from(WORKER_BEAT.as_millis()).unwrap_or(0) - spread + jitter;
@@ -191,10 +191,10 @@ impl Dispatcher for Daemon {
             )?;
             manager.update_description(id, session, description).await
         } else {
-            manager.sessions().beat(id, session)
+            manager.sessions().record_heartbeat(id, session)
         };
         result.map_err(|error| session_status(&error))?;
-        Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_beat()) }))
+        Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_heartbeat_period()) }))
     }
 
     async fn update_task_status(
@@ -205,16 +205,16 @@ impl Dispatcher for Daemon {
         let request = request.into_inner();
         let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
-        manager.sessions().beat(id, session).map_err(|error| session_status(&error))?;
+        manager.sessions().record_heartbeat(id, session).map_err(|error| session_status(&error))?;
         if let Some(bytes) = request.coffer_volumes {
             let report = decode_volume_report(&bytes);
             let report = report.map_err(|_| Status::invalid_argument("invalid volume report"))?;
             let changes = manager.volume_report_action(id, report).await?;
             if changes.is_some() {
-                let permission = manager.sessions().may_write(id, session).await;
+                let permission = manager.sessions().wait_for_write_permit(id, session).await;
                 permission.map_err(|error| session_status(&error))?;
             }
-            let coffer_restart_turns = manager.restart_turns(id, changes).await?;
+            let coffer_restart_turns = manager.claim_volume_restarts(id, changes).await?;
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
         }
         if request.updates.is_empty() {
@@ -224,7 +224,7 @@ impl Dispatcher for Daemon {
         }
         let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
-            let permission = manager.sessions().may_write(id, session).await;
+            let permission = manager.sessions().wait_for_write_permit(id, session).await;
             permission.map_err(|error| session_status(&error))?;
             manager.act(Action::Service(ServiceAction::ReportTasks(id, reports))).await?;
         }
@@ -239,7 +239,7 @@ impl Dispatcher for Daemon {
         let address = request.extensions().get::<NodePeer>().and_then(|peer| peer.address);
         let request = wire::parse_request(request.into_inner(), address)?;
         let certificate = self.manager()?.task_certificate(id, request).await?;
-        Ok(Response::new(wire::response_to(certificate)))
+        Ok(Response::new(wire::encode_response(certificate)))
     }
 
     async fn report_certificates(
@@ -251,7 +251,11 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.session_id)?;
         let reports = wire::parse_reports(request.reports)?;
         let manager = self.manager()?;
-        manager.sessions().may_write(id, session).await.map_err(|error| session_status(&error))?;
+        manager
+            .sessions()
+            .wait_for_write_permit(id, session)
+            .await
+            .map_err(|error| session_status(&error))?;
         manager.report_certificates(id, reports).await?;
         Ok(Response::new(swarmkit::ReportCertificatesResponse {}))
     }
@@ -264,7 +268,9 @@ impl Dispatcher for Daemon {
         let id = caller(&request)?;
         let session = session_id(&request.into_inner().session_id)?;
         let manager = self.manager()?;
-        let assigned = manager.assigned(id, session).map_err(|error| session_status(&error))?;
+        let assigned = manager
+            .subscribe_to_assignments(id, session)
+            .map_err(|error| session_status(&error))?;
         let (messages, receiver) = mpsc::channel(1);
         let streamer =
             assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);

@@ -8,7 +8,7 @@ use coffer_core::id::{NodeId, TaskId};
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::Assignment;
 use coffer_core::service::{Grant, Health, TaskSpec};
-use coffer_manager::client::wire::time_of;
+use coffer_manager::client::wire::nanos_to_period;
 use coffer_proto::swarmkit;
 
 use super::task_message::{task_to, wire_id};
@@ -59,13 +59,13 @@ fn describe(
         env: spec.env.clone(),
         dir: if spec.workdir.is_root() { String::new() } else { spec.workdir.as_str().to_owned() },
         user: image.map_or_else(String::new, |image| image.user.as_str().to_owned()),
-        stop_grace_period: Some(time_of(spec.stop.grace_ns)),
+        stop_grace_period: Some(nanos_to_period(spec.stop.grace_ns)),
         secrets: references_for(Class::Secret),
         hostname: spec.hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
         // If this is unset, the engine uses the image's health check.
         healthcheck: match &spec.health {
             None if image.is_some_and(|image| image.options.has_no_health_check) => {
-                Some(no_check())
+                Some(disabled_health_check())
             }
             health => health.as_ref().map(self::health),
         },
@@ -92,7 +92,7 @@ fn reference(grant: &Grant, version: u32) -> swarmkit::ValueReference {
     swarmkit::ValueReference { id: wire_id(key), name: grant.name.to_string(), file: Some(file) }
 }
 
-fn no_check() -> swarmkit::HealthConfig {
+fn disabled_health_check() -> swarmkit::HealthConfig {
     swarmkit::HealthConfig { test: vec!["NONE".to_owned()], ..Default::default() }
 }
 
@@ -100,10 +100,10 @@ fn health(health: &Health) -> swarmkit::HealthConfig {
     let test = ["CMD".to_owned()].into_iter().chain(health.test.iter().cloned());
     swarmkit::HealthConfig {
         test: test.collect(),
-        interval: Some(time_of(health.interval_ns)),
-        timeout: Some(time_of(health.timeout_ns)),
+        interval: Some(nanos_to_period(health.interval_ns)),
+        timeout: Some(nanos_to_period(health.timeout_ns)),
         retries: i32::try_from(health.retries).unwrap_or(i32::MAX),
-        start_period: Some(time_of(health.start_period_ns)),
-        start_interval: Some(time_of(health.start_interval_ns)),
+        start_period: Some(nanos_to_period(health.start_period_ns)),
+        start_interval: Some(nanos_to_period(health.start_interval_ns)),
     }
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use coffer_agent::log_broker::{LogListener, LogQuery, SubscriptionEvent};
 use coffer_agent::{LogLine, Range};
 use coffer_core::id::TaskId;
-use coffer_manager::client::wire::{nanos_of, tail_to, time_of};
+use coffer_manager::client::wire::{encode_tail, nanos_to_period, period_to_nanos};
 use coffer_os::clock;
 use coffer_proto::swarmkit::log_broker_server::LogBroker;
 use coffer_proto::swarmkit::{self, LogStream};
@@ -32,8 +32,8 @@ fn message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
             LogQuery { tasks, range: Range { tail, since, follow } },
         ) => {
             let task_ids = tasks.iter().map(ToString::to_string).collect();
-            let tail = tail_to(tail);
-            let since = (since > 0).then(|| time_of(since));
+            let tail = encode_tail(tail);
+            let since = (since > 0).then(|| nanos_to_period(since));
             swarmkit::SubscriptionMessage {
                 id: number.to_string(),
                 selector: Some(swarmkit::LogSelector { task_ids }),
@@ -44,15 +44,16 @@ fn message(event: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
     }
 }
 
-fn line_from(message: swarmkit::LogMessage) -> Option<LogLine> {
+fn decode_line(message: swarmkit::LogMessage) -> Option<LogLine> {
     let task = TaskId::parse(&message.context.as_ref()?.task_id).ok()?;
     let stream = match message.stream() {
         LogStream::Stderr => TaskStream::Stderr,
         LogStream::Unknown | LogStream::Stdout => TaskStream::Stdout,
     };
     let now = clock::now().nanos();
-    let at_nanos =
-        Some(nanos_of(message.timestamp)).filter(|nanos| (1..=now).contains(nanos)).unwrap_or(now);
+    let at_nanos = Some(period_to_nanos(message.timestamp))
+        .filter(|nanos| (1..=now).contains(nanos))
+        .unwrap_or(now);
     let mut bytes = message.data;
     bytes.truncate(LINE_BYTES_MAX);
     Some(LogLine { task, stream, at_nanos, bytes: bytes.into() })
@@ -92,8 +93,8 @@ impl LogBroker for Daemon {
         let publisher = self.broker.publisher(node, number).ok_or_else(unknown)?;
         let mut next = Some(first);
         while let Some(message) = next {
-            for line in message.messages.into_iter().filter_map(line_from) {
-                publisher.line(line).await.then_some(()).ok_or_else(disconnected)?;
+            for line in message.messages.into_iter().filter_map(decode_line) {
+                publisher.send_line(line).await.then_some(()).ok_or_else(disconnected)?;
             }
             next = messages.message().await?;
         }

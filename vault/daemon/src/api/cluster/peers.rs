@@ -10,12 +10,12 @@ use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{KeyPin, Node, is_one_word};
 use coffer_core::state::command::{Action, ManagerDescription, NodeAction};
 use coffer_manager::Manager;
-use coffer_manager::client::peers::{listed_to, members_to};
+use coffer_manager::client::peers::{encode_listed, encode_members};
 use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::managers_server::Managers;
-use coffer_raft::{View, data_keys_to};
+use coffer_raft::{View, encode_data_keys};
 use coffer_storage::rollovers;
 use tonic::{Request, Response, Status};
 
@@ -44,14 +44,14 @@ impl Managers for Daemon {
         let keys = manager.keys().export();
         let view = manager.read().await?;
         let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
-        let lock = manager.lock_of(cluster.ok_or_else(being_demoted)?)?;
+        let lock = manager.open_active_unlock_key(cluster.ok_or_else(demotion_error)?)?;
         tracing::info!(node = %node.id, "admitted a manager and sent it the keys");
         Ok(Response::new(v1::AdmitResponse {
             cluster_id: manager.membership().cluster.to_string(),
             raft_id,
             recovery_epoch: manager.membership().recovery_epoch,
-            membership: Some(members_to(&view.members())),
-            keys: data_keys_to(&keys),
+            membership: Some(encode_members(&view.members())),
+            keys: encode_data_keys(&keys),
             lock_version: lock.as_ref().map_or(0, |lock| lock.version),
             unlock_key: lock.map_or_else(Vec::new, |lock| lock.key.expose().to_vec()),
         }))
@@ -70,8 +70,8 @@ impl Managers for Daemon {
             return Err(Status::permission_denied("this node's key is not recognized"));
         }
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
-        let managers = managers.map(|listed| listed_to(&listed)).collect();
-        let rollovers = rollovers::read(manager.locking().dir.as_ref());
+        let managers = managers.map(|listed| encode_listed(&listed)).collect();
+        let rollovers = rollovers::read(manager.disk_lock().dir.as_ref());
         let rollovers = rollovers.iter().map(Rollover::encode).collect();
         Ok(Response::new(v1::ListManagersResponse { rollovers, managers }))
     }
@@ -86,7 +86,7 @@ impl Managers for Daemon {
         let (manager, view) = self.view().await?;
         let node = member(&request, &manager, &view.state)?;
         tracing::info!(%node, "sending the data keys to a manager");
-        Ok(Response::new(v1::KeyringResponse { keys: data_keys_to(&keys) }))
+        Ok(Response::new(v1::KeyringResponse { keys: encode_data_keys(&keys) }))
     }
 
     async fn renew(
@@ -178,7 +178,7 @@ impl Managers for Daemon {
             node_id: manager.node_id().to_string(),
             clock: clock::now().nanos(),
             applied: manager.consensus().view().applied_index(),
-            served_keys: manager.meters().clients.served_keys(),
+            served_keys: manager.metrics().clients.served_keys(),
         }))
     }
 }
@@ -204,7 +204,7 @@ fn parse_description(request: &v1::AdmitRequest) -> Result<ManagerDescription, S
     })
 }
 
-fn being_demoted() -> Status {
+fn demotion_error() -> Status {
     Status::failed_precondition("this node is being demoted")
 }
 
@@ -216,7 +216,7 @@ async fn require_admissible(
     description: &ManagerDescription,
 ) -> Result<u64, Status> {
     let raft_id =
-        node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(being_demoted)?;
+        node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(demotion_error)?;
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
         // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
         // entries.

@@ -8,7 +8,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::MANAGERS_LISTED_MAX;
 use coffer_core::limits::PROBE_TIMEOUT;
 use coffer_core::time::Timestamp;
-use coffer_manager::client::peers::{members_to, rollovers_from};
+use coffer_manager::client::peers::{encode_members, rollovers_from};
 use coffer_os::address;
 use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
@@ -42,7 +42,7 @@ impl Peers for Daemon {
             let node = view.state.node(*id).filter(|node| node.raft_id == Some(*raft_id));
             node.is_some_and(|node| node.seat.peer_key == Some(key))
         };
-        let member = manager.dialer().peer_with(key);
+        let member = manager.dialer().peer_by_key(key);
         // If this manager is not a voter, it may have missed both the caller's new key and its new
         // address. Authenticate the caller by its key rollovers instead.
         let successor = || {
@@ -83,7 +83,7 @@ impl Peers for Daemon {
             has_leader: manager.consensus().raft_status().leader.is_some(),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
-            membership: caller.map(|_| members_to(&membership)),
+            membership: caller.map(|_| encode_members(&membership)),
         }))
     }
 }

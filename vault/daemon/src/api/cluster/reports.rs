@@ -10,7 +10,7 @@ use crate::metrics::cluster_health::ClusterHealth;
 
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
-    let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::of(manager);
+    let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::from_local_state(manager);
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
     let followers = raft_status.members.iter().filter(|_| raft_status.is_leader);
@@ -37,10 +37,10 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         last_index: raft_status.last_index,
         followers: followers.collect(),
         warnings: warnings.collect(),
-        lock_version: manager.locking().followed_version(),
+        lock_version: manager.disk_lock().applied_version(),
         has_unlock_command: facts.unlock.has_command,
         // Read this after the version, so that it does not describe an earlier key.
-        has_unlock_problem: manager.locking().enrollment.problem().is_some(),
+        has_unlock_problem: manager.disk_lock().enrollment.problem().is_some(),
         api: Some(local_listener(manager, &view.state)),
     }
 }

@@ -3,7 +3,7 @@
 use coffer_core::id::TaskId;
 use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey};
 use coffer_proto::swarmkit;
-use coffer_service_spec::message::task_bytes;
+use coffer_service_spec::message::encode_task_bytes;
 
 pub(in crate::api) fn wire_id(key: ValueKey) -> String {
     let field = key.field.map_or_else(String::new, |field| format!(".f{}", field.0));
@@ -24,7 +24,7 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
         service_annotations: facts.map(to_annotations),
         status: Some(status),
         desired_state: task.desired.number(),
-        coffer_spec: task.spec.as_deref().map_or_else(Vec::new, task_bytes),
+        coffer_spec: task.spec.as_deref().map_or_else(Vec::new, encode_task_bytes),
         coffer_versions: task.versions.iter().map(|version| version.unwrap_or(0)).collect(),
         coffer_seen: task.seen,
         coffer_certificates_revision: task.certificates_revision,

@@ -17,7 +17,8 @@ use coffer_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 
 use super::subjects::{
-    self, binding_from, binding_to, change_of, end_from, end_to, name_from, parse_required_right,
+    self, decode_binding, encode_binding, expiry_from_nanos, expiry_to_nanos, name_from,
+    new_identity_change, parse_required_right,
 };
 use super::{login, trust};
 use crate::api::convert::{self, nanos, request_context};
@@ -29,10 +30,14 @@ const GRANTERS_SHOWN: usize = 5;
 /// The maximum number of permission holders in one response.
 const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
 
-type Changed = Result<Response<v1::AccessChanged>, Status>;
+type AccessChangeResult = Result<Response<v1::AccessChanged>, Status>;
 
 impl Daemon {
-    async fn change_access(&self, context: RequestContext, change: PolicyChange) -> Changed {
+    async fn change_access(
+        &self,
+        context: RequestContext,
+        change: PolicyChange,
+    ) -> AccessChangeResult {
         let index = self.manager()?.act_for(context, Action::Access(change)).await?.index;
         Ok(Response::new(v1::AccessChanged { index }))
     }
@@ -43,7 +48,7 @@ impl Access for Daemon {
         &self,
         request: Request<v1::ChallengeRequest>,
     ) -> Result<Response<v1::ChallengeResponse>, Status> {
-        let key = login::key_of(&request_context(&request, &[])?)?;
+        let key = login::caller_key(&request_context(&request, &[])?)?;
         let provider = match &request.get_ref().provider {
             Some(name) => {
                 Some(trust::provider(self.manager()?.read().await?.state.policy(), name)?)
@@ -66,9 +71,9 @@ impl Access for Daemon {
         login::log_in(&manager, context, request.into_inner()).await.map(Response::new)
     }
 
-    async fn logout(&self, request: Request<v1::LogoutRequest>) -> Changed {
+    async fn logout(&self, request: Request<v1::LogoutRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
-        let key = login::key_of(&context)?;
+        let key = login::caller_key(&context)?;
         self.change_access(context, PolicyChange::Logout(key)).await
     }
 
@@ -80,8 +85,8 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
-        let limits =
-            manager.limits_left(&context, &rights).into_iter().map(|(operation, remaining)| {
+        let limits = manager.remaining_allowances(&context, &rights).into_iter().map(
+            |(operation, remaining)| {
                 let Rate { burst, every_secs } = operation.rate();
                 v1::RateLimit {
                     operation: operation.display_name().to_owned(),
@@ -89,16 +94,17 @@ impl Access for Daemon {
                     burst,
                     every_secs,
                 }
-            });
+            },
+        );
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
-            login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
+            login: describe_login(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
             is_root: rights.is_root(),
             is_suspended: identity.is_some_and(|identity| identity.is_suspended),
             groups: rights.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
-            bindings: rights.bindings().map(binding_to).collect(),
+            bindings: rights.bindings().map(encode_binding).collect(),
             session_until: rights.session().map_or(0, |session| nanos(session.until)),
-            identity_until: identity.map_or(0, |identity| end_to(identity.until)),
+            identity_until: identity.map_or(0, |identity| expiry_to_nanos(identity.until)),
             cluster_id: manager.membership().cluster.to_string(),
             limits: limits.collect(),
             now: nanos(manager.now()),
@@ -120,20 +126,20 @@ impl Access for Daemon {
         let caller_rights = rights.clone();
         if !subject.is_empty() {
             caller_rights.require(&right_to_query(&required)).or_status()?;
-            rights =
-                policy.rights_of_subject(policy.subject(&name_from(&subject)?).or_status()?, now);
+            rights = policy
+                .rights_of_subject(policy.require_subject(&name_from(&subject)?).or_status()?, now);
         }
         let allowed = rights.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
             response.binding = match rights.binding_for(&required) {
-                binding if subject.is_empty() => binding.map(binding_to),
+                binding if subject.is_empty() => binding.map(encode_binding),
                 binding => binding.map(|binding| visible_binding(&caller_rights, binding)),
             };
             response.services = caller_rights.services_changed_by(&view.state, &required);
         } else {
             response.roles =
-                Role::with(required.verb, required.kind).map(|role| role.to_string()).collect();
+                Role::allowing(required.verb, required.kind).map(|role| role.to_string()).collect();
             let granters = policy.granters(&required, now, GRANTERS_SHOWN);
             response.granters = granters.iter().map(ToString::to_string).collect();
         }
@@ -169,9 +175,9 @@ impl Access for Daemon {
         let (_, limit) = convert::page(request.get_ref().limit, "");
         let state = &view.state;
         let now = manager.now();
-        let mut page = convert::Page::of(limit);
+        let mut page = convert::Page::new(limit);
         for name in state.policy().subjects_after(after) {
-            let subject = subjects::subject_to(state, &rights, &name, now);
+            let subject = subjects::encode_subject(state, &rights, &name, now);
             if subject.is_some_and(|subject| !page.push(name.as_str(), subject)) {
                 break;
             }
@@ -187,23 +193,24 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
-        let binding = binding_from(binding)?;
+        let binding = decode_binding(binding)?;
         let state = &view.state;
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
             state.authorize(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
-            state.policy().after(&change, manager.now()).map(|_| state.index()).or_status()?
+            state.policy().with_change(&change, manager.now()).map(|_| state.index()).or_status()?
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
         };
         let mut bindings = state.policy().bindings_of(binding.subject.as_str()).iter();
-        let replaced =
-            bindings.find(|existing| existing.is(&binding) && manager.now() < existing.until);
+        let replaced = bindings.find(|existing| {
+            existing.eq_ignoring_expiry(&binding) && manager.now() < existing.until
+        });
         // These counts need no filtering, because a caller who may grant the binding may also see
         // everything that it covers.
         let mut response = Response::new(v1::GrantResponse {
             index,
-            replaced_until: replaced.map(|binding| end_to(binding.until)),
+            replaced_until: replaced.map(|binding| expiry_to_nanos(binding.until)),
             identities: count(state.policy().members(&binding.subject)),
             secrets: count_covered(&binding, Kind::Secret, state.secrets()),
             configs: count_covered(&binding, Kind::Config, state.configs()),
@@ -215,11 +222,11 @@ impl Access for Daemon {
         Ok(response)
     }
 
-    async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Changed {
+    async fn revoke(&self, request: Request<v1::RevokeRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         self.change_access(
             context,
-            PolicyChange::Revoke(binding_from(request.into_inner().binding)?),
+            PolicyChange::Revoke(decode_binding(request.into_inner().binding)?),
         )
         .await
     }
@@ -232,21 +239,30 @@ impl Access for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
         let has_binding = !role.is_empty() || !names.is_empty() || until != 0;
-        let grant = has_binding
-            .then(|| binding_from(Some(v1::Binding { subject: name.clone(), role, names, until })));
+        let grant = has_binding.then(|| {
+            decode_binding(Some(v1::Binding { subject: name.clone(), role, names, until }))
+        });
         let code = TokenSecret::new(entropy::random());
         let invite = Some(manager.code_digest(&code));
-        let change = IdentityChange { invite, grant: grant.transpose()?, ..change_of(&name)? };
+        let change =
+            IdentityChange { invite, grant: grant.transpose()?, ..new_identity_change(&name)? };
         let action = Action::Access(PolicyChange::Identity(Box::new(change)));
         view.state.authorize(&rights, &action, manager.now()).or_status()?;
-        let line =
-            login::line(&manager, login::addr_of(&manager, &view.state, addr)?, Some(code)).await?;
+        let line = login::build_login_line(
+            &manager,
+            login::resolve_login_addr(&manager, &view.state, addr)?,
+            Some(code),
+        )
+        .await?;
         let invited_until = nanos(manager.now().plus(INVITATION_NS));
         let index = manager.act_for(context, action).await?.index;
         Ok(Response::new(v1::InviteResponse { line, invited_until, index }))
     }
 
-    async fn update_identity(&self, request: Request<v1::UpdateIdentityRequest>) -> Changed {
+    async fn update_identity(
+        &self,
+        request: Request<v1::UpdateIdentityRequest>,
+    ) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let (_, view, _) = self.view_for(&request).await?;
         let v1::UpdateIdentityRequest {
@@ -257,25 +273,25 @@ impl Access for Daemon {
             remove_login,
             remove_token,
         } = request.into_inner();
-        let unchanged = change_of(&name)?;
+        let unchanged = new_identity_change(&name)?;
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         let change = IdentityChange {
             is_suspended: suspended,
-            until: until.map(end_from),
+            until: until.map(expiry_from_nanos),
             add_login: non_empty(add_user)
-                .map(|user| subjects::user_from(&view.state, &user))
+                .map(|user| subjects::parse_local_user(&view.state, &user))
                 .transpose()?,
             remove_login: non_empty(remove_login)
-                .map(|login| subjects::login_from(&view.state, &login))
+                .map(|login| subjects::parse_login(&view.state, &login))
                 .transpose()?,
             remove_token: non_empty(remove_token)
-                .map(|id| subjects::token_from(&view.state, &unchanged.name, &id)),
+                .map(|id| subjects::find_token_digest(&view.state, &unchanged.name, &id)),
             ..unchanged
         };
         self.change_access(context, PolicyChange::Identity(Box::new(change))).await
     }
 
-    async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> Changed {
+    async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
         let add = subjects::members_from(&add)?;
@@ -284,7 +300,7 @@ impl Access for Daemon {
             .await
     }
 
-    async fn remove(&self, request: Request<v1::RemoveSubjectRequest>) -> Changed {
+    async fn remove(&self, request: Request<v1::RemoveSubjectRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         self.change_access(context, PolicyChange::Remove(name_from(&request.into_inner().name)?))
             .await
@@ -299,10 +315,10 @@ impl Access for Daemon {
         Box::pin(trust::add_login(&manager, context, request.into_inner())).await.map(Response::new)
     }
 
-    async fn set_issuer(&self, request: Request<v1::SetIssuerRequest>) -> Changed {
+    async fn set_issuer(&self, request: Request<v1::SetIssuerRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let manager = self.manager()?;
-        let issuer = trust::issuer_from(request.into_inner())?;
+        let issuer = trust::decode_issuer(request.into_inner())?;
         let index = Box::pin(manager.set_issuer(context, issuer)).await?;
         Ok(Response::new(v1::AccessChanged { index }))
     }
@@ -312,13 +328,13 @@ impl Access for Daemon {
         request: Request<v1::ListIssuersRequest>,
     ) -> Result<Response<v1::ListIssuersResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access)).or_status()?;
+        rights.require(&RequiredRight::on_all(Verb::See, Kind::Access)).or_status()?;
         Ok(Response::new(v1::ListIssuersResponse {
-            issuers: trust::listed(&manager, view.state.policy()),
+            issuers: trust::issuer_messages(&manager, view.state.policy()),
         }))
     }
 
-    async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> Changed {
+    async fn remove_issuer(&self, request: Request<v1::RemoveIssuerRequest>) -> AccessChangeResult {
         let context = request_context(&request, &[])?;
         let v1::RemoveIssuerRequest { name, force } = request.into_inner();
         let name = subjects::issuer_name_from(&name)?;
@@ -332,11 +348,13 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::LoginLineRequest { addr, rotate } = request.into_inner();
-        let addr = login::addr_of(&manager, &view.state, addr)?;
+        let addr = login::resolve_login_addr(&manager, &view.state, addr)?;
         if rotate {
             manager.set_api_root(context, true).await?;
         }
-        Ok(Response::new(v1::LoginLineResponse { line: login::line(&manager, addr, None).await? }))
+        Ok(Response::new(v1::LoginLineResponse {
+            line: login::build_login_line(&manager, addr, None).await?,
+        }))
     }
 }
 
@@ -349,14 +367,14 @@ fn right_to_query(required: &RequiredRight) -> RequiredRight {
 /// role is shown.
 fn visible_binding(rights: &Rights, binding: &Binding) -> v1::Binding {
     if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
-        return binding_to(binding);
+        return encode_binding(binding);
     }
     let subject = "(hidden)".to_owned();
     let names = "(wider)".to_owned();
     v1::Binding { subject, role: binding.role.to_string(), names, until: 0 }
 }
 
-fn login_of(state: &State, rights: &Rights, actor: &Actor) -> String {
+fn describe_login(state: &State, rights: &Rights, actor: &Actor) -> String {
     let node = actor.node.and_then(|node| state.node(node));
     let host = node.map_or("this manager", |node| node.hostname.as_str());
     match (rights.session(), &actor.client) {

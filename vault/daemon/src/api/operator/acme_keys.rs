@@ -8,7 +8,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::acme_keys_server::AcmeKeys;
 use tonic::{Request, Response, Status};
 
-use super::login::addr_of;
+use super::login::resolve_login_addr;
 use crate::api::convert::request_context;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
@@ -26,7 +26,7 @@ impl AcmeKeys for Daemon {
             request.into_inner();
         let spec = KeySpec::parse(&profile, &service, &dns, &ip, uses).or_status()?;
         let (id, secret) = manager.create_acme_key(&context, &spec, ttl_secs).await?;
-        let addr = addr_of(&manager, &manager.consensus().view().state, String::new());
+        let addr = resolve_login_addr(&manager, &manager.consensus().view().state, String::new());
         Ok(Response::new(v1::CreateAcmeKeyResponse {
             id: id.to_string(),
             hmac_key: secret.to_string(),

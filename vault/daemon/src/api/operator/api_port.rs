@@ -66,12 +66,12 @@ pub(super) async fn describe(
     let revision = manager.read().await?.state.api_revision();
     let deadline = Instant::now() + APPLY_TIMEOUT;
     let is_behind = |listener: &v1::ApiListener| listener.revision < revision;
-    let mut managers = listeners(manager).await;
+    let mut managers = fetch_listeners(manager).await;
     while managers.iter().filter_map(|member| member.listener.as_ref()).any(is_behind)
         && Instant::now() < deadline
     {
         sleep(POLL_INTERVAL).await;
-        managers = listeners(manager).await;
+        managers = fetch_listeners(manager).await;
     }
     for member in &mut managers {
         member.listener.take_if(|listener| is_behind(listener));
@@ -92,7 +92,7 @@ pub(super) async fn describe(
 /// Returns the PEM certificate that clients other than `coffer` must trust, or an empty string.
 pub(super) fn client_ca(manager: &Manager, state: &State) -> String {
     let root = || Some(state.cluster()?.api_root.as_ref()?.certificate.clone());
-    manager.meters().clients.custom_issuer().or_else(root).unwrap_or_default()
+    manager.metrics().clients.custom_issuer().or_else(root).unwrap_or_default()
 }
 
 fn secret_names(
@@ -108,8 +108,8 @@ fn secret_names(
     Some(v1::ApiPortSecrets { chain, key })
 }
 
-async fn listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
-    let reports = manager.reports().ask(manager).await;
+async fn fetch_listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
+    let reports = manager.reports().get(manager).await;
     let state = manager.consensus().view().state;
     let managers = state.managers().map(|node| v1::ApiPortManager {
         node_id: node.id.to_string(),
@@ -125,7 +125,7 @@ async fn listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
 
 /// Returns the state of this manager's API port.
 pub(in crate::api) fn local_listener(manager: &Manager, state: &State) -> v1::ApiListener {
-    let status = manager.meters().clients.port_status();
+    let status = manager.metrics().clients.port_status();
     let node_addr = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
     let discovery_problem = status.discovery_problem();
     let consul_url = match &status.consul {

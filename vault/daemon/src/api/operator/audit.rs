@@ -23,7 +23,7 @@ use super::audit_scan::scan;
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert;
 use crate::node::Daemon;
-use nodes::Nodes;
+use nodes::AuditFetcher;
 use query::Query;
 
 /// The number of responses buffered for a slow reader.
@@ -36,7 +36,7 @@ impl AuditService for Daemon {
         &self,
         request: Request<v1::AuditQuery>,
     ) -> Result<Response<Self::QueryStream>, Status> {
-        let reader = Reader::of(self, &request);
+        let reader = Reader::from_request(self, &request);
         let is_root = convert::is_owner(&request);
         let payer = convert::payer(&request);
         let request = request.into_inner();
@@ -45,12 +45,12 @@ impl AuditService for Daemon {
         let reader = if is_local_opens { reader.ok() } else { Some(reader?) };
         let audit =
             reader.as_ref().map_or_else(Audit::none, |reader| reader.manager.audit().clone());
-        let files = Files { audit: audit.clone(), opens: self.opens()? };
+        let files = Files { audit: audit.clone(), opens: self.access_log_dir()? };
         spawn_blocking(move || audit.sync())
             .await
             .map_err(|error| Status::internal(error.to_string()))??;
         let nodes =
-            Nodes { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
+            AuditFetcher { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
         let query = Query::parse(request, nodes).await?;
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.spawn_for(payer, query.stream_results(sender));
@@ -69,10 +69,12 @@ impl AuditService for Daemon {
         let is_root = convert::is_owner(&request);
         let v1::VerifyAuditRequest { opens, checkpoints } = request.into_inner();
         if !opens {
-            let _permit = super::audit_scan::permit(is_root)?;
-            return Ok(Response::new(verify::managers(&self.manager()?, &checkpoints).await?));
+            let _permit = super::audit_scan::acquire_permit(is_root)?;
+            return Ok(Response::new(
+                verify::verify_managers(&self.manager()?, &checkpoints).await?,
+            ));
         }
-        let directory = self.opens()?;
+        let directory = self.access_log_dir()?;
         let verified = scan(is_root, move |should_continue| {
             secret_access::verify(&directory, should_continue)
         });
@@ -98,7 +100,7 @@ impl AuditService for Daemon {
         &self,
         request: Request<v1::CheckpointRequest>,
     ) -> Result<Response<v1::CheckpointResponse>, Status> {
-        let _permit = super::audit_scan::permit(convert::is_owner(&request))?;
-        Ok(Response::new(verify::checkpoints(&self.manager()?).await?))
+        let _permit = super::audit_scan::acquire_permit(convert::is_owner(&request))?;
+        Ok(Response::new(verify::create_checkpoints(&self.manager()?).await?))
     }
 }

@@ -16,25 +16,28 @@ pub(in crate::api) async fn scan<T: Send + 'static>(
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    scan_in(&NON_ROOT_SCANS, is_owner, read).await
+    scan_with_permit(&NON_ROOT_SCANS, is_owner, read).await
 }
 
 /// Acquires the scan permit, for a call that makes other managers scan their logs.
-pub(super) fn permit(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
-    permit_from(&NON_ROOT_SCANS, is_owner)
+pub(super) fn acquire_permit(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
+    acquire_permit_from(&NON_ROOT_SCANS, is_owner)
 }
 
-fn permit_from(permits: &Semaphore, is_owner: bool) -> Result<Option<SemaphorePermit<'_>>, Status> {
+fn acquire_permit_from(
+    permits: &Semaphore,
+    is_owner: bool,
+) -> Result<Option<SemaphorePermit<'_>>, Status> {
     let busy = |_| Status::resource_exhausted("another audit scan is in progress: try again later");
     (!is_owner).then(|| permits.try_acquire().map_err(busy)).transpose()
 }
 
-async fn scan_in<T: Send + 'static>(
+async fn scan_with_permit<T: Send + 'static>(
     permits: &'static Semaphore,
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let permit = permit_from(permits, is_owner)?;
+    let permit = acquire_permit_from(permits, is_owner)?;
     // This `Arc` is dropped when the call returns or is canceled, which lets the scan detect
     // cancellation.
     let caller = Arc::new(());
@@ -56,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    fn read_until_unwanted(should_continue: &dyn Fn() -> bool) {
+    fn read_until_canceled(should_continue: &dyn Fn() -> bool) {
         while should_continue() {
             yield_now();
         }
@@ -67,17 +70,19 @@ mod tests {
     async fn non_root_scans_are_exclusive_and_cancelable() {
         static PERMITS: Semaphore = Semaphore::const_new(1);
         let (started_tx, started_rx) = tokio::sync::oneshot::channel();
-        let endless_scan = tokio::spawn(scan_in(&PERMITS, false, |should_continue| {
+        let endless_scan = tokio::spawn(scan_with_permit(&PERMITS, false, |should_continue| {
             started_tx.send(()).unwrap();
-            read_until_unwanted(should_continue);
+            read_until_canceled(should_continue);
         }));
         started_rx.await.unwrap();
-        let refused = scan_in(&PERMITS, false, |_| ()).await;
+        let refused = scan_with_permit(&PERMITS, false, |_| ()).await;
         assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
-        assert!(scan_in(&PERMITS, true, |should_continue| should_continue()).await.unwrap());
+        assert!(
+            scan_with_permit(&PERMITS, true, |should_continue| should_continue()).await.unwrap()
+        );
         endless_scan.abort();
         // The permit is released once the scan stops.
         drop(PERMITS.acquire().await.unwrap());
-        scan_in(&PERMITS, false, |_| ()).await.unwrap();
+        scan_with_permit(&PERMITS, false, |_| ()).await.unwrap();
     }
 }

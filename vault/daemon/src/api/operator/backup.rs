@@ -36,7 +36,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_millis(BACKUP_PIECE_MS_MAX);
 static ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 static NON_ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 
-type Pieces = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
+type ChunkSender = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
 
 /// The options in the first chunk of an upload.
 struct RestoreOptions {
@@ -44,7 +44,7 @@ struct RestoreOptions {
     only: Vec<String>,
 }
 
-fn permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
+fn acquire_permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
     let busy = |_| Status::resource_exhausted("too many backups are in progress: try again later");
     permits.try_acquire().map_err(busy)
 }
@@ -60,7 +60,7 @@ impl Backup for Daemon {
         let passphrase = Zeroizing::new(passphrase);
         let lock = Lock::new(&recipients, &passphrase);
         let lock = lock.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let permit = permit(&ROOT_PERMITS)?;
+        let permit = acquire_permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
         let saved = backup::save(&manager, stale).await;
         let (header, view, keyring) = saved.map_err(|error| errors::save_status(&error))?;
@@ -71,7 +71,8 @@ impl Backup for Daemon {
             .map_err(|_| Status::internal("the response stream is closed"))?;
         spawn_blocking(move || {
             let _permit = permit;
-            let writer = BufWriter::with_capacity(BACKUP_PIECE_BYTES, ToPeer(sender.clone()));
+            let writer =
+                BufWriter::with_capacity(BACKUP_PIECE_BYTES, DownloadWriter(sender.clone()));
             if let Err(error) = backup::write(writer, lock, header, &view, &keyring) {
                 tracing::warn!(%error, "cannot finish writing a backup");
                 // The client may have disconnected.
@@ -192,11 +193,11 @@ fn to_message(header: &Header) -> v1::BackupHeader {
 /// the options from the request.
 async fn read_upload<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
-    process: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
+    process: impl FnOnce(UploadReader, Key) -> Result<T, Status> + Send + 'static,
 ) -> Result<(T, RestoreOptions), Status> {
     let is_owner = convert::is_owner(&request);
     let mut chunks = request.into_inner();
-    let first = next(&mut chunks).await?;
+    let first = read_next_chunk(&mut chunks).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
     let v1::BackupPiece { identity, passphrase, advertise_addr, only, data } = first;
     let identity = Zeroizing::new(identity);
@@ -207,16 +208,16 @@ async fn read_upload<T: Send + 'static>(
     let key = Key::new(&identity, &passphrase);
     let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
     drop((identity, passphrase));
-    let permit = permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
+    let permit = acquire_permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
     let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let file = FromPeer { receiver, piece: data, offset: 0 };
+    let file = UploadReader { receiver, piece: data, offset: 0 };
     let task = spawn_blocking(move || {
         let _permit = permit;
         process(file, key)
     });
     let mut upload_error = None;
     loop {
-        match next(&mut chunks).await {
+        match read_next_chunk(&mut chunks).await {
             // Drain the upload even if the file was rejected early, because the client only sees
             // the error afterward.
             Ok(Some(chunk)) => drop(sender.send(Ok(chunk.data)).await),
@@ -238,16 +239,18 @@ async fn read_upload<T: Send + 'static>(
     }
 }
 
-async fn next(chunks: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
+async fn read_next_chunk(
+    chunks: &mut Streaming<v1::BackupPiece>,
+) -> Result<Option<v1::BackupPiece>, Status> {
     let timeout_error =
         |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
     timeout(PIECE_TIMEOUT, chunks.message()).await.map_err(timeout_error)?
 }
 
 /// A writer that streams bytes to the client.
-struct ToPeer(Pieces);
+struct DownloadWriter(ChunkSender);
 
-impl Write for ToPeer {
+impl Write for DownloadWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = v1::SaveBackupResponse { header: None, data: bytes.to_vec() };
         let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
@@ -261,13 +264,13 @@ impl Write for ToPeer {
 }
 
 /// A reader for the bytes that the client uploads.
-struct FromPeer {
+struct UploadReader {
     receiver: mpsc::Receiver<io::Result<Vec<u8>>>,
     piece: Vec<u8>,
     offset: usize,
 }
 
-impl Read for FromPeer {
+impl Read for UploadReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.offset == self.piece.len() {
             match self.receiver.blocking_recv() {

@@ -100,12 +100,12 @@ fn response(
 ) -> Response<v1::CatalogResponse> {
     Response::new(v1::CatalogResponse {
         index: state.catalog_index(),
-        nodes: nodes.into_iter().map(node_to).collect(),
-        instances: instances.into_iter().map(instance_to).collect(),
+        nodes: nodes.into_iter().map(encode_node).collect(),
+        instances: instances.into_iter().map(encode_instance).collect(),
     })
 }
 
-fn node_to(node: CatalogNode) -> v1::CatalogNode {
+fn encode_node(node: CatalogNode) -> v1::CatalogNode {
     v1::CatalogNode {
         // Traefik tells instances apart by their own ID and their node's, so it must not be empty.
         id: node.id.map_or_else(|| node.name.clone(), |id| id.to_string()),
@@ -115,7 +115,7 @@ fn node_to(node: CatalogNode) -> v1::CatalogNode {
     }
 }
 
-fn instance_to(instance: Instance) -> v1::CatalogInstance {
+fn encode_instance(instance: Instance) -> v1::CatalogInstance {
     let checks = instance.checks.into_iter().map(|check| v1::CatalogCheck {
         id: check.id,
         name: check.name,
@@ -125,7 +125,7 @@ fn instance_to(instance: Instance) -> v1::CatalogInstance {
     v1::CatalogInstance {
         id: instance.id,
         service: instance.service,
-        node: Some(node_to(instance.node)),
+        node: Some(encode_node(instance.node)),
         address: instance.address.to_string(),
         port: instance.port.into(),
         tags: instance.tags.to_vec(),

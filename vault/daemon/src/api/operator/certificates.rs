@@ -6,7 +6,7 @@ mod timeline;
 use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 use coffer_core::state::IssuedCertificates;
-use coffer_manager::{CrlRefused, Manager};
+use coffer_manager::{Manager, SignCrlError};
 use coffer_pki::crl::CrlError;
 use coffer_pki::issued::{CertificateSummary, Record, Subject};
 use coffer_pki::leaf::Role;
@@ -42,7 +42,7 @@ impl Certificates for Daemon {
         let end = if before == 0 { u64::MAX } else { before };
         let mut log = CertificateLog::newest(issued);
         if !log.has_page(end, limit) {
-            log = with_audit(&manager, issued, is_owner).await?;
+            log = load_certificate_log(&manager, issued, is_owner).await?;
         }
         let page = log.page(end, limit).map(|(record, is_cross)| message(record, is_cross));
         let certificates = page.collect();
@@ -58,7 +58,7 @@ impl Certificates for Daemon {
     ) -> Result<Response<v1::VerifyCertificateLogResponse>, Status> {
         let (manager, view) = self.view().await?;
         let issued = view.state.issued();
-        let log = with_audit(&manager, issued, convert::is_owner(&request)).await?;
+        let log = load_certificate_log(&manager, issued, convert::is_owner(&request)).await?;
         let (first, problem) = match log.verify() {
             Ok(first) => (first.unwrap_or(0), String::new()),
             Err(error) => (0, error.to_string()),
@@ -111,23 +111,24 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
 }
 
 /// Combines the recent records in the state with older ones from this manager's audit log.
-async fn with_audit<'a>(
+async fn load_certificate_log<'a>(
     manager: &Manager,
     issued: &'a IssuedCertificates,
     is_owner: bool,
 ) -> Result<CertificateLog<'a>, Status> {
     let audit = manager.audit().clone();
-    let result = scan(is_owner, move |should_continue| audit.issued(should_continue)).await?;
+    let result =
+        scan(is_owner, move |should_continue| audit.issued_certificates(should_continue)).await?;
     let records = result.map_err(|error| Status::data_loss(error.to_string()))?;
     Ok(CertificateLog::with_audit(issued, records))
 }
 
-fn crl_status(error: &CrlRefused) -> Status {
+fn crl_status(error: &SignCrlError) -> Status {
     match error {
-        CrlRefused::NoCluster | CrlRefused::External | CrlRefused::List(CrlError::RootDates) => {
-            Status::failed_precondition(error.to_string())
-        }
-        CrlRefused::Value(_) | CrlRefused::Key(_) | CrlRefused::List(_) => {
+        SignCrlError::NoCluster
+        | SignCrlError::External
+        | SignCrlError::List(CrlError::RootDates) => Status::failed_precondition(error.to_string()),
+        SignCrlError::Value(_) | SignCrlError::Key(_) | SignCrlError::List(_) => {
             Status::internal(error.to_string())
         }
     }

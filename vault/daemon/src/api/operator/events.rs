@@ -33,7 +33,7 @@ impl EventsService for Daemon {
         request: Request<v1::WatchEventsRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let reader = Reader::of(self, &request)?;
+        let reader = Reader::from_request(self, &request)?;
         let events = manager.consensus().events().clone();
         let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
@@ -47,7 +47,7 @@ impl EventsService for Daemon {
         };
         let first =
             events.since(EventCursor::after(after), WAITING_MAX).map_err(events_gone_status)?;
-        let forgotten_until = events.forgotten_until();
+        let forgotten_until = events.evicted_until();
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
         let sending = send(events, reader.clone(), first, until, sender);
@@ -87,7 +87,7 @@ async fn send(
             // Wait for room in the queue before checking permissions, because they may change
             // during the wait.
             let Ok(permit) = watcher.reserve().await else { return };
-            if reader.rights().sees(&event) {
+            if reader.rights().may_see_event(&event) {
                 permit.send(Ok(message(event)));
             }
         }

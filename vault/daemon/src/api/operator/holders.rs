@@ -23,7 +23,12 @@ pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 ///
 /// Holders in services that the caller may not see are still counted, but without names. The count
 /// must be complete, because operators disable an old password once it has no holders left.
-pub(super) fn describe(state: &State, rights: &Rights, object: &Secret, value: &mut v1::Secret) {
+pub(super) fn add_holder_details(
+    state: &State,
+    rights: &Rights,
+    object: &Secret,
+    value: &mut v1::Secret,
+) {
     let holdings = state.holdings(object);
     let can_see = |service: &str| rights.may(Verb::See, Kind::Service, service);
     let mut holders: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
@@ -42,8 +47,9 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Secret, value: &
             HolderKind::Unit => &mut holder.units,
         } += 1;
     }
-    let lagging =
-        holdings.iter().filter_map(|holding| lagging(state, holding, can_see(&holding.service)));
+    let lagging = holdings
+        .iter()
+        .filter_map(|holding| lagging_holder(state, holding, can_see(&holding.service)));
     let failed = state.readers_of(object.id).filter_map(|service| {
         let name = service.spec.name.as_str();
         let reason = state.restart_failure(name)?;
@@ -64,7 +70,7 @@ pub(super) fn describe(state: &State, rights: &Rights, object: &Secret, value: &
     value.canary = canary(state, rights, object);
 }
 
-fn lagging(state: &State, holding: &Holding, is_visible: bool) -> Option<v1::LaggingHolder> {
+fn lagging_holder(state: &State, holding: &Holding, is_visible: bool) -> Option<v1::LaggingHolder> {
     let Holding { version, kind, name, node, lag, .. } = holding;
     let (holder, reason) = match lag.as_ref()? {
         lag if is_visible => {
@@ -92,7 +98,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
         CanaryResult::Failed(_) => "it failed in a service that you may not read".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
-    let state = outcome.result.word().to_owned();
+    let state = outcome.result.display_name().to_owned();
     let ended_at = nanos(outcome.ended_at);
     Some(v1::Canary { version: outcome.version, state, reason, ended_at })
 }

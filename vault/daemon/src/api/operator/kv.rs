@@ -68,7 +68,8 @@ impl v1::kv_server::Kv for Daemon {
             fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
         let name = kv::parse_path(&path).or_status()?;
         let manager = self.manager()?;
-        let write = KvWrite { object, cas, is_patch: merge, imported: origin.map(imported) };
+        let write =
+            KvWrite { object, cas, is_patch: merge, imported: origin.map(parse_imported_version) };
         let prepare = |state: &State, key| manager.prepare_put(state, key, &write);
         let changed = match manager.change_key(context, Verb::Write, &name, prepare).await? {
             KvChange::Applied(changed) => changed,
@@ -76,13 +77,16 @@ impl v1::kv_server::Kv for Daemon {
                 let secret = state.secrets().by_name(&name.folded());
                 let described =
                     secret.and_then(|secret| describe(&manager, &state, secret, secret.current()));
-                return described.map(Response::new).ok_or_else(|| refusal_status(&missing(&name)));
+                return described
+                    .map(Response::new)
+                    .ok_or_else(|| refusal_status(&not_found_error(&name)));
             }
         };
         // The write has succeeded, even if its version can no longer be looked up.
         let id = changed.objects[0];
         let number = changed.numbers[0];
-        let view = manager.consensus().read_as(Freshness::AtLeast(changed.index)).await.ok();
+        let view =
+            manager.consensus().read_with_freshness(Freshness::AtLeast(changed.index)).await.ok();
         let described = view.and_then(|view| {
             describe(&manager, &view.state, view.state.secrets().get(id)?, number)
         });
@@ -157,8 +161,10 @@ impl v1::kv_server::Kv for Daemon {
         let prepare = |state: &State, key: Key| {
             let mut labels = labels.clone();
             if merge {
-                let secret =
-                    state.secrets().get(key.id).ok_or_else(|| CallError::from(missing(&name)))?;
+                let secret = state
+                    .secrets()
+                    .get(key.id)
+                    .ok_or_else(|| CallError::from(not_found_error(&name)))?;
                 let mut merged = secret.labels.as_map().clone();
                 merged.extend(labels.unwrap_or_default().as_map().clone());
                 merged.retain(|key, _| !label_rm.contains(key));
@@ -208,7 +214,8 @@ async fn read(
 ) -> Result<v1::KvValue, CallError> {
     let secret = find(state, rights, Verb::Read, name)?;
     let number = if number == 0 { secret.current() } else { number };
-    let mut response = describe(manager, state, secret, number).ok_or_else(|| missing(name))?;
+    let mut response =
+        describe(manager, state, secret, number).ok_or_else(|| not_found_error(name))?;
     let is_readable = response.version.is_some_and(|version| version.is_readable);
     if let Some(version) = secret.version(number).filter(|_| is_readable) {
         let value = manager.read_version(context.clone(), state, secret, number).await.map_err(
@@ -217,7 +224,7 @@ async fn read(
                 CallError::Refused(Refusal::Access(refusal))
                     if refusal.kind == RefusalKind::NotFound =>
                 {
-                    Refusal::from(RefusalKind::Denied.because(refusal.text)).into()
+                    Refusal::from(RefusalKind::Denied.with_message(refusal.text)).into()
                 }
                 other => other,
             },
@@ -235,10 +242,10 @@ fn find<'a>(
     name: &SecretName,
 ) -> Result<&'a Secret, Refusal> {
     rights.require(&RequiredRight::new(verb, Kind::Secret, name.shared()))?;
-    state.secrets().by_name(&name.folded()).map(AsRef::as_ref).ok_or_else(|| missing(name))
+    state.secrets().by_name(&name.folded()).map(AsRef::as_ref).ok_or_else(|| not_found_error(name))
 }
 
-fn missing(name: &SecretName) -> Refusal {
+fn not_found_error(name: &SecretName) -> Refusal {
     Refusal::NotFound { kind: Class::Secret.into(), reference: name.to_string() }
 }
 
@@ -261,7 +268,7 @@ fn describe(manager: &Manager, state: &State, secret: &Secret, number: u32) -> O
     })
 }
 
-fn imported(version: v1::KvVersion) -> (u32, Origin) {
+fn parse_imported_version(version: v1::KvVersion) -> (u32, Origin) {
     let v1::KvVersion { number, created_at, deleted_at, is_destroyed, .. } = version;
     let time = |ns| Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0));
     let deleted_at = (deleted_at != 0).then(|| time(deleted_at));

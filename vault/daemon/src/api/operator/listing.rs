@@ -54,8 +54,8 @@ pub(super) async fn list(
         request: &request,
     };
     let (page, folders) = match folder {
-        Some(folder) => listing.in_folder(folder).await?,
-        None => (listing.matching(&filters).await?, Vec::new()),
+        Some(folder) => listing.list_folder(folder).await?,
+        None => (listing.list_matching(&filters).await?, Vec::new()),
     };
     let (mut values, next) = page.finish();
     values.retain(|value| value.spec.is_some());
@@ -86,20 +86,20 @@ struct Listing<'a> {
 }
 
 impl Listing<'_> {
-    async fn matching(&self, filters: &Filters) -> Result<Page<v1::Secret>, Status> {
+    async fn list_matching(&self, filters: &Filters) -> Result<Page<v1::Secret>, Status> {
         let (after, limit) = convert::page(self.request.limit, &self.request.after);
         let table = self.state.of_class(self.class);
         let mut ranges = filters.ranges();
         ranges.retain(|prefix| !(self.request.plain_only && prefix.is_path()));
-        let mut page = Page::of(limit);
+        let mut page = Page::new(limit);
         let mut scan = Scan::default();
         let now = self.manager.now();
         let list_under = |prefix| self.rights.list_under(self.class, table, prefix, after.as_ref());
         let mut ranges: Vec<_> = ranges.iter().map(list_under).collect();
         while let Some(object) = ranges.iter_mut().find_map(Iterator::next) {
             scan.visit(object).await;
-            let is_match = filters.admit_expiry(object, now)
-                && filters.admit(object.id, &object.name.folded(), &object.labels);
+            let is_match = filters.matches_expiry(object, now)
+                && filters.matches(object.id, &object.name.folded(), &object.labels);
             if is_match && !self.push(&mut page, object.name.as_str(), object).await? {
                 break;
             }
@@ -109,10 +109,10 @@ impl Listing<'_> {
 
     /// Returns a page, in which an empty value holds the slot of each subfolder, and the
     /// subfolders.
-    async fn in_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
+    async fn list_folder(&self, folder: &str) -> Result<(Page<v1::Secret>, Vec<String>), Status> {
         let after = &self.request.after;
         let (_, limit) = convert::page(self.request.limit, "");
-        let mut page = Page::of(limit);
+        let mut page = Page::new(limit);
         let mut folders = Vec::new();
         for key in self.state.entries(self.rights, self.class, folder, after, limit + 1) {
             let name = format!("{folder}{key}");
@@ -145,7 +145,7 @@ impl Listing<'_> {
             current.is_none_or(|version| !self.state.is_readable(object, version, now));
         value.current_created_at = current.map_or(0, |version| convert::nanos(version.created_at));
         value.certificate_expires_at =
-            self.manager.meters().stored_certificates.expires_at(self.class, object);
+            self.manager.metrics().stored_certificates.expires_at(self.class, object);
         if self.request.is_brief {
             value.holders = Vec::new();
         } else if self.class == Class::Config {

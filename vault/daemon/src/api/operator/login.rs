@@ -31,7 +31,7 @@ static CHALLENGE_KEY: LazyLock<hmac::Key> =
     LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &entropy::random::<32>()));
 
 /// Returns the key that the caller authenticated with.
-pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
+pub(super) fn caller_key(context: &RequestContext) -> Result<KeyDigest, Status> {
     let key = context.actor.as_ref().and_then(|actor| actor.key);
     key.ok_or_else(|| {
         Status::failed_precondition(
@@ -40,7 +40,7 @@ pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
     })
 }
 
-pub(super) fn address_of(context: &RequestContext) -> Result<IpAddr, Status> {
+pub(super) fn caller_address(context: &RequestContext) -> Result<IpAddr, Status> {
     let address = context.actor.as_ref().and_then(|actor| actor.address);
     address.ok_or_else(|| Status::internal("the caller's address is not known"))
 }
@@ -64,12 +64,12 @@ pub(super) async fn log_in(
     context: RequestContext,
     request: v1::LoginRequest,
 ) -> Result<v1::LoginResponse, Status> {
-    let key = key_of(&context)?;
+    let key = caller_key(&context)?;
     let index = Box::pin(create_session(manager, context, key, request)).await?;
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
-    let port = manager.meters().clients.port();
+    let port = manager.metrics().clients.port();
     Ok(v1::LoginResponse {
         identity: rights.identity().map_or_else(String::new, |identity| identity.name.to_string()),
         session_until: rights.session().map_or(0, |session| nanos(session.until)),
@@ -92,7 +92,7 @@ async fn create_session(
     let code = code.transpose().map_err(invalid)?;
     if !token.is_empty() {
         let token = AccessToken::parse(&token).map_err(invalid)?;
-        let from = address_of(&context)?;
+        let from = caller_address(&context)?;
         return Ok(manager.log_in_by_token(context, key, from, &token).await?);
     }
     if !jwt.is_empty() {
@@ -128,7 +128,7 @@ fn other_manager_addrs(state: &State, manager: &Manager, port: u16) -> Vec<Strin
 }
 
 /// Returns the address at which users reach this manager, unless the caller specified one.
-pub(super) fn addr_of(
+pub(super) fn resolve_login_addr(
     manager: &Manager,
     state: &State,
     requested: String,
@@ -137,7 +137,7 @@ pub(super) fn addr_of(
         let invalid_addr = || Status::invalid_argument("expected the address as HOST:PORT");
         return login::is_addr(&requested).then_some(requested).ok_or_else(invalid_addr);
     }
-    let port = manager.meters().clients.port().ok_or_else(|| {
+    let port = manager.metrics().clients.port().ok_or_else(|| {
         Status::failed_precondition(
             "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer cluster update --api-addr 0.0.0.0:2376",
         )
@@ -147,7 +147,7 @@ pub(super) fn addr_of(
 }
 
 /// Builds the login line to pass to `coffer login`.
-pub(super) async fn line(
+pub(super) async fn build_login_line(
     manager: &Manager,
     addr: String,
     code: Option<TokenSecret>,

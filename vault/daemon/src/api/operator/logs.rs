@@ -204,7 +204,7 @@ async fn stream_local(
     };
     let local_lines = local.stream_lines(range, tasks, lines);
     let forwarding = forward_lines(manager, receiver, &chunks);
-    let worker_lines = workers(manager, broker, service, range, &chunks);
+    let worker_lines = stream_worker_logs(manager, broker, service, range, &chunks);
     tokio::join!(local_lines, forwarding, worker_lines).2
 }
 
@@ -244,7 +244,7 @@ pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
 
 /// Requests the service's logs from workers, including those that get tasks later. Returns the
 /// workers whose logs are missing.
-async fn workers(
+async fn stream_worker_logs(
     manager: &Arc<Manager>,
     broker: &Arc<Broker>,
     service: ServiceId,
@@ -268,7 +268,13 @@ async fn workers(
             let query = LogQuery { tasks: tasks.clone(), range };
             if let Some(receiver) = broker.subscribe(node, query) {
                 requests.requested.extend(&tasks);
-                let listener = listen(Arc::clone(manager), receiver, tasks, range, chunks.clone());
+                let listener = forward_worker_logs(
+                    Arc::clone(manager),
+                    receiver,
+                    tasks,
+                    range,
+                    chunks.clone(),
+                );
                 requests.responses.spawn(listener);
             } else if let Some(node) = view.state.node(node).filter(|_| is_leader) {
                 missing.insert(node.hostname.clone());
@@ -355,7 +361,7 @@ impl WorkerRequests {
     }
 }
 
-async fn listen(
+async fn forward_worker_logs(
     manager: Arc<Manager>,
     mut receiver: LogReceiver,
     tasks: Vec<TaskId>,

@@ -34,14 +34,14 @@ impl Monitor for Daemon {
         &self,
         request: Request<v1::MonitorRequest>,
     ) -> Result<Response<Self::HeartbeatsStream>, Status> {
-        Ok(Response::new(heartbeats(Reader::of(self, &request)?)))
+        Ok(Response::new(heartbeats(Reader::from_request(self, &request)?)))
     }
 
     async fn overview(
         &self,
         request: Request<v1::MonitorRequest>,
     ) -> Result<Response<Self::OverviewStream>, Status> {
-        Ok(Response::new(overview::watch(Reader::of(self, &request)?)))
+        Ok(Response::new(overview::watch(Reader::from_request(self, &request)?)))
     }
 }
 
@@ -89,7 +89,7 @@ impl ChangeTracker {
     fn advance(&mut self, events: &Events, rights: &Rights) -> v1::MonitorHeartbeat {
         match events.since(self.cursor, EVENTS_MAX) {
             Ok((batch, cursor)) if batch.len() < EVENTS_MAX => {
-                let visible = batch.iter().filter(|event| rights.sees(event));
+                let visible = batch.iter().filter(|event| rights.may_see_event(event));
                 self.heartbeat
                     .changed
                     .extend(visible.map(|event| (event.kind.to_string(), event.index)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coffer_core::labels::Labels;
 use coffer_core::node::{Availability, ConfirmedAttributes, Node, Role, is_one_word};
 use coffer_core::state::command::{Action, NodeAction};
-use coffer_manager::Reenrolled;
+use coffer_manager::Reenrollment;
 use coffer_proto::v1;
 use coffer_proto::v1::nodes_server::Nodes;
 use coffer_raft::View;
@@ -130,7 +130,7 @@ impl Nodes for Daemon {
         let v1::ReenrollNodeRequest { reference, ttl_secs } = request.into_inner();
         let manager = self.manager()?;
         let reenrolled = manager.reenroll(context, &reference, ttl_secs).await;
-        let Reenrolled { node, until_secs, token } =
+        let Reenrollment { node, until_secs, token } =
             reenrolled.map_err(|error| tokens::token_error_status(&error))?;
         let (_, local) = self.cluster().await?;
         let rejoin_deadline = until_secs.saturating_mul(1_000_000_000);

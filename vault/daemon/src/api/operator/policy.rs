@@ -12,7 +12,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::policy_server::Policy;
 use tonic::{Request, Response, Status};
 
-use super::subjects::{end_to, invalid, name_from};
+use super::subjects::{expiry_to_nanos, invalid, name_from};
 use crate::api::convert::{self, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
@@ -32,7 +32,7 @@ impl Policy for Daemon {
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
         let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
         let (scope, lines) = exported.or_status()?;
-        let mut page = convert::Page::of(usize::MAX);
+        let mut page = convert::Page::new(usize::MAX);
         for line in lines.iter().filter(|line| **line > after) {
             if !page.push(line, line.clone()) {
                 break;
@@ -40,7 +40,12 @@ impl Policy for Daemon {
         }
         let (lines, next) = page.finish();
         let index = view.state.policy().index();
-        Ok(Response::new(v1::ExportPolicyResponse { scope: texts(&scope), lines, next, index }))
+        Ok(Response::new(v1::ExportPolicyResponse {
+            scope: to_strings(&scope),
+            lines,
+            next,
+            index,
+        }))
     }
 
     async fn plan(
@@ -59,7 +64,7 @@ impl Policy for Daemon {
         Ok(Response::new(v1::PolicyPlan {
             index: batch.index,
             changes: changes.into_iter().map(change_to).collect(),
-            effects: effects.listed.into_iter().map(effect_to).collect(),
+            effects: effects.listed.into_iter().map(encode_effect).collect(),
             has_more_effects: effects.is_truncated,
             notes,
             refusal: refusal.map(|refusal| refusal.text).unwrap_or_default(),
@@ -94,7 +99,7 @@ impl Policy for Daemon {
             &rights,
             manager.now(),
         );
-        let effects = reach.or_status()?.into_iter().map(effect_to).collect();
+        let effects = reach.or_status()?.into_iter().map(encode_effect).collect();
         Ok(Response::new(v1::ReachResponse { effects }))
     }
 }
@@ -110,7 +115,7 @@ fn plan(
     state.plan_policy(&file, context.actor.as_ref(), manager.now(), new_id).or_status()
 }
 
-pub(super) fn effect_to(effect: Effect) -> v1::Effect {
+pub(super) fn encode_effect(effect: Effect) -> v1::Effect {
     let RightChange { is_gain, names, kind, verbs, except, from, until } = effect.change;
     let sample_to = |Sample { first, count, is_truncated }| v1::Sample {
         first,
@@ -120,16 +125,16 @@ pub(super) fn effect_to(effect: Effect) -> v1::Effect {
     v1::Effect {
         is_gain,
         subjects: Some(sample_to(effect.subjects)),
-        verbs: texts(&verbs),
+        verbs: to_strings(&verbs),
         kind: kind.to_string(),
         names: if kind.has_names() { names.to_string() } else { String::new() },
-        except: texts(&except),
-        from: from.map(end_to),
-        until: end_to(until),
+        except: to_strings(&except),
+        from: from.map(expiry_to_nanos),
+        until: expiry_to_nanos(until),
         objects: effect.objects.map(sample_to),
     }
 }
 
-fn texts(items: &[impl ToString]) -> Vec<String> {
+fn to_strings(items: &[impl ToString]) -> Vec<String> {
     items.iter().map(ToString::to_string).collect()
 }

@@ -50,7 +50,9 @@ impl Registrations for Daemon {
         let v1::DeregisterRequest { id, node } = request.into_inner();
         let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
         let is_selected = |registration: &Registration| match node {
-            Some(node) => registration.agent == node && may(&rights, Verb::Remove, registration),
+            Some(node) => {
+                registration.agent == node && is_allowed(&rights, Verb::Remove, registration)
+            }
             None => registration.agent == agent && registration.owner == owner,
         };
         let registrations = view.state.registrations().iter();
@@ -83,7 +85,7 @@ impl Registrations for Daemon {
         let registration =
             view.state.registrations().of_agent(owner.id, agent).find(|registration| {
                 registration.spec.check(&id).is_some_and(|check| check.probe.is_none())
-                    && may(&rights, Verb::Register, registration)
+                    && is_allowed(&rights, Verb::Register, registration)
             });
         let serial = registration.map(|registration| registration.serial).ok_or_else(|| {
             Status::not_found(format!(
@@ -103,7 +105,8 @@ impl Registrations for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let (owner, agent) = caller(&request_context(&request, &[])?, &rights)?;
         let registrations = view.state.registrations().of_agent(owner.id, agent);
-        let visible = registrations.filter(|registration| may(&rights, Verb::See, registration));
+        let visible =
+            registrations.filter(|registration| is_allowed(&rights, Verb::See, registration));
         let instances =
             visible.map(|registration| instance::to_message(&registration.spec)).collect();
         Ok(Response::new(v1::ListRegistrationsResponse { node: agent.to_string(), instances }))
@@ -120,7 +123,7 @@ fn caller(context: &RequestContext, rights: &Rights) -> Result<(Owner, IpAddr), 
     })
 }
 
-fn may(rights: &Rights, verb: Verb, instance: &Registration) -> bool {
+fn is_allowed(rights: &Rights, verb: Verb, instance: &Registration) -> bool {
     rights.may(verb, Kind::Service, instance.spec.service.as_str())
 }
 

@@ -15,8 +15,8 @@ use coffer_proto::v1;
 use coffer_proto::v1::requests_server::Requests;
 use tonic::{Request, Response, Status};
 
-use super::policy::effect_to;
-use super::subjects::{binding_to, invalid};
+use super::policy::encode_effect;
+use super::subjects::{encode_binding, invalid};
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
@@ -24,7 +24,7 @@ use crate::node::Daemon;
 /// The maximum number of possible approvers listed for a request.
 const APPROVERS_SHOWN: usize = 5;
 
-type Closed = Result<Response<v1::AccessRequest>, Status>;
+type CloseResult = Result<Response<v1::AccessRequest>, Status>;
 
 impl Requests for Daemon {
     async fn create(
@@ -64,11 +64,12 @@ impl Requests for Daemon {
         let after = after.map(|id| ObjectId::parse(id.as_str())).transpose().map_err(invalid)?;
         let state = &view.state;
         let now = manager.now();
-        let mut page = convert::Page::of(limit);
+        let mut page = convert::Page::new(limit);
         for access_request in state.policy().requests_for(&rights, after, now) {
-            if !page
-                .push(access_request.id.as_str(), request_to(state, &rights, access_request, now))
-            {
+            if !page.push(
+                access_request.id.as_str(),
+                encode_request(state, &rights, access_request, now),
+            ) {
                 break;
             }
         }
@@ -76,15 +77,15 @@ impl Requests for Daemon {
         Ok(Response::new(v1::ListRequestsResponse { requests, next }))
     }
 
-    async fn approve(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+    async fn approve(&self, request: Request<v1::CloseAccessRequest>) -> CloseResult {
         self.close_request(request, Verdict::Approved).await
     }
 
-    async fn deny(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+    async fn deny(&self, request: Request<v1::CloseAccessRequest>) -> CloseResult {
         self.close_request(request, Verdict::Denied).await
     }
 
-    async fn withdraw(&self, request: Request<v1::CloseAccessRequest>) -> Closed {
+    async fn withdraw(&self, request: Request<v1::CloseAccessRequest>) -> CloseResult {
         self.close_request(request, Verdict::Withdrawn).await
     }
 }
@@ -94,7 +95,7 @@ impl Daemon {
         &self,
         request: Request<v1::CloseAccessRequest>,
         verdict: Verdict,
-    ) -> Closed {
+    ) -> CloseResult {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
@@ -119,16 +120,16 @@ async fn propose(
     let now = manager.now();
     let action = Action::Access(change.clone());
     state.authorize(&rights, &action, now).or_status()?;
-    let new_policy = state.policy().after(&change, now).or_status()?;
+    let new_policy = state.policy().with_change(&change, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
     let request = new_policy
         .requests()
         .find(|request| request.id == id)
         .expect("the step created or closed this request");
-    Ok(request_to(state, &rights, request, now))
+    Ok(encode_request(state, &rights, request, now))
 }
 
-fn request_to(
+fn encode_request(
     state: &State,
     rights: &Rights,
     request: &AccessRequest,
@@ -142,12 +143,12 @@ fn request_to(
     let closed_by = decision.as_ref().and_then(|decision| decision.decided_by.as_ref());
     v1::AccessRequest {
         id: id.to_string(),
-        binding: Some(binding_to(&grant.binding(now))),
+        binding: Some(encode_binding(&grant.binding(now))),
         duration_secs: grant.duration_secs,
         reason: grant.reason.as_str().to_owned(),
         until: nanos(*until),
         status: decision.as_ref().map_or("open", |decision| decision.verdict.as_str()).to_owned(),
         closed_by: closed_by.map(ToString::to_string).unwrap_or_default(),
-        effects: effects.unwrap_or_default().listed.into_iter().map(effect_to).collect(),
+        effects: effects.unwrap_or_default().listed.into_iter().map(encode_effect).collect(),
     }
 }

@@ -43,14 +43,14 @@ async fn watch(
     request: Request<InspectSecretRequest>,
 ) -> WatchResult {
     let (_, view, rights) = daemon.view_for(&request).await?;
-    let reader = Reader::of(daemon, &request)?;
+    let reader = Reader::from_request(daemon, &request)?;
     let reference = request.into_inner().reference;
     let object = rights.find_secret(&view.state, class, &reference).or_status()?;
     let changes = reader.watch_every(PAUSE, class.into(), move |manager, view, rights| {
         let object = rights.find_secret(&view.state, class, &reference).or_status()?;
         let mut message = rollout(&view.state, rights, class, object, manager.now());
         message.value.get_or_insert_default().certificate_expires_at =
-            manager.meters().stored_certificates.expires_at(class, object);
+            manager.metrics().stored_certificates.expires_at(class, object);
         Ok(message)
     });
     Ok(convert::response_for_named_object(changes, object.id, object.name.as_str()))
@@ -64,14 +64,14 @@ fn rollout(
     now: Timestamp,
 ) -> v1::Rollout {
     let mut value = convert::value_with_versions(state, rights, class, object, now);
-    holders::describe(state, rights, object, &mut value);
+    holders::add_holder_details(state, rights, object, &mut value);
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);
     let total = tally(groups.iter().map(|(_, group)| group), target);
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| {
         group.recipients.iter().map(urgency).max()
     });
-    let share = share(groups.iter().map(|(_, group)| group.recipients.len()).collect());
+    let share = per_group_limit(groups.iter().map(|(_, group)| group.recipients.len()).collect());
     let describe = |(name, mut group): (String, RecipientGroup)| {
         let tally = Some(tally([&group], target));
         let is_visible = !name.is_empty();
@@ -159,7 +159,7 @@ fn keep_most_urgent<T, U: Ord>(entries: &mut Vec<T>, limit: usize, urgency: impl
 }
 
 /// Returns how many recipients each group may list, so that a large group cannot hide a small one.
-fn share(mut sizes: Vec<usize>) -> usize {
+fn per_group_limit(mut sizes: Vec<usize>) -> usize {
     sizes.sort_unstable();
     let mut remaining = RECIPIENTS_MAX;
     for (size, groups_left) in sizes.iter().zip((1..=sizes.len()).rev()) {
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn large_groups_share_the_remaining_capacity() {
-        assert_eq!(share(vec![1_990, 10]), RECIPIENTS_MAX);
-        assert_eq!(share(vec![9_000, 10, 1_500]), 995);
+        assert_eq!(per_group_limit(vec![1_990, 10]), RECIPIENTS_MAX);
+        assert_eq!(per_group_limit(vec![9_000, 10, 1_500]), 995);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use coffer_core::state::State;
 use coffer_manager::{
     Manager, RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
 };
-use coffer_pki::rotation::{Phase, RotationMode, RotationOutlook};
+use coffer_pki::rotation::{Phase, RotationEvaluation, RotationMode};
 use coffer_pki::token::RootDigest;
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
@@ -40,12 +40,12 @@ impl Roots for Daemon {
         });
         let key = Zeroizing::new(key?);
         let context = context?;
-        let external =
+        let external_cas =
             parse_external_cas(&request.external).map_err(|error| supplied_root_status(&error))?;
-        let supplied = SuppliedRoot::parse(request.certificate, key, !external.is_empty());
+        let supplied = SuppliedRoot::parse(request.certificate, key, !external_cas.is_empty());
         let options = RootRotationOptions {
             supplied: supplied.map_err(|error| supplied_root_status(&error))?,
-            external,
+            external: external_cas,
             lifetime_secs: request.lifetime_secs,
             is_for_all: request.for_all,
             is_compromised: request.compromised,
@@ -75,7 +75,7 @@ impl Roots for Daemon {
         &self,
         request: Request<v1::RootStatusRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let reader = Reader::of(self, &request)?;
+        let reader = Reader::from_request(self, &request)?;
         Ok(Response::new(
             reader.watch(Kind::Cluster, |manager, view, _| status(manager, &view.state)),
         ))
@@ -87,7 +87,7 @@ impl Roots for Daemon {
     ) -> Result<Response<v1::AbortRootResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let manager = self.manager()?;
-        let rotation = manager.abort_root(context).await?;
+        let rotation = manager.abort_root_rotation(context).await?;
         let index = manager.consensus().view().state.index();
         Ok(Response::new(v1::AbortRootResponse { rotation, index }))
     }
@@ -97,11 +97,13 @@ impl Roots for Daemon {
         request: Request<v1::SignByRequest>,
     ) -> Result<Response<v1::SignByResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
-        let external = parse_external_cas(&request.get_ref().external);
-        let external = external.map_err(|error| supplied_root_status(&error))?;
+        let external_cas = parse_external_cas(&request.get_ref().external);
+        let external_cas = external_cas.map_err(|error| supplied_root_status(&error))?;
         let manager = self.manager()?;
-        let changed =
-            manager.sign_by(context, external).await.map_err(|error| root_error_status(&error))?;
+        let changed = manager
+            .set_external_cas(context, external_cas)
+            .await
+            .map_err(|error| root_error_status(&error))?;
         Ok(Response::new(v1::SignByResponse { index: changed.index }))
     }
 }
@@ -136,7 +138,7 @@ fn rotation(
     state: &State,
     cluster: &Cluster,
     change: &RootChange,
-    outlook: &RotationOutlook<NodeId>,
+    outlook: &RotationEvaluation<NodeId>,
 ) -> v1::RootRotation {
     let rotation = &change.rotation;
     let is_aborted =

@@ -63,7 +63,7 @@ pub(super) async fn change(
 }
 
 /// Returns the names of the secrets whose job a manual rotation bypassed.
-pub(super) fn untested(manager: &Manager, objects: &[ObjectId]) -> Vec<String> {
+pub(super) fn untested_secret_names(manager: &Manager, objects: &[ObjectId]) -> Vec<String> {
     manager.consensus().with_state(|state| {
         let secrets = objects.iter().filter_map(|id| state.secrets().get(*id));
         secrets
@@ -80,7 +80,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
     let schedule = &rotation.schedule;
     let job = schedule.job.as_ref().map(ServiceName::as_str);
     let job = job.map(|job| if rights.may(Verb::See, Kind::Service, job) { job } else { HIDDEN });
-    let problem = rotation.failure.as_ref().map(|problem| rights.reason_of(problem));
+    let problem = rotation.failure.as_ref().map(|problem| rights.visible_reason(problem));
     v1::RotationStatus {
         every_secs: schedule.every_secs,
         job: job.unwrap_or_default().to_owned(),
@@ -90,7 +90,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
         timeout_secs: schedule.timeout_secs,
         author: rotation.author.as_ref().map_or_else(|| "root".to_owned(), ToString::to_string),
         is_paused: rotation.paused_index.is_some(),
-        step: rotation.step.word().to_owned(),
+        step: rotation.step.display_name().to_owned(),
         rounds: rotation.rounds,
         last_at: rotation.last_at.map_or(0, nanos),
         next_at: nanos(rotation.next_at),

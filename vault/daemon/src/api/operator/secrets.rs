@@ -34,7 +34,7 @@ pub(super) fn change_response(changed: Changed) -> Response<v1::ChangeResponse> 
     convert::response_for_objects(v1::ChangeResponse { index }, objects)
 }
 
-fn bounded<T>(values: Vec<T>) -> Result<Vec<T>, RequestError> {
+fn check_batch_size<T>(values: Vec<T>) -> Result<Vec<T>, RequestError> {
     match values.len() {
         0 => Err(RequestError::Missing { field: "values" }),
         count if count > BATCH_MAX => Err(RequestError::Batch { count }),
@@ -61,7 +61,7 @@ pub(in crate::api) async fn create_secrets(
     }
     let mut values = request.into_inner().values;
     for value in &mut values {
-        fetch_first(daemon, class, value).await?;
+        fetch_first_value(daemon, class, value).await?;
     }
     let parse_draft = |value: v1::NewValue| {
         let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
@@ -85,7 +85,7 @@ pub(in crate::api) async fn create_secrets(
         })
     };
     let drafts: Result<Vec<_>, _> =
-        bounded(values).and_then(|values| values.into_iter().map(parse_draft).collect());
+        check_batch_size(values).and_then(|values| values.into_iter().map(parse_draft).collect());
     let (context, drafts) = context.and_then(|context| Ok((context, drafts?)))?;
     let manager = daemon.manager()?;
     let Changed { index, objects, .. } = manager.create_secrets(context, class, drafts).await?;
@@ -101,7 +101,7 @@ fn driver_of(spec: &v1::SecretSpec) -> Result<Option<Driver>, RequestError> {
 }
 
 /// Fetches a secret's first value from its plugin, if it has one.
-async fn fetch_first(
+async fn fetch_first_value(
     daemon: &Daemon,
     class: Class,
     value: &mut v1::NewValue,
@@ -126,7 +126,7 @@ async fn fetch(
     name: &SecretName,
     labels: &Labels,
 ) -> Result<Vec<u8>, Status> {
-    let fetched = secret_drivers::fetch(daemon.plugins(), driver, name, labels).await;
+    let fetched = secret_drivers::fetch(daemon.plugin_dir(), driver, name, labels).await;
     // The caller wraps this copy in `Plaintext`, which wipes it.
     fetched
         .map(|value| value.expose().to_vec())
@@ -135,7 +135,7 @@ async fn fetch(
 
 /// Resolves a reference and checks for write permission. Must be called before a plugin is queried
 /// or a value is compared.
-fn writable<'a>(
+fn resolve_writable<'a>(
     state: &'a State,
     rights: &Rights,
     class: Class,
@@ -147,13 +147,13 @@ fn writable<'a>(
 }
 
 /// Fetches the value of a new version from the secret's plugin.
-async fn fetch_next(
+async fn fetch_next_value(
     daemon: &Daemon,
     state: &State,
     rights: &Rights,
     version: &mut v1::NewVersion,
 ) -> Result<(), Status> {
-    let secret = writable(state, rights, Class::Secret, &version.reference)?;
+    let secret = resolve_writable(state, rights, Class::Secret, &version.reference)?;
     let Some(driver) = state.driver(secret.id) else { return Ok(()) };
     version.value = fetch(daemon, &driver.name, &secret.name, &secret.labels).await?;
     Ok(())
@@ -185,9 +185,11 @@ async fn read_secrets(
     if let Some(Denied(status)) = request.extensions().get() {
         return Err(status.clone());
     }
-    let freshness = crate::api::read_consistency::of(&request);
-    let requested =
-        bounded(request.into_inner().values)?.into_iter().take(READ_VALUES_MAX).map(|value| {
+    let freshness = crate::api::read_consistency::requested_freshness(&request);
+    let requested = check_batch_size(request.into_inner().values)?
+        .into_iter()
+        .take(READ_VALUES_MAX)
+        .map(|value| {
             let version = if value.version.is_empty() { "current" } else { &value.version };
             Ok::<_, RequestError>((value.reference, VersionRef::parse(version)?))
         });
@@ -219,8 +221,8 @@ pub(in crate::api) async fn inspect_secret(
     let object = rights.find_secret(&view.state, class, reference).or_status()?;
     let mut value =
         convert::value_with_versions(&view.state, &rights, class, object, manager.now());
-    holders::describe(&view.state, &rights, object, &mut value);
-    value.certificate_expires_at = manager.meters().stored_certificates.expires_at(class, object);
+    holders::add_holder_details(&view.state, &rights, object, &mut value);
+    value.certificate_expires_at = manager.metrics().stored_certificates.expires_at(class, object);
     if class == Class::Config {
         value.data = convert::data(&manager, &rights, object)?;
     }
@@ -273,13 +275,13 @@ pub(in crate::api) async fn rotate_secrets(
         ..
     } = request.into_inner();
     // Check the batch size before doing any per-version lookups.
-    versions = bounded(versions)?;
+    versions = check_batch_size(versions)?;
     if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
         return Err(RequestError::Merge.into());
     }
     if let Some((_, view, rights)) = &snapshot {
         for version in versions.iter_mut().filter(|version| has_driver(version)) {
-            fetch_next(daemon, &view.state, rights, version).await?;
+            fetch_next_value(daemon, &view.state, rights, version).await?;
         }
     }
     let canary_count = u8::try_from(canary).unwrap_or(u8::MAX);
@@ -294,10 +296,10 @@ pub(in crate::api) async fn rotate_secrets(
     let mut is_stored: Vec<bool> = vec![true; versions.len()];
     let mut guess = None;
     if let Some((_, view, rights)) = snapshot.filter(|_| only_changed) {
-        guess = Some(manager.guess(&context, &rights)?);
+        guess = Some(manager.charge_guess(&context, &rights)?);
         let mut compared = Vec::new();
         for (is_new, version) in is_stored.iter_mut().zip(&versions) {
-            let object = writable(&view.state, &rights, class, &version.reference)?;
+            let object = resolve_writable(&view.state, &rights, class, &version.reference)?;
             *is_new = is_change(&manager, class, object, version, merge)?;
             compared.push(object.id);
         }
@@ -333,7 +335,7 @@ fn rotate_response(
     let mut new_numbers = numbers.into_iter();
     let number = |is_new| if is_new { new_numbers.next().unwrap_or(0) } else { 0 };
     let numbers = is_stored.into_iter().map(number).collect();
-    let untested = schedules::untested(manager, &objects);
+    let untested = schedules::untested_secret_names(manager, &objects);
     let response = v1::RotateSecretsResponse { numbers, index, replaces_dated, untested };
     convert::response_for_objects(response, objects)
 }
@@ -366,7 +368,7 @@ pub(in crate::api) async fn activate_versions(
         };
         Ok::<_, RequestError>((value.reference, version))
     };
-    let targets: Result<Vec<_>, _> = bounded(request.into_inner().values)
+    let targets: Result<Vec<_>, _> = check_batch_size(request.into_inner().values)
         .and_then(|values| values.into_iter().map(parse_target).collect());
     let (context, targets) = context.and_then(|context| Ok((context, targets?)))?;
     let manager = daemon.manager()?;
@@ -379,7 +381,7 @@ pub(in crate::api) async fn rollback_secrets(
     request: Request<v1::RollbackSecretsRequest>,
 ) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
     let context = request_context(&request, &[]);
-    let references = bounded(request.into_inner().references);
+    let references = check_batch_size(request.into_inner().references);
     let (context, references) = context.and_then(|context| Ok((context, references?)))?;
     let manager = daemon.manager()?;
     let Changed { index, objects, rolled_back, .. } =
@@ -414,9 +416,12 @@ pub(in crate::api) async fn update_secret(
         // Docker's clients send back the whole object, but may only change its labels.
         let value = Plaintext::new(unchanged.value);
         let (manager, view, rights) = view_future.await?;
-        let object = writable(&view.state, &rights, class, &reference)?;
-        let guess =
-            context.as_ref().ok().map(|context| manager.guess(context, &rights)).transpose()?;
+        let object = resolve_writable(&view.state, &rights, class, &reference)?;
+        let guess = context
+            .as_ref()
+            .ok()
+            .map(|context| manager.charge_guess(context, &rights))
+            .transpose()?;
         let is_same = object.name.as_str() == unchanged.name
             && (value.expose().is_empty() || manager.is_current(class, object, &value)?);
         if !is_same {

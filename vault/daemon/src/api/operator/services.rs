@@ -58,7 +58,7 @@ impl Services for Daemon {
     ) -> Result<Response<CreateServiceResponse>, Status> {
         let context = convert::request_context(&request, &request.get_ref().request_id);
         let (context, spec) = context
-            .and_then(|context| Ok((context, specs::spec_from(request.into_inner().spec)?)))?;
+            .and_then(|context| Ok((context, specs::decode_spec(request.into_inner().spec)?)))?;
         let manager = self.manager()?;
         let Changed { index, objects, .. } = manager.create_service(context, spec).await?;
         let id = objects.first().map(ToString::to_string).unwrap_or_default();
@@ -72,7 +72,7 @@ impl Services for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let request = request.into_inner();
         let (after, limit) = convert::page(request.limit, &request.after);
-        let mut page = convert::Page::of(limit);
+        let mut page = convert::Page::new(limit);
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
         let is_listed = |is_volume| request.with_volumes || is_volume == request.only_volumes;
         for service in services.filter(|service| is_listed(service.spec.is_volume())) {
@@ -140,17 +140,19 @@ impl Services for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let id = service.id.to_string();
-        let changes = Reader::of(self, &request)?.watch(Kind::Service, move |_, view, rights| {
-            let state = &view.state;
-            let service = rights.find_service(state, &id).or_status()?;
-            let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
-            let volume = service.spec.is_volume().then(|| holders::volume(state, rights, service));
-            Ok(ServiceAndTasks {
-                service: Some(specs::service(state, rights, service)),
-                tasks,
-                volume,
-            })
-        });
+        let changes =
+            Reader::from_request(self, &request)?.watch(Kind::Service, move |_, view, rights| {
+                let state = &view.state;
+                let service = rights.find_service(state, &id).or_status()?;
+                let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
+                let volume =
+                    service.spec.is_volume().then(|| holders::volume(state, rights, service));
+                Ok(ServiceAndTasks {
+                    service: Some(specs::service(state, rights, service)),
+                    tasks,
+                    volume,
+                })
+            });
         Ok(convert::response_for_named_object(
             changes,
             service.id.object(),
@@ -164,7 +166,7 @@ impl Services for Daemon {
     ) -> Result<Response<ChangeResponse>, Status> {
         let parsed = convert::request_context(&request, &[]).and_then(|context| {
             let UpdateServiceRequest { reference, spec, expected } = request.into_inner();
-            Ok((context, reference, specs::spec_from(spec)?, expected))
+            Ok((context, reference, specs::decode_spec(spec)?, expected))
         });
         let (context, reference, spec, expected) = parsed?;
         let manager = self.manager()?;
@@ -212,7 +214,7 @@ impl Services for Daemon {
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        let reader = Reader::of(self, &request)?;
+        let reader = Reader::from_request(self, &request)?;
         let query = request.get_ref();
         let service = rights.find_service(&view.state, &query.reference).or_status()?;
         let required = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());

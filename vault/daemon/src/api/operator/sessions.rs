@@ -18,7 +18,7 @@ use coffer_raft::Freshness;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::login::address_of;
+use super::login::caller_address;
 use super::subjects::name_from;
 use super::trust::generate_token;
 use crate::api::convert::{nanos, request_context};
@@ -47,7 +47,7 @@ impl Sessions for Daemon {
             }
             Some(Credential::AccessToken(secret)) => {
                 let secret = Zeroizing::new(secret);
-                let from = address_of(&context)?;
+                let from = caller_address(&context)?;
                 Box::pin(manager.log_in_by_role(context, key, from, &identity, secret.trim()))
                     .await?
             }
@@ -68,7 +68,7 @@ impl Sessions for Daemon {
         let parent = caller_session(&rights)?.key;
         rights.require_same_policies(&request.policies).or_status()?;
         if !request.display_name.is_empty() {
-            context.note(&format!("name={}", quoted(&request.display_name)));
+            context.add_audit_note(&format!("name={}", quoted(&request.display_name)));
         }
         let terms = LeaseTerms {
             ttl_ns: request.ttl_secs.saturating_mul(NS_PER_SEC),

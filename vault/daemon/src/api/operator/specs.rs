@@ -13,14 +13,14 @@ use coffer_service_spec::message;
 use crate::api::convert::{HIDDEN, nanos, required_field};
 use crate::api::request_error::RequestError;
 
-pub(super) fn spec_from(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
-    Ok(message::spec_from(required_field("spec", spec)?)?)
+pub(super) fn decode_spec(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
+    Ok(message::decode_spec(required_field("spec", spec)?)?)
 }
 
 pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {
     let can_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
     let spec_to = |spec: &ServiceSpec| {
-        if can_read { message::spec_to(spec) } else { message::spec_to(&outline(spec)) }
+        if can_read { message::encode_spec(spec) } else { message::encode_spec(&redact_spec(spec)) }
     };
     let tasks = state.tasks().of_service(service.id);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).count();
@@ -33,7 +33,7 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
         spec: Some(spec_to(&service.spec)),
         running_tasks: u64::try_from(running).unwrap_or(u64::MAX),
         previous: service.previous.as_deref().map(spec_to),
-        update: service.update.as_ref().map(message::status_to),
+        update: service.update.as_ref().map(message::encode_status),
         desired_tasks: job.map_or_else(|| desired_tasks(state, service), |job| job.desired),
         job: job.map(|JobProgress { completed, failed, .. }| v1::JobRun {
             iteration: service.spec_index,
@@ -46,7 +46,7 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
 
 /// Redacts a spec for callers who may see a service but not read it. Only the image remains of the
 /// task spec.
-fn outline(spec: &ServiceSpec) -> ServiceSpec {
+fn redact_spec(spec: &ServiceSpec) -> ServiceSpec {
     let image = spec.task.image.as_ref().map(|image| Image {
         reference: image.reference.clone(),
         entrypoint: Vec::new(),

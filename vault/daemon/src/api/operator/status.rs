@@ -78,7 +78,7 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         ClusterHealth::collect(manager).await;
     let state = &view.state;
     let rights = reader.rights_in(&view.state);
-    rights.hide_from(&mut facts);
+    rights.filter_health_facts(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
     if !rights.may(Verb::See, Kind::Secret, "*") {
         // Hide failure messages from this caller, because they may name a secret.
@@ -143,7 +143,7 @@ pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
 /// Returns the expiry time from this manager's node record, or from the certificate if the record
 /// has not arrived yet.
 fn certificate_expiry_secs(manager: &Manager, state: &State) -> u64 {
-    let in_use = || own_certificate::in_use(manager).map_or(0, |claim| claim.not_after_secs);
+    let in_use = || own_certificate::current_claim(manager).map_or(0, |claim| claim.not_after_secs);
     state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_expiry_secs)
 }
 

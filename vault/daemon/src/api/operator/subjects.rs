@@ -30,11 +30,11 @@ pub(super) fn issuer_name_from(text: &str) -> Result<IssuerName, Status> {
     IssuerName::parse(text).map_err(invalid)
 }
 
-pub(super) fn change_of(name: &str) -> Result<IdentityChange, Status> {
-    Ok(IdentityChange::of(name_from(name)?, ObjectId::from_entropy(entropy::random())))
+pub(super) fn new_identity_change(name: &str) -> Result<IdentityChange, Status> {
+    Ok(IdentityChange::new(name_from(name)?, ObjectId::from_entropy(entropy::random())))
 }
 
-pub(super) fn token_to(token: &Token) -> v1::AccessToken {
+pub(super) fn encode_token(token: &Token) -> v1::AccessToken {
     v1::AccessToken {
         id: token.digest.to_string(),
         until: nanos(token.until),
@@ -44,7 +44,7 @@ pub(super) fn token_to(token: &Token) -> v1::AccessToken {
 }
 
 /// Looks up one of an identity's tokens by ID.
-pub(super) fn token_from(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
+pub(super) fn find_token_digest(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
     let tokens =
         state.policy().identity(name.as_str()).into_iter().flat_map(|identity| &identity.tokens);
     // A missing token is reported later, after the caller's permission has been checked.
@@ -60,30 +60,30 @@ pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status>
 }
 
 /// Parses an expiry time. Zero means never, and a time before 1970 counts as already expired.
-pub(super) fn end_from(nanos: i64) -> Timestamp {
+pub(super) fn expiry_from_nanos(nanos: i64) -> Timestamp {
     if nanos == 0 { FOREVER } else { Timestamp::from_nanos(nanos.try_into().unwrap_or(1)) }
 }
 
-pub(super) fn end_to(until: Timestamp) -> i64 {
+pub(super) fn expiry_to_nanos(until: Timestamp) -> i64 {
     if until == FOREVER { 0 } else { nanos(until) }
 }
 
-pub(super) fn binding_from(binding: Option<v1::Binding>) -> Result<Binding, Status> {
+pub(super) fn decode_binding(binding: Option<v1::Binding>) -> Result<Binding, Status> {
     let v1::Binding { subject, role, names, until } = binding.unwrap_or_default();
     Ok(Binding {
         subject: name_from(&subject)?,
         role: Role::parse(&role).map_err(invalid)?,
         names: Names::parse(&names).map_err(invalid)?,
-        until: end_from(until),
+        until: expiry_from_nanos(until),
     })
 }
 
-pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
+pub(super) fn encode_binding(binding: &Binding) -> v1::Binding {
     v1::Binding {
         subject: binding.subject.to_string(),
         role: binding.role.to_string(),
         names: binding.names.to_string(),
-        until: end_to(binding.until),
+        until: expiry_to_nanos(binding.until),
     }
 }
 
@@ -95,25 +95,25 @@ pub(super) fn parse_required_right(
 ) -> Result<RequiredRight, Status> {
     let verb = Verb::parse(verb).map_err(invalid)?;
     let kind = Kind::parse(kind).map_err(invalid)?;
-    if Role::with(verb, kind).next().is_none() {
-        let verbs = Verb::ALL.iter().filter(|verb| Role::Admin.has(**verb, kind));
+    if Role::allowing(verb, kind).next().is_none() {
+        let verbs = Verb::ALL.iter().filter(|verb| Role::Admin.allows(**verb, kind));
         let verbs = verbs.map(|verb| verb.as_str()).collect::<Vec<_>>().join(", ");
         return Err(invalid(format_args!("{kind} has no verb {verb}: expected one of {verbs}")));
     }
     if name.is_empty() || !kind.has_names() {
-        return Ok(RequiredRight::of_all(verb, kind));
+        return Ok(RequiredRight::on_all(verb, kind));
     }
     Ok(RequiredRight::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
 }
 
 /// Parses a local user given as `HOST:UID`.
-pub(super) fn user_from(state: &State, text: &str) -> Result<Login, Status> {
+pub(super) fn parse_local_user(state: &State, text: &str) -> Result<Login, Status> {
     let (host, uid) = split_user(text)?;
     state.user_login(host, uid).or_status()
 }
 
-/// Parses the format produced by `login_to`, even if the node has been removed.
-pub(super) fn login_from(state: &State, text: &str) -> Result<Login, Status> {
+/// Parses the format produced by `format_login`, even if the node has been removed.
+pub(super) fn parse_login(state: &State, text: &str) -> Result<Login, Status> {
     if let Some(key) = Fingerprint::parse(text) {
         return Ok(Login::SshKey(key));
     }
@@ -131,7 +131,7 @@ fn split_user(text: &str) -> Result<(&str, u32), Status> {
     split.ok_or_else(|| invalid("expected a manager and a user ID, as in host-1:1000"))
 }
 
-fn login_to(state: &State, login: &Login) -> String {
+fn format_login(state: &State, login: &Login) -> String {
     match login {
         Login::User(node, uid) => match state.node(*node) {
             Some(node) => format!("{}:{uid}", node.hostname),
@@ -144,7 +144,7 @@ fn login_to(state: &State, login: &Login) -> String {
 /// Describes an identity or group, limited to what the caller may see. A caller whose rights cover
 /// only some names, such as a team lead, sees only the bindings within those names and the subjects
 /// that have them.
-pub(super) fn subject_to(
+pub(super) fn encode_subject(
     state: &State,
     rights: &Rights,
     name: &SubjectName,
@@ -158,7 +158,7 @@ pub(super) fn subject_to(
     let subject = v1::Subject {
         name: name.to_string(),
         is_group: identity.is_none(),
-        bindings: bindings.map(binding_to).collect(),
+        bindings: bindings.map(encode_binding).collect(),
         ..v1::Subject::default()
     };
     let can_see_all = rights.may(Verb::See, Kind::Access, "*");
@@ -170,11 +170,11 @@ pub(super) fn subject_to(
     Some(v1::Subject {
         id: identity.id.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
-        logins: identity.logins.iter().map(|login| login_to(state, login)).collect(),
-        tokens: identity.tokens.iter().map(token_to).collect(),
+        logins: identity.logins.iter().map(|login| format_login(state, login)).collect(),
+        tokens: identity.tokens.iter().map(encode_token).collect(),
         sessions: u32::try_from(sessions).unwrap_or(u32::MAX),
         is_suspended: identity.is_suspended,
-        until: end_to(identity.until),
+        until: expiry_to_nanos(identity.until),
         invited_until: identity
             .invitation
             .filter(|invitation| now < invitation.until)

@@ -9,7 +9,7 @@ use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
-use coffer_manager::{LockProgress, Locked, Manager, UnlockKeys};
+use coffer_manager::{LockProgress, Manager, OpenedUnlockKey, UnlockKeys};
 use coffer_proto::v1::swarm_server::Swarm;
 use coffer_proto::v1::{
     ActivateUnlockKeyRequest, ActivateUnlockKeyResponse, ApiPortRequest, ApiPortResponse,
@@ -134,7 +134,7 @@ impl Swarm for Daemon {
         let request = request.into_inner();
         let availability = nodes::availability(request.availability());
         let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = request;
-        let listen_addr = self.listen_beside(&remote, listen_addr, &advertise_addr);
+        let listen_addr = self.listen_addr_for_join(&remote, listen_addr, &advertise_addr);
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
         let joined = self.join(remote, token, availability, addresses).await;
@@ -188,7 +188,9 @@ impl Swarm for Daemon {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         match self.manager() {
-            Ok(_) => Ok(Response::new(status::manager_status(&Reader::of(self, &request)?).await)),
+            Ok(_) => Ok(Response::new(
+                status::manager_status(&Reader::from_request(self, &request)?).await,
+            )),
             Err(CallError::Locked) => {
                 Ok(Response::new(status::locked(self.unlock_failure().as_deref())))
             }
@@ -310,7 +312,11 @@ impl Swarm for Daemon {
             let rotated = manager.rotate_unlock_key(context).await;
             rotated.map_err(|error| errors::locking_status(&error))?;
         }
-        let freshness = if rotate { Freshness::Newest } else { read_consistency::of(&request) };
+        let freshness = if rotate {
+            Freshness::Newest
+        } else {
+            read_consistency::requested_freshness(&request)
+        };
         let keys = manager.unlock_keys(freshness).await;
         let UnlockKeys { active, pending } =
             keys.map_err(|error| errors::locking_status(&error))?;
@@ -356,7 +362,7 @@ impl Swarm for Daemon {
         let progress = Box::pin(manager.wait_for_disks()).await;
         let LockProgress { unconfirmed, unenrolled } =
             progress.map_err(|error| errors::locking_status(&error))?;
-        let old_audit = manager.locking().has_older_keys();
+        let old_audit = manager.disk_lock().has_older_keys();
         Ok(Response::new(AwaitLockResponse { old_audit, unconfirmed, unenrolled }))
     }
 
@@ -386,9 +392,12 @@ impl Swarm for Daemon {
         &self,
         request: Request<KeyStatusRequest>,
     ) -> Result<Response<Self::WatchKeysStream>, Status> {
-        Ok(Response::new(Reader::of(self, &request)?.watch(Kind::Cluster, |manager, view, _| {
-            Ok(KeyStatusResponse { status: Some(key_status(manager, view)), index: 0 })
-        })))
+        Ok(Response::new(Reader::from_request(self, &request)?.watch(
+            Kind::Cluster,
+            |manager, view, _| {
+                Ok(KeyStatusResponse { status: Some(key_status(manager, view)), index: 0 })
+            },
+        )))
     }
 }
 
@@ -411,7 +420,7 @@ pub(in crate::api) async fn would_change<T: Default>(
 }
 
 /// Converts a new unlock key to its message.
-pub(super) fn pending_key(pending: &Locked) -> PendingUnlockKey {
+pub(super) fn pending_key(pending: &OpenedUnlockKey) -> PendingUnlockKey {
     PendingUnlockKey { key: pending.key.to_text().to_string(), version: pending.version }
 }
 
@@ -430,7 +439,7 @@ fn parse_settings(
     let labels = labels.map(|labels| labels.labels);
     let api = api.unwrap_or_default();
     let change = SettingsChange::parse(task_history_limit, cert_expiry_secs, labels, force_rotate)
-        .and_then(|change| change.keeping_deleted(keep_deleted_secs))
+        .and_then(|change| change.with_deleted_retention(keep_deleted_secs))
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     Ok((SettingsChange { api: api_port::parse_change(&api)?, ..change }, api.secrets))
 }
@@ -469,10 +478,10 @@ fn recoverable_state(preview: ForcePreview) -> RecoverableState {
 fn key_status(manager: &Manager, view: &View) -> KeyStatus {
     let state = &view.state;
     let newest = state.requested_epoch().max(state.epoch());
-    let kept_epochs = state.epochs_kept(manager.keys().ring().epochs());
+    let kept_epochs = state.epochs_to_keep(manager.keys().ring().epochs());
     KeyStatus {
         epoch: newest.0,
-        values_left: state.sealed_before(newest),
+        values_left: state.count_sealed_before(newest),
         epochs_kept: kept_epochs.into_iter().map(|epoch| epoch.0).collect(),
     }
 }

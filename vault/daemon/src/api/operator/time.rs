@@ -2,7 +2,7 @@
 
 use coffer_core::cluster::hold::TimeChange;
 use coffer_core::limits::CLOCK_WRONG_NS;
-use coffer_core::state::Revived;
+use coffer_core::state::RevivedCredentials;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext, TimeError};
 use coffer_proto::v1;
@@ -34,10 +34,10 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
     let times = manager.times();
     let median = times.median.ok_or(TimeError::ClocksUnknown)?;
     let is_ahead = times.lead_ns() > Some(CLOCK_WRONG_NS);
-    let Revived { listed, count, shortened_ns } = if is_ahead {
-        view.on_other_thread(move |state| state.revived_at(times.stamp, median)).await
+    let RevivedCredentials { listed, count, shortened_ns } = if is_ahead {
+        view.run_blocking(move |state| state.revived_at(times.stamp, median)).await
     } else {
-        Revived::default()
+        RevivedCredentials::default()
     };
     let revived = listed.into_iter().map(|(description, until)| v1::RevivedCredential {
         description,

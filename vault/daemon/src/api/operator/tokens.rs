@@ -3,7 +3,7 @@
 use coffer_core::cluster::join_token::{JoinTokenStatus, Token};
 use coffer_core::node::Role;
 use coffer_core::time::Timestamp;
-use coffer_manager::{JoinTokenOptions, TokenRefused};
+use coffer_manager::{CreateTokenError, JoinTokenOptions};
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
@@ -31,7 +31,8 @@ impl Tokens for Daemon {
         let (id, token) = created.map_err(|error| token_error_status(&error))?;
         let (_, local) = self.cluster().await?;
         let view = manager.consensus().view();
-        let listed = view.state.tokens().get(id).map(|token| listed(token, view.state.clock()));
+        let listed =
+            view.state.tokens().get(id).map(|token| token_message(token, view.state.clock()));
         let response = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
@@ -49,7 +50,7 @@ impl Tokens for Daemon {
         // The state's clock only advances on writes. Use the current time if it is later, because a
         // token may have expired since the last write.
         let now = view.state.clock().max(manager.now());
-        let tokens = view.state.tokens().iter().map(|token| listed(token, now)).collect();
+        let tokens = view.state.tokens().iter().map(|token| token_message(token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))
     }
 
@@ -64,7 +65,7 @@ impl Tokens for Daemon {
     }
 }
 
-fn listed(token: &Token, now: Timestamp) -> v1::Token {
+fn token_message(token: &Token, now: Timestamp) -> v1::Token {
     let nanos = |timestamp: Timestamp| i64::try_from(timestamp.nanos()).unwrap_or(i64::MAX);
     let role = match token.role {
         Role::Worker => v1::NodeRole::Worker,
@@ -87,11 +88,11 @@ fn listed(token: &Token, now: Timestamp) -> v1::Token {
     }
 }
 
-pub(in crate::api) fn token_error_status(error: &TokenRefused) -> Status {
+pub(in crate::api) fn token_error_status(error: &CreateTokenError) -> Status {
     match error {
-        TokenRefused::Ttl { .. } | TokenRefused::Return { .. } | TokenRefused::Uses => {
+        CreateTokenError::Ttl { .. } | CreateTokenError::Return { .. } | CreateTokenError::Uses => {
             Status::invalid_argument(error.to_string())
         }
-        TokenRefused::Call(error) => errors::call_error_status(error),
+        CreateTokenError::Call(error) => errors::call_error_status(error),
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn plan(
     let target = SecretName::parse(&target).map_err(RequestError::from)?;
     let transfer = if is_move { Transfer::Move } else { Transfer::Copy };
     let source = rights.find_source(&view.state, transfer, &source, &target).or_status()?;
-    let compare = |from, to| gains(&view.state, &rights, [from, to], manager.now());
+    let compare = |from, to| list_gained_rights(&view.state, &rights, [from, to], manager.now());
     let plan = v1::TransferPlan {
         id: source.id.to_string(),
         gains: compare(&source.name, &target),
@@ -35,7 +35,7 @@ pub(super) async fn plan(
 
 /// Lists who has more rights on `to` than on `from`. A caller who may not see who has access to
 /// `to` only receives counts.
-fn gains(
+fn list_gained_rights(
     state: &State,
     rights: &Rights,
     [from, to]: [&SecretName; 2],

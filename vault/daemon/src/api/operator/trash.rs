@@ -24,14 +24,14 @@ pub(super) async fn list(
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
     let after = parse_cursor(&request.after);
-    let mut page = convert::Page::of(convert::page(request.limit, "").1);
+    let mut page = convert::Page::new(convert::page(request.limit, "").1);
     let mut scan = Scan::default();
-    let visible = rights.visible(Kind::Secret).into_iter();
+    let visible = rights.visible_patterns(Kind::Secret).into_iter();
     for deleted in visible.flat_map(|names| state.trash().matching(names, after.clone())) {
         let Secret { id, name, labels, .. } = &deleted.secret;
         scan.visit(&deleted.secret).await;
-        if !filters.admit(*id, &name.folded(), labels)
-            || !filters.admit_expiry(&deleted.secret, now)
+        if !filters.matches(*id, &name.folded(), labels)
+            || !filters.matches_expiry(&deleted.secret, now)
         {
             continue;
         }

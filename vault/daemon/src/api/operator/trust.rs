@@ -16,14 +16,16 @@ use coffer_pki::jwt::{self, KeySet};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
 use coffer_proto::v1::add_login_request::Method;
-use coffer_tls::to_issuer;
+use coffer_tls::issuer_client_config;
 use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::login;
-use super::subjects::{binding_from, change_of, end_from, invalid, issuer_name_from, token_to};
+use super::subjects::{
+    decode_binding, encode_token, expiry_from_nanos, invalid, issuer_name_from, new_identity_change,
+};
 
-pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
+pub(super) fn decode_issuer(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
     let v1::SetIssuerRequest { issuer, keys } = request;
     let issuer = issuer.unwrap_or_default();
     if keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_RESPONSE_BYTES_MAX) {
@@ -37,7 +39,7 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
         kind: IssuerKind::parse(&issuer.kind).map_err(invalid)?,
         url: HttpsUrl::parse(&issuer.url).map_err(invalid)?,
         keys: keys.map(|keys| KeySet::parse(&keys).map(Arc::new)).transpose().map_err(invalid)?,
-        ca: issuer.ca.as_deref().map(ca_from).transpose()?,
+        ca: issuer.ca.as_deref().map(validate_ca_pem).transpose()?,
         is_private: issuer.is_private,
         audiences: issuer.audiences,
         client: (!id.is_empty()).then_some(OidcClient { id, scopes, groups_claim }),
@@ -46,10 +48,10 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
 
 /// Checks that the PEM contains only certificates. A provider's CA is sent to unauthenticated
 /// callers, and the file could also contain a private key.
-fn ca_from(pem: &str) -> Result<String, Status> {
+fn validate_ca_pem(pem: &str) -> Result<String, Status> {
     let is_usable = pem.len() <= ISSUER_CA_BYTES_MAX
         && coffer_pki::pem::pem_to_der(pem).is_ok()
-        && to_issuer(Some(pem)).is_ok();
+        && issuer_client_config(Some(pem)).is_ok();
     is_usable.then(|| pem.to_owned()).ok_or_else(|| {
         invalid(format_args!(
             "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"
@@ -57,7 +59,7 @@ fn ca_from(pem: &str) -> Result<String, Status> {
     })
 }
 
-fn issuer_to(issuer: &Issuer) -> v1::Issuer {
+fn encode_issuer(issuer: &Issuer) -> v1::Issuer {
     let OidcClient { id: client_id, scopes, groups_claim } =
         issuer.client.clone().unwrap_or_default();
     let name = issuer.name.to_string();
@@ -69,11 +71,11 @@ fn issuer_to(issuer: &Issuer) -> v1::Issuer {
     v1::Issuer { name, kind, url, ca, is_private, client_id, scopes, groups_claim, audiences }
 }
 
-pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer> {
+pub(super) fn issuer_messages(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer> {
     let to_listed = |issuer: &Arc<Issuer>| {
         let (keys, error) = manager.issuer_status(policy, issuer);
         v1::ListedIssuer {
-            issuer: Some(issuer_to(issuer)),
+            issuer: Some(encode_issuer(issuer)),
             has_static_keys: issuer.keys.is_some(),
             keys: u32::try_from(keys).unwrap_or(u32::MAX),
             error: error.unwrap_or_default(),
@@ -89,7 +91,7 @@ pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status
     let is_match = |issuer: &&&Arc<Issuer>| {
         issuer.name.as_str().eq_ignore_ascii_case(name) || name.is_empty() && providers.len() == 1
     };
-    providers.iter().find(is_match).map(|issuer| issuer_to(issuer)).ok_or_else(|| {
+    providers.iter().find(is_match).map(|issuer| encode_issuer(issuer)).ok_or_else(|| {
         let names: Vec<_> = providers.iter().map(|issuer| issuer.name.as_str()).collect();
         Status::not_found(if names.is_empty() {
             "this cluster has no OIDC provider. An admin can add one: coffer access issuer add --help".to_owned()
@@ -109,8 +111,11 @@ fn new_token(requested: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken
     let secret = generate_token();
     let networks: Result<_, _> =
         requested.from.iter().map(|network| Network::parse(network)).collect();
-    let until =
-        if requested.until == 0 { now.plus(ACCESS_TOKEN_NS) } else { end_from(requested.until) };
+    let until = if requested.until == 0 {
+        now.plus(ACCESS_TOKEN_NS)
+    } else {
+        expiry_from_nanos(requested.until)
+    };
     let digest = TokenDigest(secret.digest());
     let networks = networks.map_err(invalid)?;
     Ok((secret, Token { digest, until, from: networks, used_at: None }))
@@ -124,9 +129,9 @@ pub(super) async fn add_login(
     request: v1::AddLoginRequest,
 ) -> Result<v1::AddLoginResponse, Status> {
     let v1::AddLoginRequest { name, binding, addr, method } = request;
-    let grant =
-        binding.map(|binding| binding_from(Some(v1::Binding { subject: name.clone(), ..binding })));
-    let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
+    let grant = binding
+        .map(|binding| decode_binding(Some(v1::Binding { subject: name.clone(), ..binding })));
+    let mut change = IdentityChange { grant: grant.transpose()?, ..new_identity_change(&name)? };
     let mut secret = None;
     match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {
         Method::Jwt(text) => {
@@ -136,17 +141,22 @@ pub(super) async fn add_login(
             (secret, change.add_token) = Some(new_token(&requested, manager.now())?).unzip();
         }
     }
-    let token = change.add_token.as_ref().map(token_to);
+    let token = change.add_token.as_ref().map(encode_token);
     let action = Action::Access(PolicyChange::Identity(Box::new(change)));
-    manager.judge(&context, &action).await?;
+    manager.check_permission(&context, &action).await?;
     let view = manager.read().await?;
     // Consul's clients never log in, so their tokens do not need the API port.
-    let ports = manager.meters().clients.port_status();
+    let ports = manager.metrics().clients.port_status();
     let has_only_consul = ports.port.is_none() && ports.consul.is_some();
     let line = if has_only_consul && token.is_some() && addr.is_empty() {
         String::new()
     } else {
-        login::line(manager, login::addr_of(manager, &view.state, addr)?, None).await?
+        login::build_login_line(
+            manager,
+            login::resolve_login_addr(manager, &view.state, addr)?,
+            None,
+        )
+        .await?
     };
     Ok(v1::AddLoginResponse {
         index: manager.act_for(context, action).await?.index,

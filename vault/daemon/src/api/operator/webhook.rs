@@ -29,7 +29,7 @@ impl v1::webhook_server::Webhook for Daemon {
         let key = key.map_or_else(generate, Zeroizing::new);
         let endpoint = Endpoint::parse(&url, &key, &ca)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if endpoint.ca().is_some() && coffer_tls::to_issuer(endpoint.ca()).is_err() {
+        if endpoint.ca().is_some() && coffer_tls::issuer_client_config(endpoint.ca()).is_err() {
             return Err(Status::invalid_argument("--ca must contain a CA certificate in PEM"));
         }
         manager.set_webhook(context, &endpoint).await?;
@@ -42,7 +42,7 @@ impl v1::webhook_server::Webhook for Daemon {
         request: Request<v1::WebhookRequest>,
     ) -> Result<Response<v1::WebhookState>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let (cluster, webhook) = configured(&view)?;
+        let (cluster, webhook) = require_webhook(&view)?;
         let endpoint = manager.open_webhook(cluster)?;
         Ok(Response::new(v1::WebhookState {
             origin: endpoint.origin(),
@@ -60,7 +60,7 @@ impl v1::webhook_server::Webhook for Daemon {
         request: Request<v1::WebhookRequest>,
     ) -> Result<Response<v1::WebhookResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let (cluster, _) = configured(&view)?;
+        let (cluster, _) = require_webhook(&view)?;
         let message = Message::test(cluster.id, manager.now());
         manager.post_to_webhook(cluster, &message).await.map_err(|error| {
             Status::failed_precondition(format!(
@@ -83,7 +83,7 @@ impl v1::webhook_server::Webhook for Daemon {
     }
 }
 
-fn configured(view: &View) -> Result<(&Arc<Cluster>, &Arc<Webhook>), Status> {
+fn require_webhook(view: &View) -> Result<(&Arc<Cluster>, &Arc<Webhook>), Status> {
     let configured = view.state.cluster().zip(view.state.webhook());
     configured
         .ok_or_else(|| Status::not_found("no webhook is set; to set one, run: coffer webhook set"))

@@ -54,7 +54,7 @@ impl Certs for Daemon {
             let matches_filter = |filter, value: &str| {
                 non_empty(filter).is_none_or(|filter| filter.eq_ignore_ascii_case(value))
             };
-            rights.sees_certificate(record)
+            rights.can_see_certificate(record)
                 && name.as_ref().is_none_or(|name| request.names.contains(name))
                 && matches_filter(&query.profile, &request.profile)
                 && matches_filter(
@@ -98,7 +98,7 @@ impl Certs for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let query = request.get_ref();
         let serial = if query.is_unlisted {
-            rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cert)).or_status()?;
+            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
             let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
             serial.filter(|serial| serial.is_workload()).ok_or_else(|| {
                 invalid("expected the full serial number of a workload certificate")

@@ -15,7 +15,7 @@ use coffer_core::id::ObjectId;
 use coffer_pki::workload::Crl;
 use futures_util::stream;
 
-use super::refusal;
+use super::error_response;
 use crate::node::Daemon;
 
 const PEM: &str = "application/x-pem-file";
@@ -54,7 +54,7 @@ impl IntoResponse for DownloadError {
                 (StatusCode::NOT_FOUND, "expected ID.der, with an ID from 'coffer cert ca'")
             }
         };
-        refusal(status, message)
+        error_response(status, message)
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) enum RemoteCaller {
 
 impl RemoteCaller {
     /// Identifies a peer from its certificates. Returns `None` if they cannot be parsed.
-    pub(super) async fn of(
+    pub(super) async fn identify(
         peer_chain: &[CertificateDer<'_>],
         from: SocketAddr,
         daemon: &Arc<Daemon>,
@@ -45,7 +45,7 @@ impl RemoteCaller {
         if let Some(session) = Self::session(daemon, key, from.ip()) {
             return Some(session);
         }
-        let mut client = Client::of(peer_chain, trust, Arc::clone(daemon)).ok()?;
+        let mut client = Client::authenticate(peer_chain, trust, Arc::clone(daemon)).ok()?;
         // Another manager may have just created a session for this key, or issued its certificate.
         if let Ok(manager) = daemon.manager()
             && (client.verify().is_err()
@@ -104,10 +104,10 @@ impl RemoteCaller {
 
     /// Completes when the connection must close. A peer with an unknown key has `login_timeout` to
     /// log in.
-    pub(super) async fn ended(&mut self, daemon: &Daemon, login_timeout: Duration) {
+    pub(super) async fn wait_until_expired(&mut self, daemon: &Daemon, login_timeout: Duration) {
         match self {
             Self::Client(client) => {
-                let reason = chain(&client.refused().await);
+                let reason = chain(&client.wait_for_rejection().await);
                 let holder = &client.certificate.holder;
                 let name = holder.name();
                 let serial = holder.serial_text();

@@ -21,10 +21,10 @@ use crate::node::Daemon;
 pub(super) struct Certificates {
     daemon: Arc<Daemon>,
     custom: Mutex<Option<Arc<CertifiedKey>>>,
-    issued: Mutex<Option<Issued>>,
+    issued: Mutex<Option<CachedCertificate>>,
 }
 
-struct Issued {
+struct CachedCertificate {
     root: String,
     names: Vec<String>,
     at_secs: u64,
@@ -32,7 +32,7 @@ struct Issued {
 }
 
 impl Certificates {
-    pub(super) fn of(daemon: Arc<Daemon>) -> Self {
+    pub(super) fn new(daemon: Arc<Daemon>) -> Self {
         Self { daemon, custom: Mutex::default(), issued: Mutex::default() }
     }
 
@@ -42,7 +42,7 @@ impl Certificates {
         if custom.as_ref().map(Arc::as_ptr) == pair.as_ref().map(Arc::as_ptr) {
             return;
         }
-        let clients = &self.daemon.meters().clients;
+        let clients = &self.daemon.metrics().clients;
         let chain = pair.as_ref().map_or(&[][..], |pair| &pair.cert);
         if let Some(leaf) = chain.first().and_then(|leaf| ClientCertificate::read(leaf)) {
             clients.record_own_key(leaf.key);
@@ -59,17 +59,18 @@ impl Certificates {
         let cluster = view.state.cluster()?;
         let node = view.state.node(manager.node_id())?;
         let root = &cluster.api_root.as_ref()?.certificate;
-        let names = manager.meters().clients.port_status().certificate_names(&node.addr)?;
+        let names = manager.metrics().clients.port_status().certificate_names(&node.addr)?;
         let now_secs = manager.wall_time().secs();
         let mut cached = self.issued.lock();
-        let is_current = |issued: &Issued| {
+        let is_current = |issued: &CachedCertificate| {
             let is_fresh =
                 now_secs.checked_sub(issued.at_secs).is_some_and(|age| age < LIFETIME_SECS / 7);
             is_fresh && (&issued.root, &issued.names) == (root, &names)
         };
         if !cached.as_ref().is_some_and(is_current) {
             let pair = issue(&manager, cluster, root, &names)?;
-            *cached = Some(Issued { root: root.clone(), names, at_secs: now_secs, pair });
+            *cached =
+                Some(CachedCertificate { root: root.clone(), names, at_secs: now_secs, pair });
         }
         cached.as_ref().map(|issued| Arc::clone(&issued.pair))
     }

@@ -46,7 +46,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn of(
+    pub(super) fn authenticate(
         chain: &[CertificateDer<'_>],
         trust: watch::Receiver<Option<Arc<ClientTrust>>>,
         daemon: Arc<Daemon>,
@@ -71,10 +71,10 @@ impl Client {
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
             let verified = trust.verifier.verify_client_cert(leaf, intermediates, now);
             verified.map_err(ClientRejection::Certificate)?;
-            self.valid_until_secs = self.next_end_secs(now_secs);
+            self.valid_until_secs = self.next_expiry_secs(now_secs);
         }
         let certificate = &self.certificate;
-        if self.daemon.meters().clients.is_server_key(&certificate.key) {
+        if self.daemon.metrics().clients.is_server_key(&certificate.key) {
             return Err(ClientRejection::Server);
         }
         // Node certificates are valid for both server and client use, so a swarm root in `--tls-ca`
@@ -87,12 +87,12 @@ impl Client {
             return Err(ClientRejection::Workload);
         }
         if !certificate.has_purpose {
-            self.daemon.meters().clients.record_without_purpose(&certificate.holder);
+            self.daemon.metrics().clients.record_missing_key_usage(&certificate.holder);
         }
         Ok(())
     }
 
-    fn next_end_secs(&self, now_secs: u64) -> u64 {
+    fn next_expiry_secs(&self, now_secs: u64) -> u64 {
         let parsed =
             self.chain.iter().filter_map(|certificate| ClientCertificate::read(certificate));
         let expiries = parsed
@@ -102,7 +102,7 @@ impl Client {
     }
 
     /// Completes when the client is no longer allowed.
-    pub(super) async fn refused(&mut self) -> ClientRejection {
+    pub(super) async fn wait_for_rejection(&mut self) -> ClientRejection {
         loop {
             if let Err(rejection) = self.verify() {
                 return rejection;

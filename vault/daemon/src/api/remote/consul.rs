@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
-use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -33,10 +33,10 @@ use crate::node::Daemon;
 
 /// The limit on connections that have not sent a valid token, counted by source address.
 /// Prometheus opens one connection for each service, all at once.
-const ANONYMOUS: Share = Share { total: 1_280, per_key: 1_280 };
+const ANONYMOUS: ConnectionLimits = ConnectionLimits { total: 1_280, per_key: 1_280 };
 /// The limit on the other connections, counted by identity. It exceeds the limit on blocking
 /// queries, which leaves room for writes.
-const WITH_TOKEN: Share = Share { total: 10_240, per_key: 2_560 };
+const WITH_TOKEN: ConnectionLimits = ConnectionLimits { total: 10_240, per_key: 2_560 };
 /// The allowance for evicted connections that have not closed yet.
 const CLOSING_MAX: usize = 64;
 /// How long to wait for the next request's headers. Go's clients close their side after 90 s.
@@ -97,7 +97,7 @@ impl ConsulServer {
         let serving = payer.run(serving.boxed(), |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.take(key), self.daemon.paces.of(key))
+            (slots.acquire(key), self.daemon.paces.for_caller(key))
         });
         if let Some(Err(error)) = serving.await {
             tracing::debug!(%from, %error, "a connection to Consul's API failed");
@@ -141,9 +141,10 @@ async fn handshake(
 }
 
 /// Lowers the limits to half of the daemon's file descriptors, so that Raft always has some left.
-fn shares(max_files: usize) -> [Share; 2] {
-    [(ANONYMOUS, max_files / 8), (WITH_TOKEN, max_files / 8 * 3)]
-        .map(|(share, max)| Share { total: share.total.min(max), per_key: share.per_key.min(max) })
+fn shares(max_files: usize) -> [ConnectionLimits; 2] {
+    [(ANONYMOUS, max_files / 8), (WITH_TOKEN, max_files / 8 * 3)].map(|(share, max)| {
+        ConnectionLimits { total: share.total.min(max), per_key: share.per_key.min(max) }
+    })
 }
 
 #[cfg(test)]

@@ -215,8 +215,10 @@ impl Port {
             Ok(pair) => self.pair = Some(pair),
             Err(error) => {
                 self.pair_failed_secs = Some(now_secs);
-                self.pair =
-                    self.pair.take().or_else(|| secret_pair::earlier(manager, &state, secrets));
+                self.pair = self
+                    .pair
+                    .take()
+                    .or_else(|| secret_pair::find_earlier_pair(manager, &state, secrets));
                 self.status.pair_problem = Some(error.to_string());
                 if self.status.pair_problem != previous {
                     tracing::warn!(%error, "cannot load the API port's new certificate");

@@ -45,7 +45,7 @@ pub(in crate::api) fn current(
 
 /// Finds the newest earlier pair that matches, for a manager that starts when only one of the two
 /// secrets has been rotated.
-pub(super) fn earlier(
+pub(super) fn find_earlier_pair(
     manager: &Manager,
     state: &State,
     [chain, key]: [ObjectId; 2],
@@ -74,7 +74,7 @@ fn load(
         Ok(manager.open_version(Class::Secret, id, version)?)
     };
     let chain = decrypt(chain)?;
-    let validity = Validity::of_first(chain.expose()).ok_or(PairError::Chain)?;
+    let validity = Validity::from_first_certificate(chain.expose()).ok_or(PairError::Chain)?;
     if !(validity.not_before_secs..=validity.not_after_secs).contains(&manager.wall_time().secs()) {
         return Err(PairError::Validity);
     }

@@ -30,7 +30,7 @@ impl Manager {
             let required = RequiredRight::new(Verb::Write, class, object.name.shared());
             rights.require(&required).map_err(|denied| CallError::Refused(denied.into()))?;
             if patch.expected.is_none() {
-                state.allow_unconditional(class, object).map_err(CallError::from)?;
+                state.check_unconditional_write(class, object).map_err(CallError::from)?;
             }
             let index = object.meta.version_index;
             let next = NextVersion {

@@ -48,7 +48,8 @@ impl Manager {
         let mut labels = source.labels.as_map().clone();
         labels.retain(|key, _| !key.starts_with(OWNER_LABELS));
         let labels = Labels::parse(labels).map_err(CallError::from)?;
-        let drafts = [NewSecret { name, labels, ..draft_of(source, version, value) }];
+        let drafts =
+            [NewSecret { name, labels, ..new_secret_from_version(source, version, value) }];
         for _ in 0..SEAL_ATTEMPTS {
             let copy = self.seal_first(Class::Secret, &drafts)?.pop().expect("there is one draft");
             let action = SecretAction::Copy((source.id, version.number), Box::new(copy));
@@ -68,7 +69,7 @@ impl Manager {
         backup: Contents,
         names: &[SecretName],
     ) -> Result<Vec<(SecretName, u32)>, AccessError> {
-        let drafts = drafts_from(&backup, names)?;
+        let drafts = decrypt_backup_secrets(&backup, names)?;
         drop(backup);
         let state = self.read().await?.state;
         let mut missing = Vec::new();
@@ -117,7 +118,10 @@ impl Manager {
 }
 
 /// Decrypts the current version of each of these secrets in a backup.
-fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>, AccessError> {
+fn decrypt_backup_secrets(
+    backup: &Contents,
+    names: &[SecretName],
+) -> Result<Vec<NewSecret>, AccessError> {
     let state = &backup.view.state;
     let cluster = backup.header.cluster;
     let mut drafts = Vec::new();
@@ -141,7 +145,7 @@ fn drafts_from(backup: &Contents, names: &[SecretName]) -> Result<Vec<NewSecret>
         let key = key.ok_or(ValueError::Epoch { epoch: sealed.epoch.0 })?;
         let value = seal::open(key, &context, sealed).map_err(ValueError::from)?;
         let driver = state.driver(secret.id).map(|driver| driver.as_ref().clone());
-        drafts.push(NewSecret { driver, ..draft_of(secret, version, value) });
+        drafts.push(NewSecret { driver, ..new_secret_from_version(secret, version, value) });
     }
     Ok(drafts)
 }
@@ -157,7 +161,7 @@ fn readable_current<'a>(
     current.ok_or_else(|| invalid(format!("secret '{name}' has no readable current version")))
 }
 
-fn draft_of(secret: &Secret, version: &Version, value: Plaintext) -> NewSecret {
+fn new_secret_from_version(secret: &Secret, version: &Version, value: Plaintext) -> NewSecret {
     NewSecret {
         name: secret.name.clone(),
         labels: secret.labels.clone(),
@@ -171,5 +175,5 @@ fn draft_of(secret: &Secret, version: &Version, value: Plaintext) -> NewSecret {
 }
 
 fn invalid(text: String) -> AccessError {
-    CallError::Refused(RefusalKind::Invalid.because(text).into()).into()
+    CallError::Refused(RefusalKind::Invalid.with_message(text).into()).into()
 }

@@ -19,7 +19,7 @@ use coffer_pki::pem::encode_url;
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
-use super::{CertError, Signed, retrying};
+use super::{CertError, SignedCertificate, retry_on_conflict};
 use crate::manager::{CallError, Manager, RateLimitKind, RequestContext};
 
 /// The nonces that this manager has seen, by account. They keep reads from being replayed here.
@@ -62,7 +62,7 @@ impl Manager {
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)
         };
-        let created = (retrying(create).await?, Zeroizing::new(encode_url(&bytes)));
+        let created = (retry_on_conflict(create).await?, Zeroizing::new(encode_url(&bytes)));
         wipe_stack();
         Ok(created)
     }
@@ -86,7 +86,7 @@ impl Manager {
         jws: &Jws,
     ) -> Result<AcmeReply, CertError> {
         let mut is_first = true;
-        retrying(|| self.try_acme(context, url, jws, std::mem::take(&mut is_first))).await
+        retry_on_conflict(|| self.try_acme(context, url, jws, std::mem::take(&mut is_first))).await
     }
 
     async fn try_acme(
@@ -101,7 +101,7 @@ impl Manager {
         let sender = state.authenticate_acme(jws, url, now)?;
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
         if sender.account.is_some() && is_first {
-            context.note(&format!("ACME account {account}"));
+            context.add_audit_note(&format!("ACME account {account}"));
             self.signing.nonces.spend(&state, account, sender.nonce)?;
         }
         let address = context.actor.as_ref().and_then(|actor| actor.address);
@@ -116,7 +116,8 @@ impl Manager {
                 if let Holder::Acme { key, .. } = request.holder {
                     self.count_acme_change(&state, key, account)?;
                 }
-                let Signed { record, chain, .. } = self.sign_certificate(&state, &request, &key)?;
+                let SignedCertificate { record, chain, .. } =
+                    self.sign_certificate(&state, &request, &key)?;
                 // `notAfter` was converted to a lifetime, which is too long if the clock has since
                 // ticked.
                 if request.ttl_secs.is_some() && record.issued_secs != now.secs() {
@@ -131,8 +132,8 @@ impl Manager {
                 let id = ObjectId::from_entropy(
                     *serial.bytes().last_chunk().expect("a serial number has 20 bytes"),
                 );
-                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(id))?;
-                self.act_in_turn(
+                self.charge_rate_limit(RateLimitKind::AcmeFinal, LimitKey::Identity(id))?;
+                self.propose_with_queue_slot(
                     &state,
                     LimitKey::AcmeClients,
                     AcmeAction::Revoke(serial, reason, client),
@@ -166,17 +167,20 @@ impl Manager {
             ClientStep::Finalize { .. } => {}
             // A thief who uses up the account's allowance must not be able to block this.
             ClientStep::Deactivate => {
-                self.count(RateLimitKind::AcmeFinal, LimitKey::Identity(change.account))?;
+                self.charge_rate_limit(
+                    RateLimitKind::AcmeFinal,
+                    LimitKey::Identity(change.account),
+                )?;
             }
             _ => self.count_acme_change(state, key.id, change.account)?,
         }
         let payer = LimitKey::Identity(key.creator.as_ref().map_or(key.id, |creator| creator.id));
-        self.act_in_turn(state, payer, AcmeAction::Client(Box::new(change))).await?;
+        self.propose_with_queue_slot(state, payer, AcmeAction::Client(Box::new(change))).await?;
         Ok(reply)
     }
 
     /// Proposes a client's change within `payer`'s share of the proposal queue.
-    async fn act_in_turn(
+    async fn propose_with_queue_slot(
         &self,
         state: &State,
         payer: LimitKey,
@@ -198,12 +202,13 @@ impl Manager {
     ) -> Result<(), CallError> {
         // Each attempt to register has a new ID, which must not get a bucket of its own.
         if state.acme().account(account).is_some() {
-            self.count(RateLimitKind::AcmeAccount, LimitKey::Identity(account))?;
+            self.charge_rate_limit(RateLimitKind::AcmeAccount, LimitKey::Identity(account))?;
         }
-        self.count(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
+        self.charge_rate_limit(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
         let creator = state.acme().key(key).and_then(|key| key.creator.as_ref());
         let creator = creator.map(|creator| LimitKey::Identity(creator.id));
-        creator.map_or(Ok(()), |creator| self.count(RateLimitKind::AcmeCreator, creator))
+        creator
+            .map_or(Ok(()), |creator| self.charge_rate_limit(RateLimitKind::AcmeCreator, creator))
     }
 }
 

@@ -11,14 +11,14 @@ use coffer_os::entropy;
 use coffer_os::simulation::blocking_or_never;
 use coffer_pki::key::KeyDocument;
 use coffer_pki::workload::{
-    CaPlan, Crl, Imported, KeyType, NewKey, Revocation, Serial, Summary, create_root, import,
+    CaPlan, Crl, ImportedChain, KeyType, NewKey, Revocation, Serial, Summary, create_root, import,
     request_ca,
 };
 use coffer_raft::Freshness;
 
 use super::{
-    CertError, Manager, Refusal, RequestContext, authority_of, invalid, leaf_plan, retrying,
-    sign_with,
+    CertError, Manager, Refusal, RequestContext, invalid, leaf_plan, require_authority,
+    retry_on_conflict, sign_with,
 };
 
 /// How long signed revocation lists are reused while nothing changes.
@@ -50,7 +50,7 @@ impl Manager {
         context: &RequestContext,
         change: &CaChange,
     ) -> Result<(), CertError> {
-        retrying(|| async {
+        retry_on_conflict(|| async {
             let Some(action) = self.ca_action(&self.read().await?.state, change)? else {
                 return Ok(());
             };
@@ -75,7 +75,7 @@ impl Manager {
             (CaChange::Compromised, _) => {
                 Replacement { is_immediate: true, ..self.new_root(state)? }
             }
-            (CaChange::Import { chain, key }, _) => self.imported(state, chain, key.as_ref())?,
+            (CaChange::Import { chain, key }, _) => self.import_ca(state, chain, key.as_ref())?,
             (CaChange::Continue, Phase::Distributing { .. })
             | (CaChange::Finish, Phase::Reissuing) => {
                 return Ok(Some(CertAction::Advance(version)));
@@ -95,29 +95,29 @@ impl Manager {
     }
 
     fn new_signer(&self, state: &State) -> Result<Replacement, CertError> {
-        let root = authority_of(state)?.root();
-        self.signer_under(state, root, self.open_workload_key(state, root.id)?.expose())
+        let root = require_authority(state)?.root();
+        self.new_signer_under_root(state, root, self.open_workload_key(state, root.id)?.expose())
     }
 
     fn new_root(&self, state: &State) -> Result<Replacement, CertError> {
         let created = create_root(&self.ca_plan(), &entropy::source())?;
         let (id, key) = self.seal_workload_key(state, created.key.expose());
-        let root = self.cross_signed(state, describe(id, id, created.certificate)?)?;
-        let mut new = self.signer_under(state, &root, created.key.expose())?;
+        let root = self.cross_sign_workload_root(state, parse_ca(id, id, created.certificate)?)?;
+        let mut new = self.new_signer_under_root(state, &root, created.key.expose())?;
         new.keys.push((id, key));
         Ok(Replacement { root: Some(root), ..new })
     }
 
-    fn signer_under(
+    fn new_signer_under_root(
         &self,
         state: &State,
         root: &Ca,
         root_key: &[u8],
     ) -> Result<Replacement, CertError> {
         let created =
-            sign_with(&root.certificate, root_key, |root| root.signing_ca(&self.ca_plan()))?;
+            sign_with(&root.certificate, root_key, |root| root.create_signing_ca(&self.ca_plan()))?;
         let (id, key) = self.seal_workload_key(state, created.key.expose());
-        let signer = describe(id, root.id, created.certificate)?;
+        let signer = parse_ca(id, root.id, created.certificate)?;
         Ok(Replacement {
             expected: 0,
             root: None,
@@ -128,7 +128,7 @@ impl Manager {
     }
 
     /// Signs a new root with the current one, if that is still valid and the cluster has its key.
-    fn cross_signed(&self, state: &State, root: Ca) -> Result<Ca, CertError> {
+    fn cross_sign_workload_root(&self, state: &State, root: Ca) -> Result<Ca, CertError> {
         let old = state.workload().authority.as_deref().map(Authority::root);
         let Some(old) = old.filter(|old| can_sign(state, old, self.wall_time())) else {
             return Ok(root);
@@ -138,7 +138,7 @@ impl Manager {
         Ok(Ca { cross, ..root })
     }
 
-    fn imported(
+    fn import_ca(
         &self,
         state: &State,
         chain: &str,
@@ -165,7 +165,7 @@ impl Manager {
                 .into());
             }
         };
-        let key_of = |pem: &str| Summary::of_pem(pem).map(|summary| summary.key);
+        let key_of = |pem: &str| Summary::from_pem(pem).map(|summary| summary.key);
         let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
         let next = cluster.roots.change.iter().map(|change| &change.certificate);
         if next.chain([&cluster.root_certificate]).any(|pem| key_of(pem) == key_of(&imported.root))
@@ -180,17 +180,17 @@ impl Manager {
             Some(current) => (current.id, None),
             None => {
                 let id = ObjectId::from_entropy(entropy::random());
-                (id, Some(self.cross_signed(state, describe(id, id, imported.root)?)?))
+                (id, Some(self.cross_sign_workload_root(state, parse_ca(id, id, imported.root)?)?))
             }
         };
         let signer =
-            Ca { expiry_secs: imported.not_after_secs, ..describe(id, root_id, imported.chain)? };
+            Ca { expiry_secs: imported.not_after_secs, ..parse_ca(id, root_id, imported.chain)? };
         Ok(Replacement { expected: 0, root, signer, keys, is_immediate: false })
     }
 
     /// Returns a CSR for a signing CA. The key stays the same until its certificate is imported.
     pub async fn request_workload_ca(&self, context: &RequestContext) -> Result<String, CertError> {
-        retrying(|| async {
+        retry_on_conflict(|| async {
             let key = KeyDocument::generate(&entropy::source())?;
             let (id, sealed) = self.seal_workload_key(&self.read().await?.state, key.expose());
             self.act_for(context.clone(), Action::Cert(CertAction::RequestCa(id, sealed))).await?;
@@ -221,7 +221,7 @@ impl Manager {
         let mut cached = Arc::clone(&self.signing.crls).lock_owned().await;
         let state = self.read_as(Freshness::Own).await?.state;
         let now = self.wall_time();
-        let authority = authority_of(&state)?;
+        let authority = require_authority(&state)?;
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
         if let Some((_, lists)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
@@ -240,7 +240,9 @@ impl Manager {
                 // The time serves as the CRL number, because it also increases across a restore.
                 lists.push((
                     id,
-                    sign_with(&path, key.expose(), |ca| ca.crl(now.secs(), now.nanos(), &revoked))?,
+                    sign_with(&path, key.expose(), |ca| {
+                        ca.sign_crl(now.secs(), now.nanos(), &revoked)
+                    })?,
                 ));
             }
             Ok(Arc::clone(&cached.insert((stamp, Arc::new(lists))).1))
@@ -253,7 +255,7 @@ impl Manager {
 /// otherwise reach a phase that cannot be canceled, and then fail to renew that certificate.
 fn require_renewable(
     state: &State,
-    ca: &Imported,
+    ca: &ImportedChain,
     key: &[u8],
     now_secs: u64,
 ) -> Result<(), CertError> {
@@ -266,7 +268,8 @@ fn require_renewable(
     let refused = sign_with(&path, key, |signer| {
         Ok(in_use.find_map(|record| {
             let request = &record.request;
-            let terms = state.workload().profile(&request.profile).ok()?.allow(request).ok()?;
+            let terms =
+                state.workload().profile(&request.profile).ok()?.check_request(request).ok()?;
             Some((request.holder_name(), signer.refusal(&leaf_plan(record, &terms), &any_key)?))
         }))
     })?;
@@ -288,8 +291,8 @@ fn can_sign(state: &State, ca: &Ca, now: Timestamp) -> bool {
     state.workload().keys.contains_key(&ca.id) && ca.is_valid_at(now.secs())
 }
 
-fn describe(id: ObjectId, root: ObjectId, certificate: String) -> Result<Ca, CertError> {
-    let summary = Summary::of_pem(&certificate)
+fn parse_ca(id: ObjectId, root: ObjectId, certificate: String) -> Result<Ca, CertError> {
+    let summary = Summary::from_pem(&certificate)
         .ok_or_else(|| invalid("cannot parse the CA's certificate"))?;
     let Summary { subject, not_before_secs: start_secs, not_after_secs: expiry_secs, .. } = summary;
     Ok(Ca { id, root, certificate, cross: String::new(), subject, start_secs, expiry_secs })

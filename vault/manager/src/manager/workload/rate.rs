@@ -49,7 +49,7 @@ impl SigningRates {
         *at_ns = (*at_ns).clamp(now_ns, now_ns + HOUR_NS);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
         if next_ns > now_ns + HOUR_NS {
-            return Err(RefusalKind::Full.because(format!(
+            return Err(RefusalKind::Full.with_message(format!(
                 "{holder} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
             )));
         }

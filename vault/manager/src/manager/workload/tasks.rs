@@ -13,7 +13,9 @@ use coffer_pki::workload::{Csr, KeyType, NewKey, Serial};
 use coffer_raft::Freshness;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{CallError, CertError, Manager, Refusal, authority_of, invalid, retrying};
+use super::{
+    CallError, CertError, Manager, Refusal, invalid, require_authority, retry_on_conflict,
+};
 
 /// The number of one team's certificates that are being signed or recorded at once.
 const TEAM_SIGNATURES_MAX: usize = 8;
@@ -41,7 +43,7 @@ impl TaskCertificate {
         leaf: Option<&str>,
         now_secs: u64,
     ) -> Result<Self, CertError> {
-        let authority = authority_of(state)?;
+        let authority = require_authority(state)?;
         let issuer = authority.ca(record.issuer).ok_or(Refusal::NumberTaken);
         Ok(Self {
             serial: record.serial,
@@ -65,13 +67,14 @@ impl Manager {
         node: NodeId,
         request: TaskCertificateRequest,
     ) -> Result<TaskCertificate, CertError> {
-        let error = match retrying(|| self.try_task_certificate(node, request.clone())).await {
-            Err(
-                error @ (CertError::Sign(_)
-                | CertError::Call(CallError::Refused(Refusal::Access(_)))),
-            ) => error,
-            other => return other,
-        };
+        let error =
+            match retry_on_conflict(|| self.try_task_certificate(node, request.clone())).await {
+                Err(
+                    error @ (CertError::Sign(_)
+                    | CertError::Call(CallError::Refused(Refusal::Access(_)))),
+                ) => error,
+                other => return other,
+            };
         let state = self.consensus.view().state;
         let Some(plan) = state.plan_after_refusal(node, &request, self.wall_time().secs()) else {
             return Err(error);
@@ -95,19 +98,21 @@ impl Manager {
         let mut leaf = None;
         match plan(&state, &params)? {
             TaskCertificatePlan::Sign(request) => {
-                let _permit = self.team_turn(&request).await;
+                let _permit = self.acquire_team_permit(&request).await;
                 let csr = Csr::parse(&params.csr).map_err(invalid)?;
                 let signed = self.sign_certificate(&state, &request, &csr.key)?;
                 (params.held, leaf) = (Some(signed.record.serial), Some(signed.leaf));
                 state = self.commit(CertAction::Record(Box::new(signed.record), None)).await?;
             }
             TaskCertificatePlan::Generate(request, _) => {
-                let renewing = self.signing.renewing.of(request.holder.service(), Default::default);
+                let renewing =
+                    self.signing.renewing.get_or_create(request.holder.service(), Default::default);
                 let _guard = renewing.lock().await;
                 state = self.consensus.view().state;
                 if let TaskCertificatePlan::Generate(request, key_type) = plan(&state, &params)? {
-                    let _permit = self.team_turn(&request).await;
-                    state = self.commit(self.generate_shared(&state, &request, key_type)?).await?;
+                    let _permit = self.acquire_team_permit(&request).await;
+                    state =
+                        self.commit(self.generate_shared_key(&state, &request, key_type)?).await?;
                 }
             }
             TaskCertificatePlan::Keep(_) | TaskCertificatePlan::Share(..) => {}
@@ -116,9 +121,14 @@ impl Manager {
         self.respond(&state, plan(&state, &params)?, leaf.as_deref())
     }
 
-    async fn team_turn(&self, request: &CertificateRequest) -> Option<OwnedSemaphorePermit> {
-        let team =
-            self.signing.teams.of(request.owner.clone(), || Semaphore::new(TEAM_SIGNATURES_MAX));
+    async fn acquire_team_permit(
+        &self,
+        request: &CertificateRequest,
+    ) -> Option<OwnedSemaphorePermit> {
+        let team = self
+            .signing
+            .teams
+            .get_or_create(request.owner.clone(), || Semaphore::new(TEAM_SIGNATURES_MAX));
         team.acquire_owned().await.ok()
     }
 
@@ -143,7 +153,7 @@ impl Manager {
         }
     }
 
-    fn generate_shared(
+    fn generate_shared_key(
         &self,
         state: &State,
         request: &CertificateRequest,

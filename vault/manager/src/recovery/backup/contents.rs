@@ -85,7 +85,7 @@ pub async fn save(
                 node: manager.node_id(),
                 recovery_epoch: manager.membership().recovery_epoch,
                 taken_at: manager.wall_time(),
-                ..header_of(cluster, &view.state)
+                ..build_header(cluster, &view.state)
             };
             return Ok((header, view, ring));
         }
@@ -95,7 +95,7 @@ pub async fn save(
 }
 
 /// Builds the header fields that derive from the state. The caller fills in the node and the time.
-fn header_of(cluster: &Cluster, state: &State) -> Header {
+fn build_header(cluster: &Cluster, state: &State) -> Header {
     let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Header {
         cluster: cluster.id,
@@ -119,7 +119,7 @@ pub fn write(
     ring: &Keyring,
 ) -> io::Result<()> {
     let mut writer = Writer::start(lock.seal(out)?, header, &ring.danger_to_body())?;
-    view.push_records(|record| writer.record(record))?;
+    view.push_records(|record| writer.write_record(record))?;
     writer.finish()?.finish()?.flush()
 }
 
@@ -131,19 +131,19 @@ pub fn read_header(file: impl Read, key: Key) -> Result<Header, OpenError> {
 /// Reads a whole backup and decrypts every value in it.
 pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
     let (mut reader, header) = Reader::start(key.open(file)?)?;
-    let keyring = Keyring::from_body(&reader.keyring()?)?;
+    let keyring = Keyring::from_body(&reader.read_keyring()?)?;
     let mut view_reader = ViewReader::default();
     loop {
         let offset = reader.offset();
-        let Some(record) = reader.record()? else { break };
-        view_reader.take(&record).map_err(|source| OpenError::Record { offset, source })?;
+        let Some(record) = reader.read_record()? else { break };
+        view_reader.add_record(&record).map_err(|source| OpenError::Record { offset, source })?;
     }
     let view = view_reader.finish()?;
     let cluster = view.state.cluster().ok_or(OpenError::Header)?;
     let node = header.node;
     let recovery_epoch = header.recovery_epoch;
     let taken_at = header.taken_at;
-    let expected = Header { node, recovery_epoch, taken_at, ..header_of(cluster, &view.state) };
+    let expected = Header { node, recovery_epoch, taken_at, ..build_header(cluster, &view.state) };
     if expected != header {
         return Err(OpenError::Header);
     }
@@ -165,7 +165,7 @@ fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, 
         verify(&context, sealed)?;
     }
     for class in [Class::Secret, Class::Config] {
-        for object in state.with_deleted(class) {
+        for object in state.objects_including_deleted(class) {
             for version in &object.versions {
                 let kind = seal::Kind::of_values(class);
                 let number = version.number;

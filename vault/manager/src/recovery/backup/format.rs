@@ -122,18 +122,18 @@ impl<W: Write> Writer<W> {
     /// Writes the preamble, the header and the keyring.
     pub(super) fn start(out: W, header: Header, keyring: &[u8]) -> io::Result<Self> {
         let mut writer = Self { out, digest: Context::new(&SHA256), bytes: 0, records: 0 };
-        writer.put(MAGIC)?;
-        writer.put(&VERSION.to_le_bytes())?;
-        writer.put(&[0; 2])?;
-        writer.part(HEADER, &header.to_bytes())?;
-        writer.part(KEYRING, keyring)?;
+        writer.write_bytes(MAGIC)?;
+        writer.write_bytes(&VERSION.to_le_bytes())?;
+        writer.write_bytes(&[0; 2])?;
+        writer.write_part(HEADER, &header.to_bytes())?;
+        writer.write_part(KEYRING, keyring)?;
         Ok(writer)
     }
 
     /// Writes the next record.
-    pub(super) fn record(&mut self, record: &[u8]) -> io::Result<()> {
+    pub(super) fn write_record(&mut self, record: &[u8]) -> io::Result<()> {
         self.records += 1;
-        self.part(RECORD, record)
+        self.write_part(RECORD, record)
     }
 
     /// Writes the end part and returns the underlying writer.
@@ -142,18 +142,18 @@ impl<W: Write> Writer<W> {
         end.extend_from_slice(&self.records.to_le_bytes());
         end.extend_from_slice(&self.bytes.to_le_bytes());
         end.extend_from_slice(self.digest.clone().finish().as_ref());
-        self.part(END, &end)?;
+        self.write_part(END, &end)?;
         Ok(self.out)
     }
 
-    fn part(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
+    fn write_part(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-        self.put(&[kind])?;
-        self.put(&length.to_le_bytes())?;
-        self.put(bytes)
+        self.write_bytes(&[kind])?;
+        self.write_bytes(&length.to_le_bytes())?;
+        self.write_bytes(bytes)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.digest.update(bytes);
         self.bytes += as_u64(bytes.len());
         self.out.write_all(bytes)
@@ -173,7 +173,7 @@ impl<R: Read> Reader<R> {
     pub(super) fn start(input: R) -> Result<(Self, Header), FormatError> {
         let mut reader = Self { input, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         let mut head = Zeroizing::new(Vec::new());
-        if !reader.take(HEAD_BYTES, &mut head)? || head[..8] != *MAGIC {
+        if !reader.read_bytes(HEAD_BYTES, &mut head)? || head[..8] != *MAGIC {
             return Err(FormatError::NotABackup);
         }
         let version = u16::from_le_bytes(array(&head, 8));
@@ -184,24 +184,24 @@ impl<R: Read> Reader<R> {
             return Err(FormatError::Order { offset: 10 });
         }
         let offset = reader.bytes;
-        let (kind, bytes) = reader.part()?;
+        let (kind, bytes) = reader.read_part()?;
         let header = (kind == HEADER).then(|| Header::from_bytes(&bytes)).flatten();
         Ok((reader, header.ok_or(FormatError::Order { offset })?))
     }
 
     /// Reads the keyring, which follows the header.
-    pub(super) fn keyring(&mut self) -> Result<Zeroizing<Vec<u8>>, FormatError> {
+    pub(super) fn read_keyring(&mut self) -> Result<Zeroizing<Vec<u8>>, FormatError> {
         let offset = self.bytes;
-        let (kind, bytes) = self.part()?;
+        let (kind, bytes) = self.read_part()?;
         if kind == KEYRING { Ok(bytes) } else { Err(FormatError::Order { offset }) }
     }
 
     /// Reads the next record. Returns `None` after verifying the end part and that no data follows
     /// it.
-    pub(super) fn record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
+    pub(super) fn read_record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
         let offset = self.bytes;
         let digest = self.digest.clone();
-        let (kind, bytes) = self.part()?;
+        let (kind, bytes) = self.read_part()?;
         match kind {
             RECORD => {
                 self.records += 1;
@@ -217,7 +217,7 @@ impl<R: Read> Reader<R> {
                     return Err(FormatError::Content { offset, reason });
                 }
                 let offset = self.bytes;
-                if self.take(1, &mut Zeroizing::new(Vec::new()))? {
+                if self.read_bytes(1, &mut Zeroizing::new(Vec::new()))? {
                     return Err(FormatError::Content {
                         offset,
                         reason: "unexpected data after the end marker",
@@ -234,16 +234,16 @@ impl<R: Read> Reader<R> {
         self.bytes
     }
 
-    fn part(&mut self) -> Result<(u8, Zeroizing<Vec<u8>>), FormatError> {
+    fn read_part(&mut self) -> Result<(u8, Zeroizing<Vec<u8>>), FormatError> {
         let offset = self.bytes;
         let mut head = Zeroizing::new(Vec::new());
-        if !self.take(PART_HEAD, &mut head)? {
+        if !self.read_bytes(PART_HEAD, &mut head)? {
             return Err(FormatError::Truncated { offset });
         }
         let length = usize::try_from(u32::from_le_bytes(array(&head, 1)));
         let length = length.map_err(|_| FormatError::Order { offset })?;
         let mut bytes = Zeroizing::new(Vec::new());
-        if !self.take(length, &mut bytes)? {
+        if !self.read_bytes(length, &mut bytes)? {
             return Err(FormatError::Truncated { offset });
         }
         Ok((head[0], bytes))
@@ -251,7 +251,7 @@ impl<R: Read> Reader<R> {
 
     /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
     /// bytes that actually arrive.
-    fn take(&mut self, count: usize, buffer: &mut Vec<u8>) -> Result<bool, FormatError> {
+    fn read_bytes(&mut self, count: usize, buffer: &mut Vec<u8>) -> Result<bool, FormatError> {
         let bytes_read = self.input.by_ref().take(as_u64(count)).read_to_end(buffer);
         let offset = self.bytes;
         let bytes_read = bytes_read.map_err(|source| match source.kind() {

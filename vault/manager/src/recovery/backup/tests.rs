@@ -32,7 +32,7 @@ fn header() -> Header {
 fn plain(records: &[Vec<u8>]) -> Vec<u8> {
     let mut writer = Writer::start(Vec::new(), header(), b"keys").unwrap();
     for record in records {
-        writer.record(record).unwrap();
+        writer.write_record(record).unwrap();
     }
     writer.finish().unwrap()
 }
@@ -45,9 +45,9 @@ const PIECE: usize = (64 << 10) + 16;
 
 fn read(file: impl Read) -> Result<ParsedBackup, FormatError> {
     let (mut reader, header) = Reader::start(file)?;
-    let keyring = reader.keyring()?.to_vec();
+    let keyring = reader.read_keyring()?.to_vec();
     let mut records = Vec::new();
-    while let Some(record) = reader.record()? {
+    while let Some(record) = reader.read_record()? {
         records.push(record.to_vec());
     }
     Ok((header, keyring, records))

@@ -8,40 +8,42 @@ use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored::{self, access_request_step};
 
-use super::subject_from;
+use super::decode_subject;
 use crate::codec::{CodecError, required};
 
 /// The on-disk number for each verdict.
 const VERDICTS: [(Verdict, u32); 3] =
     [(Verdict::Approved, 1), (Verdict::Denied, 2), (Verdict::Withdrawn, 3)];
 
-pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
+pub(super) fn encode_step(step: &RequestChange) -> stored::AccessRequestStep {
     let (id, step) = match step {
-        RequestChange::Open(id, grant) => (id, access_request_step::Step::Open(grant_to(grant))),
+        RequestChange::Open(id, grant) => {
+            (id, access_request_step::Step::Open(encode_grant(grant)))
+        }
         RequestChange::Close(id, decision) => {
-            (id, access_request_step::Step::Close(decision_to(decision)))
+            (id, access_request_step::Step::Close(encode_decision(decision)))
         }
     };
     stored::AccessRequestStep { id: id.to_string(), step: Some(step) }
 }
 
-pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestChange, CodecError> {
+pub(super) fn decode_step(step: stored::AccessRequestStep) -> Result<RequestChange, CodecError> {
     let id = ObjectId::parse(&step.id)?;
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
-        access_request_step::Step::Open(grant) => RequestChange::Open(id, grant_from(grant)?),
+        access_request_step::Step::Open(grant) => RequestChange::Open(id, decode_grant(grant)?),
         access_request_step::Step::Close(decision) => {
-            RequestChange::Close(id, decision_from(decision)?)
+            RequestChange::Close(id, decode_decision(decision)?)
         }
     })
 }
 
-pub(super) fn request_to(request: &AccessRequest) -> stored::AccessRequest {
+pub(super) fn encode_request(request: &AccessRequest) -> stored::AccessRequest {
     stored::AccessRequest {
         id: request.id.to_string(),
         requester: request.requester.to_string(),
-        grant: Some(grant_to(&request.grant)),
+        grant: Some(encode_grant(&request.grant)),
         until: request.until.nanos(),
-        decision: request.decision.as_ref().map(decision_to),
+        decision: request.decision.as_ref().map(encode_decision),
     }
 }
 
@@ -51,13 +53,13 @@ pub(in crate::codec) fn request_from(
     Ok(AccessRequest {
         id: ObjectId::parse(&request.id)?,
         requester: ObjectId::parse(&request.requester)?,
-        grant: grant_from(required("wanted role", request.grant)?)?,
+        grant: decode_grant(required("wanted role", request.grant)?)?,
         until: Timestamp::from_nanos(request.until),
-        decision: request.decision.map(decision_from).transpose()?,
+        decision: request.decision.map(decode_decision).transpose()?,
     })
 }
 
-fn grant_to(grant: &RequestedGrant) -> stored::RequestedGrant {
+fn encode_grant(grant: &RequestedGrant) -> stored::RequestedGrant {
     stored::RequestedGrant {
         subject: grant.subject.to_string(),
         role: grant.role.to_string(),
@@ -67,9 +69,9 @@ fn grant_to(grant: &RequestedGrant) -> stored::RequestedGrant {
     }
 }
 
-fn grant_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
+fn decode_grant(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecError> {
     Ok(RequestedGrant {
-        subject: subject_from(&grant.subject)?,
+        subject: decode_subject(&grant.subject)?,
         role: Role::parse(&grant.role).map_err(|_| CodecError::Range { field: "role" })?,
         names: Names::parse(&grant.names).map_err(|_| CodecError::Range { field: "names" })?,
         duration_secs: grant.duration_secs,
@@ -77,16 +79,16 @@ fn grant_from(grant: stored::RequestedGrant) -> Result<RequestedGrant, CodecErro
     })
 }
 
-fn decision_to(decision: &Decision) -> stored::Decision {
+fn encode_decision(decision: &Decision) -> stored::Decision {
     let row = VERDICTS.into_iter().find(|(verdict, _)| *verdict == decision.verdict);
     let decided_by = decision.decided_by.as_ref().map(ToString::to_string);
     stored::Decision { verdict: row.expect("every verdict has a number").1, by: decided_by }
 }
 
-fn decision_from(decision: stored::Decision) -> Result<Decision, CodecError> {
+fn decode_decision(decision: stored::Decision) -> Result<Decision, CodecError> {
     let row = VERDICTS.into_iter().find(|(_, number)| *number == decision.verdict);
     Ok(Decision {
         verdict: row.ok_or(CodecError::Range { field: "verdict" })?.0,
-        decided_by: decision.by.as_deref().map(subject_from).transpose()?,
+        decided_by: decision.by.as_deref().map(decode_subject).transpose()?,
     })
 }

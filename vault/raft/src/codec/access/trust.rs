@@ -13,17 +13,20 @@ use coffer_pki::url::HttpsUrl;
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
 
-use super::{digest, key_from, session_from, session_to, subject_from, subjects_from};
+use super::{
+    decode_digest_bytes, decode_key, decode_session, decode_subject, decode_subjects,
+    encode_session,
+};
 use crate::codec::{CodecError, required};
 
-pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
+pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> {
     let sessions = policy.program_sessions().map(|(identity, session)| {
         Record::ProgramSession(stored::ProgramSession {
             identity: identity.name.to_string(),
-            session: Some(session_to(identity, session)),
+            session: Some(encode_session(identity, session)),
         })
     });
-    policy.issuers().map(|issuer| Record::Issuer(issuer_to(issuer))).chain(sessions)
+    policy.issuers().map(|issuer| Record::Issuer(encode_issuer(issuer))).chain(sessions)
 }
 
 pub(crate) fn restore_session(
@@ -31,12 +34,12 @@ pub(crate) fn restore_session(
     stored: stored::ProgramSession,
 ) -> Result<(), CodecError> {
     let identity = required("identity", policy.identity(&stored.identity))?;
-    let session = session_from(identity, &required("session", stored.session)?)?;
+    let session = decode_session(identity, &required("session", stored.session)?)?;
     policy.put_program_session(identity.name.clone(), session);
     Ok(())
 }
 
-pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
+pub(super) fn encode_issuer(issuer: &Issuer) -> stored::Issuer {
     let convert_client =
         |OidcClient { id, scopes, groups_claim }| stored::OidcClient { id, scopes, groups_claim };
     stored::Issuer {
@@ -51,12 +54,12 @@ pub(super) fn issuer_to(issuer: &Issuer) -> stored::Issuer {
     }
 }
 
-pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecError> {
+pub(crate) fn decode_issuer(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecError> {
     let convert_client =
         |stored::OidcClient { id, scopes, groups_claim }| OidcClient { id, scopes, groups_claim };
     let keys = issuer.keys.map(|keys| KeySet::parse(keys.as_bytes()).map(Arc::new));
     Ok(Arc::new(Issuer {
-        name: name_from(&issuer.name)?,
+        name: decode_name(&issuer.name)?,
         kind: IssuerKind::parse(&issuer.kind).map_err(|_| CodecError::Range { field: "kind" })?,
         url: HttpsUrl::parse(&issuer.url).map_err(|_| CodecError::Range { field: "URL" })?,
         keys: keys.transpose().map_err(|_| CodecError::Range { field: "keys" })?,
@@ -67,15 +70,15 @@ pub(crate) fn issuer_from(issuer: stored::Issuer) -> Result<Arc<Issuer>, CodecEr
     }))
 }
 
-pub(super) fn name_from(name: &str) -> Result<IssuerName, CodecError> {
+pub(super) fn decode_name(name: &str) -> Result<IssuerName, CodecError> {
     IssuerName::parse(name).map_err(|_| CodecError::Range { field: "issuer" })
 }
 
-pub(super) fn login_from(text: &str) -> Result<JwtLogin, CodecError> {
+pub(super) fn decode_login(text: &str) -> Result<JwtLogin, CodecError> {
     JwtLogin::parse(text).map_err(|_| CodecError::Range { field: "login" })
 }
 
-pub(super) fn entry_to(entry: &JwtEntry) -> stored::JwtLogIn {
+pub(super) fn encode_entry(entry: &JwtEntry) -> stored::JwtLogIn {
     let new_identity = entry.newcomer.as_ref().map(|(name, id)| (name.to_string(), id.to_string()));
     let (new_name, new_id) = new_identity.unwrap_or_default();
     stored::JwtLogIn {
@@ -88,21 +91,21 @@ pub(super) fn entry_to(entry: &JwtEntry) -> stored::JwtLogIn {
     }
 }
 
-pub(super) fn entry_from(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError> {
+pub(super) fn decode_entry(entry: stored::JwtLogIn) -> Result<JwtEntry, CodecError> {
     let new_identity = match entry.new_name.as_str() {
         "" => None,
-        name => Some((subject_from(name)?, ObjectId::parse(&entry.new_id)?)),
+        name => Some((decode_subject(name)?, ObjectId::parse(&entry.new_id)?)),
     };
     Ok(JwtEntry {
-        session: key_from(&entry.session)?,
-        login: login_from(&entry.login)?,
-        groups: subjects_from(&entry.groups)?,
-        code: entry.code.map(|code| digest(&code).map(CodeDigest)).transpose()?,
+        session: decode_key(&entry.session)?,
+        login: decode_login(&entry.login)?,
+        groups: decode_subjects(&entry.groups)?,
+        code: entry.code.map(|code| decode_digest_bytes(&code).map(CodeDigest)).transpose()?,
         newcomer: new_identity,
     })
 }
 
-pub(super) fn token_to(token: &Token) -> stored::AccessToken {
+pub(super) fn encode_token(token: &Token) -> stored::AccessToken {
     stored::AccessToken {
         digest: token.digest.0.to_vec(),
         until: token.until.nanos(),
@@ -111,10 +114,10 @@ pub(super) fn token_to(token: &Token) -> stored::AccessToken {
     }
 }
 
-pub(super) fn token_from(token: stored::AccessToken) -> Result<Token, CodecError> {
+pub(super) fn decode_token(token: stored::AccessToken) -> Result<Token, CodecError> {
     let networks: Result<_, _> = token.from.iter().map(|network| Network::parse(network)).collect();
     Ok(Token {
-        digest: TokenDigest(digest(&token.digest)?),
+        digest: TokenDigest(decode_digest_bytes(&token.digest)?),
         until: Timestamp::from_nanos(token.until),
         from: networks.map_err(|_| CodecError::Range { field: "network" })?,
         used_at: token.used_at.map(Timestamp::from_nanos),

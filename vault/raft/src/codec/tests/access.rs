@@ -31,7 +31,7 @@ fn steps() -> Vec<(&'static str, Action)> {
         is_suspended: Some(false),
         until: Some(FOREVER),
         add_login: Some(Login::User(NodeId::from_entropy([2; 17]), 1000)),
-        ..IdentityChange::of(alice.clone(), id)
+        ..IdentityChange::new(alice.clone(), id)
     };
     let steps = [
         ("access-invite", PolicyChange::Identity(Box::new(change(code)))),
@@ -75,8 +75,8 @@ fn access_commands_round_trip_and_match_golden_bytes() {
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::max_supported()).unwrap(), command, "{name}");
     }
-    let refused = Outcome::Refused(RefusalKind::Denied.because("no").into());
-    assert_eq!(outcome_from(Some(outcome_to(&refused))).unwrap(), refused);
+    let refused = Outcome::Refused(RefusalKind::Denied.with_message("no").into());
+    assert_eq!(decode_outcome(Some(encode_outcome(&refused))).unwrap(), refused);
 }
 
 /// Restoring must not bring back a built-in group's binding that was revoked.
@@ -98,7 +98,7 @@ fn policy_is_restored_from_snapshot() {
             },
         );
         let mut builder = StateBuilder::default();
-        records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+        snapshot_records(&state).for_each(|record| restore(record, &mut builder).unwrap());
         let restored = builder.finish();
         assert_eq!(
             (restored.policy(), restored.cluster()),
@@ -106,7 +106,7 @@ fn policy_is_restored_from_snapshot() {
             "{index}"
         );
     }
-    let records = super::super::access::records_of(state.policy());
+    let records = super::super::access::snapshot_records(state.policy());
     let bytes =
         records.flat_map(|record| stored::SnapshotRecord { record: Some(record) }.encode_to_vec());
     assert_golden("snapshot-policy", &bytes.collect::<Vec<_>>());
@@ -143,7 +143,7 @@ fn access_requests_and_batches_round_trip() {
     policy.set_index(7);
     let mut builder = StateBuilder::default();
     let mut bytes = Vec::new();
-    for record in super::super::access::records_of(&policy) {
+    for record in super::super::access::snapshot_records(&policy) {
         bytes.extend(stored::SnapshotRecord { record: Some(record.clone()) }.encode_to_vec());
         restore(record, &mut builder).unwrap();
     }

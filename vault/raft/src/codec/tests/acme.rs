@@ -22,11 +22,11 @@ fn key() -> ExternalKey {
     ExternalKey { id: id(1), spec, creator, uses: 2, expiry_secs: 7 }
 }
 
-fn public() -> AccountKey {
+fn account_key() -> AccountKey {
     AccountKey { algorithm: Algorithm::EdDsa, bytes: vec![4; 32] }
 }
 
-fn contents() -> NewOrder {
+fn new_order() -> NewOrder {
     NewOrder {
         identifiers: vec![Identifier { kind: "dns".into(), value: "C.a.b".into() }],
         not_after_secs: Some(8),
@@ -40,15 +40,15 @@ fn acme_commands_round_trip() {
     let contacts = vec!["mailto:a@b".to_owned()];
     let steps = [
         ClientStep::SetContacts(contacts.clone()),
-        ClientStep::Register { external_key: id(1), key: public(), contacts },
+        ClientStep::Register { external_key: id(1), key: account_key(), contacts },
         ClientStep::Deactivate,
-        ClientStep::ChangeKey(public()),
-        ClientStep::Order(id(3), contents()),
+        ClientStep::ChangeKey(account_key()),
+        ClientStep::Order(id(3), new_order()),
         ClientStep::DeactivateAuthorization(id(3), 1),
     ];
     let change = |step| ClientChange {
         account: id(2),
-        signer: public().digest(),
+        signer: account_key().digest(),
         nonce: NONCE,
         at: Timestamp::from_nanos(7),
         client: "c".into(),
@@ -76,7 +76,7 @@ fn acme_state_is_restored_with_its_quotas() {
     acme.put_account(Account {
         id: id(2),
         external_key: id(1),
-        key: public(),
+        key: account_key(),
         contacts: vec!["mailto:a@b".into()],
         is_deactivated: true,
         expiry_secs: 9,
@@ -84,16 +84,16 @@ fn acme_state_is_restored_with_its_quotas() {
     acme.put_order(Order {
         id: id(3),
         account: id(2),
-        contents: contents(),
+        contents: new_order(),
         expiry_secs: 8,
         deactivated: [0].into(),
         chain: Some("pem".into()),
     });
     let state = original.finish();
     let mut bytes = Vec::new();
-    for record in records_of(&state) {
+    for record in snapshot_records(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
     assert_eq!(builder.acme(), state.acme());

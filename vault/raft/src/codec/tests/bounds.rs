@@ -14,6 +14,6 @@ fn entry_or_record_with_millions_of_fields_is_rejected() {
     let repeated = |number: u8| field(number, b"").repeat(2 << 20);
     let error = decode_payload(&field(2, &field(11, &repeated(2)))[..]).unwrap_err();
     assert!(matches!(error, CodecError::Bound(BoundError::TooLarge(_))), "{error}");
-    let error = record_of(&field(4, &repeated(5))).unwrap_err();
+    let error = decode_record(&field(4, &repeated(5))).unwrap_err();
     assert!(matches!(error, CodecError::Bound(BoundError::TooLarge(_))), "{error}");
 }

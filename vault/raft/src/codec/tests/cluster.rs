@@ -39,7 +39,7 @@ fn cluster_settings_round_trip() {
     let mut cluster = create_cluster().cluster;
     cluster.configure(settings());
     cluster.configure(api_settings());
-    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    assert_eq!(object::decode_cluster(object::encode_cluster(&cluster)).unwrap(), cluster);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn backup_schedule_round_trips() {
         failed: Some(failed),
     };
     let cluster = Cluster { backups, ..create_cluster().cluster };
-    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    assert_eq!(object::decode_cluster(object::encode_cluster(&cluster)).unwrap(), cluster);
 }
 
 #[test]
@@ -73,13 +73,13 @@ fn webhook_and_its_changes_round_trip() {
     let status =
         hook::DeliveryStatus { delivered, dropped, dropped_at: Some(pending_backup().at), failure };
     let sample = hook::Webhook { endpoint: sealed(16), version, queue, reported, status };
-    let mut bytes = webhook::webhook_to(&sample).encode_to_vec();
+    let mut bytes = webhook::encode_webhook(&sample).encode_to_vec();
     let cluster = Cluster { webhook: Some(sample.into()), ..create_cluster().cluster };
-    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    assert_eq!(object::decode_cluster(object::encode_cluster(&cluster)).unwrap(), cluster);
     let record = WebhookChange::Record(progress.into());
     for change in [WebhookChange::Set(sealed(16)), WebhookChange::Remove, record] {
-        bytes.extend(webhook::change_to(&change).encode_to_vec());
-        assert_eq!(webhook::change_from(webhook::change_to(&change)).unwrap(), change);
+        bytes.extend(webhook::encode_change(&change).encode_to_vec());
+        assert_eq!(webhook::decode_change(webhook::encode_change(&change)).unwrap(), change);
     }
     assert_golden("webhook", &bytes);
 }
@@ -93,7 +93,7 @@ fn locked_cluster_round_trips() {
         pending_unlock_key,
         ..create_cluster().cluster
     };
-    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    assert_eq!(object::decode_cluster(object::encode_cluster(&cluster)).unwrap(), cluster);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn certificate_revocation_survives_snapshot() {
     let mut builder = StateBuilder::default();
     restore(record.clone(), &mut builder).unwrap();
     let state = builder.finish();
-    assert_eq!(records_of(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
+    assert_eq!(snapshot_records(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
     let stored = stored::SnapshotRecord { record: Some(record) };
     assert_golden("snapshot-revoked", &stored.encode_to_vec());
 }
@@ -114,7 +114,7 @@ fn pending_actions_and_active_key_are_restored() {
     let epoch = Epoch(9);
     let key = Sealed { epoch, ..sealed(12) };
     let actions = [
-        Action::Keys(KeysAction::UseEpoch(UseEpoch { epoch, ..use_key() })),
+        Action::Keys(KeysAction::UseEpoch(UseEpoch { epoch, ..sample_use_epoch() })),
         Action::Keys(KeysAction::SetAutolock(Some(key.clone()))),
         Action::Keys(KeysAction::ActivateUnlockKey(VersionedUnlockKey { version: 1, key })),
         Action::Cluster(ClusterAction::ForceNewCluster(NodeId::from_entropy([2; 17]))),
@@ -131,10 +131,11 @@ fn pending_actions_and_active_key_are_restored() {
     };
     assert_eq!(state.pending_actions(), pending);
     let mut builder = StateBuilder::default();
-    restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut builder).unwrap();
+    restore(stored::snapshot_record::Record::Start(snapshot_start_record(&state)), &mut builder)
+        .unwrap();
     let restored = builder.finish();
     assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));
-    assert_eq!(restored.key_in_use().1, use_key().digest);
+    assert_eq!(restored.key_in_use().1, sample_use_epoch().digest);
 }
 
 #[test]

@@ -6,11 +6,15 @@ use coffer_core::service::volume::{
 };
 use coffer_core::state::command::{SecretAction, ServiceAction};
 
-use super::{Action, Class, NodeId, ObjectId, held};
+use super::{Action, Class, NodeId, ObjectId, held_versions};
 
 fn report() -> VolumeReport {
-    let consumer =
-        |(kind, on_rotation)| Consumer { kind, name: "web".into(), held: held(), on_rotation };
+    let consumer = |(kind, on_rotation)| Consumer {
+        kind,
+        name: "web".into(),
+        held: held_versions(),
+        on_rotation,
+    };
     let kinds = [
         (HolderKind::Unit, OnRotation::Restart),
         (HolderKind::Container, OnRotation::Signal),
@@ -18,7 +22,7 @@ fn report() -> VolumeReport {
     ];
     let volume = |restart| VolumeUse {
         volume: "shop".into(),
-        shown: held(),
+        shown: held_versions(),
         consumers: kinds.map(consumer).into(),
         restart,
     };

@@ -84,12 +84,12 @@ fn mounts_and_deleted_versions_are_restored() {
         deleted: [(1, timestamp.plus(1))].into(),
         destroyed: [(1, timestamp)].into(),
     });
-    original.versioned(Class::Secret, secret);
+    original.add_object(Class::Secret, secret);
     let state = original.finish();
     let mut bytes = Vec::new();
-    for record in records_of(&state) {
+    for record in snapshot_records(&state) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
     let restored = builder.finish();
@@ -121,11 +121,11 @@ fn consul_keys_and_their_indexes_are_restored() {
     let mut config = Secret::first(key().id, meta, name, sealed(1), Form::default());
     let key = KeyAttributes { created_index: 2, flags: u64::MAX };
     config.versions.set_lifecycle(Lifecycle { key, ..Lifecycle::default() });
-    original.versioned(Class::Config, config);
+    original.add_object(Class::Config, config);
     original.key_deletion_index(3);
     let state = original.finish();
-    let start = stored::snapshot_record::Record::Start(start_of(&state));
-    for record in [start].into_iter().chain(records_of(&state)) {
+    let start = stored::snapshot_record::Record::Start(snapshot_start_record(&state));
+    for record in [start].into_iter().chain(snapshot_records(&state)) {
         restore(record, &mut builder).unwrap();
     }
     let restored = builder.finish();

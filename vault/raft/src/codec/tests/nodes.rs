@@ -8,17 +8,23 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
     let pin = Some(KeyPin([5; 32]));
     vec![
         ("want-epoch-after", Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))),
-        ("use-key", Action::Keys(KeysAction::UseEpoch(use_key()))),
+        ("use-key", Action::Keys(KeysAction::UseEpoch(sample_use_epoch()))),
         ("drop-epochs-before", Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))),
         ("admit-node", Action::Node(NodeAction::Admit(Box::new(full_node())))),
         ("renew-node", Action::Node(NodeAction::Renew(node, issued(), None))),
         ("renew-node-proven", Action::Node(NodeAction::Renew(node, issued(), pin))),
         ("renew-engine", Action::Node(NodeAction::Renew(node, workers::issued_to_engine(), pin))),
-        ("admit-engine", Action::Node(NodeAction::Admit(Box::new(workers::engine())))),
-        ("describe-node", Action::Node(NodeAction::Describe(node, Box::new(workers::described())))),
+        ("admit-engine", Action::Node(NodeAction::Admit(Box::new(workers::node_with_engine())))),
+        (
+            "describe-node",
+            Action::Node(NodeAction::Describe(node, Box::new(workers::worker_description()))),
+        ),
         (
             "describe-node-silent",
-            Action::Node(NodeAction::Describe(node, Box::new(workers::described_without_engine()))),
+            Action::Node(NodeAction::Describe(
+                node,
+                Box::new(workers::description_without_engine()),
+            )),
         ),
         ("admit-node-token", Action::Node(NodeAction::Admit(Box::new(node_by_token())))),
         ("create-token", Action::Cluster(ClusterAction::CreateToken(new_token()))),
@@ -36,7 +42,7 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
             Action::Node(NodeAction::DescribeManager(node, workers::manager_with_machine())),
         ),
         ("update-node", Action::Node(NodeAction::Update(node_update()))),
-        ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed()))),
+        ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed_attributes()))),
         (
             "admit-node-confirmed",
             Action::Node(NodeAction::Admit(Box::new(workers::confirmed_node()))),

@@ -56,6 +56,6 @@ fn registrations_are_restored_from_snapshots() {
     let (mut original, mut builder) = <(StateBuilder, StateBuilder)>::default();
     original.registration(instance());
     let state = original.finish();
-    records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+    snapshot_records(&state).for_each(|record| restore(record, &mut builder).unwrap());
     assert_eq!(builder.finish().registrations(), state.registrations());
 }

@@ -10,7 +10,7 @@ use super::*;
 const OPTIONS: Options = Options { grace_secs: 30, waits_for_all: true };
 const ACK: Ack = Ack { rotation: 7, turn: 2 };
 
-fn begin() -> BeginRotation {
+fn begin_rotation() -> BeginRotation {
     BeginRotation {
         id: 7,
         to: Generation(2),
@@ -25,7 +25,7 @@ fn begin() -> BeginRotation {
     }
 }
 
-fn external() -> Vec<HttpsUrl> {
+fn external_ca_urls() -> Vec<HttpsUrl> {
     vec![HttpsUrl::parse("https://ca.internal:8888/api/v1/cfssl/sign").unwrap()]
 }
 
@@ -34,11 +34,12 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let tokens = Some(Box::new([sealed(16), sealed(17)]));
     let resealed = Resealed { location: SealedAt::Root(Generation(2)), sealed: sealed(18) };
     let renewed = Issued { issuer: Generation(2), ..issued() };
-    let external_begin = BeginRotation { key: None, external: external(), ..begin() };
+    let external_begin =
+        BeginRotation { key: None, external: external_ca_urls(), ..begin_rotation() };
     let steps = [
-        ("begin-root", RotationStep::Begin(Box::new(begin()))),
+        ("begin-root", RotationStep::Begin(Box::new(begin_rotation()))),
         ("begin-root-external", RotationStep::Begin(Box::new(external_begin))),
-        ("sign-by", RotationStep::SignBy(external())),
+        ("sign-by", RotationStep::SignBy(external_ca_urls())),
         ("enter-root", RotationStep::Enter(7, Phase::Retiring)),
         ("ask-root", RotationStep::RequestRenewal(7, vec![node])),
         ("acknowledge-root", RotationStep::Acknowledge(node, ACK)),
@@ -70,7 +71,8 @@ fn cluster_round_trips_during_root_rotation() {
         phase: Phase::Reissuing,
         since_secs: 9,
     };
-    let BeginRotation { certificate, key, link, back_link, external: no_urls, .. } = begin();
+    let BeginRotation { certificate, key, link, back_link, external: no_urls, .. } =
+        begin_rotation();
     let options = OPTIONS;
     let generation = to;
     let change = RootChange {
@@ -92,17 +94,17 @@ fn cluster_round_trips_during_root_rotation() {
         denied: vec![KeyPin([4; 32])],
         lifetime_secs: Some(7_200),
         resumed_at_secs: 8,
-        external: external(),
+        external: external_ca_urls(),
     };
     let cluster = Cluster { roots, root_key: None, ..create_cluster().cluster };
-    assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
+    assert_eq!(object::decode_cluster(object::encode_cluster(&cluster)).unwrap(), cluster);
     assert!(
-        object::cluster_to(&create_cluster().cluster).roots.is_none(),
+        object::encode_cluster(&create_cluster().cluster).roots.is_none(),
         "the default is not stored"
     );
     let keyless = Cluster { root_key: None, ..create_cluster().cluster };
     assert!(
-        object::cluster_from(object::cluster_to(&keyless)).is_err(),
+        object::decode_cluster(object::encode_cluster(&keyless)).is_err(),
         "a root CA needs a key or an external CA"
     );
 }
@@ -117,8 +119,8 @@ fn node_trust_round_trips() {
     let trust =
         NodeTrust { issuer, renewal_requested_secs, ack, last_seen_secs, rejoin_deadline_secs };
     let node = Node { trust, ..full_node() };
-    assert_eq!(node::node_from(node::node_to(&node)).unwrap(), node);
-    assert!(node::node_to(&full_node()).trust.is_none(), "the default is not stored");
+    assert_eq!(node::decode_node(node::encode_node(&node)).unwrap(), node);
+    assert!(node::encode_node(&full_node()).trust.is_none(), "the default is not stored");
 }
 
 #[test]
@@ -140,6 +142,6 @@ fn root_rotation_refusals_round_trip() {
     ];
     for refusal in refusals {
         let outcome = Outcome::Refused(Refusal::Root(refusal));
-        assert_eq!(outcome_from(Some(outcome_to(&outcome))).unwrap(), outcome);
+        assert_eq!(decode_outcome(Some(encode_outcome(&outcome))).unwrap(), outcome);
     }
 }

@@ -8,7 +8,7 @@ use coffer_core::secret::rotation::{
 };
 
 use super::*;
-use crate::codec::rotation::{rotation_from, rotation_to};
+use crate::codec::rotation::{decode_rotation, encode_rotation};
 
 fn schedule() -> Schedule {
     let job = ServiceName::parse("job").ok();
@@ -60,8 +60,8 @@ fn every_step_of_a_round_is_restored() {
             retry_at: Some(timestamp.plus(3)),
             failure: Some(Failure { service: "job".into(), reason: "it failed".into() }),
         };
-        assert_eq!(rotation_from(rotation_to(&rotation)).unwrap(), rotation);
-        rotation_to(&rotation).encode_to_vec()
+        assert_eq!(decode_rotation(encode_rotation(&rotation)).unwrap(), rotation);
+        encode_rotation(&rotation).encode_to_vec()
     });
     assert_golden("snapshot-rotation", &encoded.collect::<Vec<_>>());
 }

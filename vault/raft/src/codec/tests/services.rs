@@ -246,11 +246,11 @@ fn updated_service_round_trips_with_its_history() {
         }),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, full_spec())
     };
-    let stored = service::service_to(&service);
+    let stored = service::encode_service(&service);
     let record = stored::snapshot_record::Record::Service(stored.clone());
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
     assert_golden("snapshot-service-changed", &record);
-    assert_eq!(service::service_from(stored).unwrap(), service);
+    assert_eq!(service::decode_service(stored).unwrap(), service);
 }
 
 /// A record that can be written but not read back would make the whole snapshot unusable.
@@ -279,10 +279,10 @@ fn largest_valid_service_round_trips() {
         changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, largest)
     };
-    let record = stored::snapshot_record::Record::Service(service::service_to(&service));
+    let record = stored::snapshot_record::Record::Service(service::encode_service(&service));
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
     let mut builder = StateBuilder::default();
-    restore(record_of(&record).unwrap(), &mut builder).unwrap();
+    restore(decode_record(&record).unwrap(), &mut builder).unwrap();
     assert!(builder.finish().services().get(service.id.object()).unwrap().as_ref() == &service);
 }
 
@@ -303,7 +303,7 @@ fn task_seen_index_is_restored() {
         stopping_since: None,
         is_draining: false,
         claim: None,
-        held: held(),
+        held: held_versions(),
         seen,
     };
     let port = Port { protocol: Protocol::Udp, target: 1, published: 2, is_mesh: false };
@@ -312,10 +312,10 @@ fn task_seen_index_is_restored() {
     let stopping =
         Task { stopping_since, is_draining: true, claim: Some(Arc::new(claim)), ..task(9) };
     for task in [task(9), task(12), stopping] {
-        let record = stored::snapshot_record::Record::Task(object::task_to(&task));
+        let record = stored::snapshot_record::Record::Task(object::encode_task(&task));
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
         let mut builder = StateBuilder::default();
-        restore(record_of(&record).unwrap(), &mut builder).unwrap();
+        restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         let state = builder.finish();
         assert_eq!(state.tasks().iter().next().unwrap().as_ref(), &task);
         if task.seen == 12 {
@@ -332,5 +332,5 @@ fn canary_author_is_restored() {
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
     let mut builder = StateBuilder::default();
     restore(record.clone(), &mut builder).unwrap();
-    assert_eq!(records_of(&builder.finish()).collect::<Vec<_>>(), [record]);
+    assert_eq!(snapshot_records(&builder.finish()).collect::<Vec<_>>(), [record]);
 }

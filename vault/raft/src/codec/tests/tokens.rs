@@ -7,11 +7,11 @@ pub(super) fn token_id() -> TokenId {
 }
 
 pub(super) fn bound_token() -> NewToken {
-    let returning = Some(bound_to());
+    let returning = Some(bound_node_id());
     NewToken { role: Role::Worker, uses_max: Some(1), returning, ..new_token() }
 }
 
-fn bound_to() -> NodeId {
+fn bound_node_id() -> NodeId {
     NodeId::from_entropy([2; 17])
 }
 

@@ -55,7 +55,7 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
         PolicyChange::Identity(Box::new(IdentityChange {
             add_login,
             add_token,
-            ..IdentityChange::of(ci.clone(), id)
+            ..IdentityChange::new(ci.clone(), id)
         }))
     };
     let job = JwtEntry {
@@ -71,7 +71,7 @@ fn steps() -> impl Iterator<Item = (&'static str, PolicyChange)> {
     let token = access::TokenDigest([2; 32]);
     let from = [10, 0, 0, 1].into();
     let removal =
-        IdentityChange { remove_token: Some(token), ..IdentityChange::of(ci.clone(), id) };
+        IdentityChange { remove_token: Some(token), ..IdentityChange::new(ci.clone(), id) };
     [
         ("access-set-issuer", PolicyChange::SetIssuer(issuer().into())),
         (
@@ -125,7 +125,7 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
     let mut policy = Policy::empty();
     let timestamp = Timestamp::from_nanos(9);
     for (count, (name, step)) in (1..).zip(steps()) {
-        policy = policy.after(&step, timestamp).unwrap();
+        policy = policy.with_change(&step, timestamp).unwrap();
         let command = Command {
             at: timestamp,
             era: 0,
@@ -136,7 +136,7 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::max_supported()).unwrap(), command, "{name}");
-        let records = || super::super::access::records_of(&policy);
+        let records = || super::super::access::snapshot_records(&policy);
         let mut builder = StateBuilder::default();
         records().for_each(|record| restore(record, &mut builder).unwrap());
         assert_eq!(*builder.policy(), policy, "{name}");

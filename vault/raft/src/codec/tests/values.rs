@@ -8,7 +8,7 @@ use coffer_core::state::command::{ClusterAction, SecretAction};
 
 use super::*;
 
-pub(super) fn held() -> Vec<HeldVersion> {
+pub(super) fn held_versions() -> Vec<HeldVersion> {
     [(4, 2), (4, 3), (9, 1)]
         .map(|(n, version)| HeldVersion {
             object: ObjectId::from_entropy([n; 17]),
@@ -72,14 +72,14 @@ fn driver_is_kept_until_its_secret_is_removed() {
     apply(&mut state, 1, create_action);
     apply(&mut state, 2, create_by_driver());
     let mut builder = StateBuilder::default();
-    records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+    snapshot_records(&state).for_each(|record| restore(record, &mut builder).unwrap());
     let mut restored = builder.finish();
     let driver = restored.driver(template().id).unwrap();
     assert_eq!((driver.name.as_str(), driver.refresh_secs), ("safe", 60));
     apply(&mut restored, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
     assert_eq!(restored.drivers().count(), 0);
     let mut builder = StateBuilder::default();
-    records_of(&restored).for_each(|record| restore(record, &mut builder).unwrap());
+    snapshot_records(&restored).for_each(|record| restore(record, &mut builder).unwrap());
     let deleted = restored.trash().get(template().id).unwrap();
     assert_eq!(builder.finish().trash().get(template().id), Some(deleted));
 }
@@ -114,7 +114,7 @@ fn template_flag_and_running_canary_are_restored() {
         state.apply(index, Command { at: timestamp, era: 0, request: None, actor: None, action });
     }
     let is_template = |record: &stored::snapshot_record::Record| matches!(record, stored::snapshot_record::Record::Value(value) if value.is_template);
-    let record = records_of(&state).find(is_template).unwrap();
+    let record = snapshot_records(&state).find(is_template).unwrap();
     let mut builder = StateBuilder::default();
     restore(record.clone(), &mut builder).unwrap();
     let restored = builder.finish();

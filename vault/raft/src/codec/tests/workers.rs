@@ -21,21 +21,21 @@ fn machine() -> Machine {
     }
 }
 
-pub(super) fn engine() -> Node {
+pub(super) fn node_with_engine() -> Node {
     let engine = Some(Engine { request: b"csr".to_vec() });
     Node { role: Role::Worker, raft_id: None, machine: machine(), engine, ..full_node() }
 }
 
-pub(super) fn confirmed() -> ConfirmedAttributes {
+pub(super) fn confirmed_attributes() -> ConfirmedAttributes {
     ConfirmedAttributes { hostname: "host".into(), labels: labels() }
 }
 
 pub(super) fn confirmed_node() -> Node {
     let machine = Machine { is_rootless: true, address: Some([192, 0, 2, 7].into()), ..machine() };
-    Node { role: Role::Worker, machine, confirmed: Some(confirmed()), ..full_node() }
+    Node { role: Role::Worker, machine, confirmed: Some(confirmed_attributes()), ..full_node() }
 }
 
-pub(super) fn described() -> WorkerDescription {
+pub(super) fn worker_description() -> WorkerDescription {
     WorkerDescription {
         hostname: "host".into(),
         engine_version: "20.10.24".into(),
@@ -44,10 +44,10 @@ pub(super) fn described() -> WorkerDescription {
     }
 }
 
-pub(super) fn described_without_engine() -> WorkerDescription {
+pub(super) fn description_without_engine() -> WorkerDescription {
     let silent_since = Some(Timestamp::from_nanos(1_700_000_000_000_000_000));
     let machine = Machine { runs_images: true, engine_silent_since: silent_since, ..machine() };
-    WorkerDescription { machine, ..described() }
+    WorkerDescription { machine, ..worker_description() }
 }
 
 pub(super) fn issued_to_engine() -> Issued {

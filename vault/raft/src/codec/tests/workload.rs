@@ -73,7 +73,7 @@ fn ca(n: u8) -> Ca {
     Ca { id: id(n), root: id(1), certificate, cross, subject, start_secs: 8, expiry_secs: 9 }
 }
 
-fn shared() -> SharedCertificate {
+fn shared_certificate() -> SharedCertificate {
     SharedCertificate { serial: serial(1), key: id(6), leaf: "leaf".into() }
 }
 
@@ -90,7 +90,7 @@ fn certificate_commands_round_trip() {
     let root = Some(ca(1));
     let keys = vec![(id(1), sealed(1))];
     let actions = [
-        CertAction::Record(Box::new(record(1, holder)), Some((shared(), sealed(2)))),
+        CertAction::Record(Box::new(record(1, holder)), Some((shared_certificate(), sealed(2)))),
         CertAction::Record(Box::new(record(1, Holder::User)), None),
         CertAction::Revoke(serial(1), Reason::KeyCompromise),
         CertAction::Renew(id(4).into()),
@@ -156,7 +156,7 @@ fn certificate_state_is_restored_from_a_snapshot() {
             Holder::Task { service, grant, task: id(7).into(), node: id(8).into() },
         ));
         workload.records.insert(record(2, Holder::Acme { key: id(1), account: id(2) }));
-        workload.shared.insert((service, grant), Arc::new(shared()));
+        workload.shared.insert((service, grant), Arc::new(shared_certificate()));
         workload.services.insert(service, ServiceRevision { changed: 2, renewed: 1 });
         workload.holdings.insert(
             (id(7).into(), 1),
@@ -164,7 +164,7 @@ fn certificate_state_is_restored_from_a_snapshot() {
         );
         let state = builder.finish();
         let mut builder = StateBuilder::default();
-        records_of(&state).for_each(|record| restore(record, &mut builder).unwrap());
+        snapshot_records(&state).for_each(|record| restore(record, &mut builder).unwrap());
         assert_eq!(builder.finish().workload(), state.workload());
     }
 }

@@ -33,16 +33,16 @@ async fn run(
         let next = match timeout(IDLE, submissions.recv()).await {
             Ok(next) => next,
             Err(_) => {
-                writer.monitored(Writer::seal_when_idle)?;
+                writer.run_monitored(Writer::seal_when_idle)?;
                 submissions.recv().await
             }
         };
-        let Some(first) = next else { return writer.monitored(Writer::seal_when_idle) };
+        let Some(first) = next else { return writer.run_monitored(Writer::seal_when_idle) };
         let pulse = writer.pulse.clone();
         let _busy = pulse.begin();
         let purged_before = writer.state.purged;
         let (records, callbacks) = writer.gather(first, || submissions.try_recv().ok());
-        let written = writer.put(&records);
+        let written = writer.write_batch(&records);
         sleep(simulation.flush_latency()).await;
         writer.flush_and_acknowledge(written, callbacks, purged_before)?;
     }

@@ -40,7 +40,7 @@ impl Root {
     fn leaf(&mut self, node: NodeId, role: leaf::Role) -> String {
         self.issued_count += 1;
         let leaf_key = KeyDocument::generate(&self.random).unwrap();
-        let public = SigningKey::parse(leaf_key.expose(), &self.random).unwrap().public_key();
+        let public_key = SigningKey::parse(leaf_key.expose(), &self.random).unwrap().public_key();
         let plan = LeafPlan {
             cluster: &self.cluster,
             node: node.as_str(),
@@ -50,7 +50,7 @@ impl Root {
             serial: [self.issued_count; 20],
         };
         let key = SigningKey::parse(self.key.expose(), &self.random).unwrap();
-        issue_leaf(&plan, &public, &self.pem, &key).unwrap()
+        issue_leaf(&plan, &public_key, &self.pem, &key).unwrap()
     }
 }
 
@@ -97,8 +97,8 @@ fn three_node_cluster() -> (State, Root) {
     (state, root)
 }
 
-fn verified(issued: &IssuedCertificates) -> Result<Option<u64>, ChainError> {
-    issued::verify(issued.kept().map(|record| &**record), issued.count(), issued.head())
+fn verify_log(issued: &IssuedCertificates) -> Result<Option<u64>, ChainError> {
+    issued::verify(issued.records().map(|record| &**record), issued.count(), issued.head())
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     state.run(4, at_secs(NOW_SECS + 60, renew));
     let node = |n, role| Subject::Node { id: node_id(n).to_string(), role };
     let subjects: Vec<_> =
-        state.issued().kept().map(|record| record.summary.subject.clone()).collect();
+        state.issued().records().map(|record| record.summary.subject.clone()).collect();
     let expected = [
         Subject::Authority,
         node(2, leaf::Role::Manager),
@@ -126,14 +126,12 @@ fn every_certificate_is_recorded_starting_with_the_root() {
         node(4, leaf::Role::Worker),
     ];
     assert_eq!(subjects, expected);
-    assert_eq!(verified(state.issued()), Ok(Some(1)));
+    assert_eq!(verify_log(state.issued()), Ok(Some(1)));
     assert!(state.issued().is_complete());
-    assert!(state.issued().contains(CertificateSummary::of(&renewed).certificate));
-    assert!(
-        !state.issued().contains(
-            CertificateSummary::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate
-        )
-    );
+    assert!(state.issued().contains(CertificateSummary::from_pem(&renewed).certificate));
+    assert!(!state.issued().contains(
+        CertificateSummary::from_pem(&root.leaf(node_id(4), leaf::Role::Worker)).certificate
+    ));
     // A repeated join returns the existing certificate. The newly signed one is never handed out.
     let count = state.issued().count();
     state.run(5, at_secs(NOW_SECS + 61, admit(&mut root, 4, Role::Worker)));
@@ -151,9 +149,11 @@ fn chain_verifies_after_old_records_are_dropped() {
         (issued.count(), issued.kept.len(), issued.by_digest.len()),
         (total, ISSUED_KEPT, ISSUED_KEPT)
     );
-    assert!(!issued.is_complete() && !issued.contains(CertificateSummary::of("4").certificate));
-    assert!(issued.contains(CertificateSummary::of("5").certificate));
-    assert_eq!(verified(&issued), Ok(Some(6)));
+    assert!(
+        !issued.is_complete() && !issued.contains(CertificateSummary::from_pem("4").certificate)
+    );
+    assert!(issued.contains(CertificateSummary::from_pem("5").certificate));
+    assert_eq!(verify_log(&issued), Ok(Some(6)));
     assert_eq!(issued.since(total - 2).count(), 2);
 }
 
@@ -161,7 +161,7 @@ fn chain_verifies_after_old_records_are_dropped() {
 fn recent_unrecorded_certificate_is_detected() {
     let mut complete = IssuedCertificates::default();
     let is_missing = |issued: &IssuedCertificates, text: &str, issued_secs| {
-        issued.is_missing(CertificateSummary::of(text).certificate, issued_secs)
+        issued.is_missing(CertificateSummary::from_pem(text).certificate, issued_secs)
     };
     assert!(!is_missing(&complete, "other", NOW_SECS), "an empty log covers no time range");
     complete.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
@@ -185,7 +185,7 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
         state.issued().revoked().map(|(serial, _)| serial.to_vec()).collect::<Vec<_>>()
     };
     let serial_of = |state: &State, n: u8| {
-        CertificateSummary::of(&state.node(node_id(n)).unwrap().certificate).serial
+        CertificateSummary::from_pem(&state.node(node_id(n)).unwrap().certificate).serial
     };
     let manager = serial_of(&state, 3);
     let worker = serial_of(&state, 4);
@@ -226,8 +226,8 @@ fn single_node_restore_revokes_other_nodes_certificates() {
         .clone()
         .into_single_node(Node { certificate: certificate.clone(), ..Node::clone(manager) });
     assert_eq!(restored.issued().revoked().count(), 2);
-    assert!(restored.issued().contains(CertificateSummary::of(&certificate).certificate));
-    assert_eq!(verified(restored.issued()), Ok(Some(1)));
+    assert!(restored.issued().contains(CertificateSummary::from_pem(&certificate).certificate));
+    assert_eq!(verify_log(restored.issued()), Ok(Some(1)));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::after;
+use super::add_secs;
 use super::schedules::job_problem;
 use crate::id::ServiceId;
 use crate::limits::LAG_WARN_SECS;
@@ -55,7 +55,7 @@ impl State {
         let pending = secret.pending().map(|version| version.number);
         let due = match round.rotation.step {
             RoundStep::Canary { version } | RoundStep::Halted { version } => {
-                return round.after_roll_out(version);
+                return round.step_after_rollout(version);
             }
             RoundStep::Testing { version, .. } if pending != Some(version) => {
                 return Some(DueStep::Abandon);
@@ -63,10 +63,10 @@ impl State {
             RoundStep::Idle if round.is_due() && round.reason_to_stop().is_none() => {
                 return Some(DueStep::Begin);
             }
-            RoundStep::Idle => round.job().map(|job| round.while_idle(job)),
-            RoundStep::Waiting => round.job().map(|job| round.while_waiting(job)),
+            RoundStep::Idle => round.job().map(|job| round.next_idle_step(job)),
+            RoundStep::Waiting => round.job().map(|job| round.next_waiting_step(job)),
             RoundStep::Testing { version, since_index } => {
-                round.job().map(|job| round.while_testing(job, version, since_index))
+                round.job().map(|job| round.next_testing_step(job, version, since_index))
             }
         };
         due.unwrap_or_else(|failure| round.report(Some(failure)))
@@ -119,7 +119,7 @@ impl<'a> Round<'a> {
         state.value_problem(secret, schedule, *now)
     }
 
-    fn while_idle(&self, job: Option<&Service>) -> Option<DueStep> {
+    fn next_idle_step(&self, job: Option<&Service>) -> Option<DueStep> {
         let has_failed = |job: &&Service| {
             self.failed_task(job).is_some_and(|task| task.created_at >= self.rotation.step_at)
                 && JobProgress::of(self.state, job).completed < job.spec.replicas
@@ -133,21 +133,21 @@ impl<'a> Round<'a> {
         }))
     }
 
-    fn while_waiting(&self, job: Option<&Service>) -> Option<DueStep> {
+    fn next_waiting_step(&self, job: Option<&Service>) -> Option<DueStep> {
         let must_stop = |task: &Arc<Task>| {
             task.desired == TaskState::Running
                 && !task.status.state.has_ended()
                 && (Some(task.spec_index) == self.rotation.canceled_run
-                    || self.now >= after(task.created_at, self.rotation.schedule.timeout_secs))
+                    || self.now >= add_secs(task.created_at, self.rotation.schedule.timeout_secs))
         };
         if let Some(job) = job.filter(|job| self.state.tasks.of_service(job.id).any(must_stop)) {
             return Some(DueStep::StopJob(job.id));
         }
         let holder = self.state.dependent_on_older(self.secret);
         let Some(job) = job.filter(|_| holder.is_none()) else {
-            return self.unless_blocked(holder, DueStep::Create);
+            return self.step_unless_blocked(holder, DueStep::Create);
         };
-        let create = || self.unless_blocked(self.earlier_run(job), DueStep::Create);
+        let create = || self.step_unless_blocked(self.earlier_run(job), DueStep::Create);
         // A manually written value may be wrong, so allow a rollback until the job has accepted it.
         if self.secret.current() > self.rotation.trusted_version && self.secret.versions.len() > 1 {
             return self.after_job(job, self.secret.meta.version_index, create);
@@ -189,9 +189,17 @@ impl<'a> Round<'a> {
         Some(Blocker { cause: Failure { service: name, reason }, is_lasting })
     }
 
-    fn while_testing(&self, job: Option<&Service>, version: u32, since: u64) -> Option<DueStep> {
+    fn next_testing_step(
+        &self,
+        job: Option<&Service>,
+        version: u32,
+        since: u64,
+    ) -> Option<DueStep> {
         let roll_out = || {
-            self.unless_blocked(self.state.lacking_pending(self.secret), DueStep::RollOut(version))
+            self.step_unless_blocked(
+                self.state.lacking_pending(self.secret),
+                DueStep::RollOut(version),
+            )
         };
         job.map_or_else(roll_out, |job| self.after_job(job, since, roll_out))
     }
@@ -213,9 +221,11 @@ impl<'a> Round<'a> {
                 failure.is_some_and(|failure| failure.service == job.spec.name.as_str());
             if is_repaired { Some(DueStep::Report(None)) } else { next() }
         } else if is_new && failure.is_none() {
-            self.job_failure(job, progress).map(DueStep::Fail).or_else(|| self.recovered())
+            self.job_failure(job, progress)
+                .map(DueStep::Fail)
+                .or_else(|| self.clear_resolved_problem())
         } else {
-            self.when_retry_is_due(DueStep::RunJob(job.id))
+            self.step_if_retry_due(DueStep::RunJob(job.id))
         }
     }
 
@@ -229,7 +239,8 @@ impl<'a> Round<'a> {
             format!("job {name} exited with status {code}. See: coffer service logs {name}")
         } else if failed.is_some() || progress.failed > 0 {
             format!("job {name} failed. See: coffer service ps --no-trunc {name}")
-        } else if self.now >= after(self.rotation.step_at.max(job.meta.updated_at), timeout_secs) {
+        } else if self.now >= add_secs(self.rotation.step_at.max(job.meta.updated_at), timeout_secs)
+        {
             let timeout = format_duration(timeout_secs);
             format!("job {name} did not finish within {timeout}. See: coffer service ps {name}")
         } else {
@@ -245,7 +256,7 @@ impl<'a> Round<'a> {
         })
     }
 
-    fn after_roll_out(&self, version: u32) -> Option<DueStep> {
+    fn step_after_rollout(&self, version: u32) -> Option<DueStep> {
         let secret = self.secret;
         let outcome =
             self.state.canary_outcome(secret.id).filter(|outcome| outcome.version == version);
@@ -266,20 +277,20 @@ impl<'a> Round<'a> {
     }
 
     /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
-    fn unless_blocked(&self, blocker: Option<Blocker>, step: DueStep) -> Option<DueStep> {
+    fn step_unless_blocked(&self, blocker: Option<Blocker>, step: DueStep) -> Option<DueStep> {
         let Some(Blocker { cause, is_lasting }) = blocker else {
-            return self.when_retry_is_due(step);
+            return self.step_if_retry_due(step);
         };
-        let is_late = self.now >= after(self.rotation.step_at, LAG_WARN_SECS);
+        let is_late = self.now >= add_secs(self.rotation.step_at, LAG_WARN_SECS);
         self.report((is_lasting || is_late).then_some(cause))
     }
 
-    fn when_retry_is_due(&self, step: DueStep) -> Option<DueStep> {
+    fn step_if_retry_due(&self, step: DueStep) -> Option<DueStep> {
         self.rotation.retry_at.is_none_or(|retry_at| self.now >= retry_at).then_some(step)
     }
 
     /// Clears a problem that has been resolved. A failure is kept until the step succeeds.
-    fn recovered(&self) -> Option<DueStep> {
+    fn clear_resolved_problem(&self) -> Option<DueStep> {
         self.report(None).filter(|_| self.rotation.failures == 0)
     }
 
@@ -288,7 +299,7 @@ impl<'a> Round<'a> {
     }
 }
 
-pub(super) fn halted(secret: &Secret, version: u32) -> Failure {
+pub(super) fn canary_failure(secret: &Secret, version: u32) -> Failure {
     let name = quoted(&secret.name);
     let reason = format!(
         "the canary of version {version} failed and was rolled back. To try a new value: coffer secret rotate --generate {name}. To accept this one: coffer secret activate {name}@{version}"

@@ -1,6 +1,6 @@
 //! Sets and removes schedules, starts and cancels rounds, and checks the rights for these.
 
-use super::{after, invalid};
+use super::{add_secs, invalid};
 use crate::access::{Kind, RequiredRight, Rights, SubjectName, Verb};
 use crate::secret::fields::FieldName;
 use crate::secret::rotation::{
@@ -32,7 +32,9 @@ impl State {
                 format!("scheduled {schedule}"),
                 Some(self.with_schedule(stamp, &secret, schedule)?),
             ),
-            RotationChange::Start => ("requested".to_owned(), Some(started(existing?, stamp.at)?)),
+            RotationChange::Start => {
+                ("requested".to_owned(), Some(start_round(existing?, stamp.at)?))
+            }
             RotationChange::Remove => {
                 self.cancel_round(stamp, &mut secret, &mut existing?)?;
                 ("schedule removed".to_owned(), None)
@@ -49,7 +51,7 @@ impl State {
         };
         stamp.audited = Some((String::new(), format!("rotation {detail}")));
         secret.set_rotation(rotation);
-        self.put(stamp, Class::Secret, vec![secret]);
+        self.store_objects(stamp, Class::Secret, vec![secret]);
         Ok(())
     }
 
@@ -72,7 +74,7 @@ impl State {
         }
         let author = stamp.author.clone();
         if let Some(author) = &author {
-            self.admit_author(author, secret, &schedule).map_err(refuse)?;
+            self.check_schedule_author(author, secret, &schedule).map_err(refuse)?;
         }
         let Some(existing) = secret.rotation() else {
             let mut granted = self.services_granted(secret.id);
@@ -81,7 +83,7 @@ impl State {
                 return Err(refuse(reason.to_owned()));
             }
             return Ok(Rotation {
-                next_at: after(stamp.at, schedule.every_secs),
+                next_at: add_secs(stamp.at, schedule.every_secs),
                 schedule,
                 author,
                 paused_index: None,
@@ -99,14 +101,14 @@ impl State {
         if (&schedule.users, &schedule.job) != (&existing.schedule.users, &existing.schedule.job) {
             secret.refuse_during_round()?;
         }
-        let mut rotation = Rotation { schedule, author, ..resumed(existing.clone()) };
+        let mut rotation = Rotation { schedule, author, ..resume_schedule(existing.clone()) };
         if rotation.step == RoundStep::Idle {
-            rotation.next_at = after(rotation.step_at, rotation.schedule.every_secs);
+            rotation.next_at = add_secs(rotation.step_at, rotation.schedule.every_secs);
         }
         Ok(rotation)
     }
 
-    fn admit_author(
+    fn check_schedule_author(
         &self,
         author: &SubjectName,
         secret: &Secret,
@@ -115,7 +117,7 @@ impl State {
         if !self.may_schedule(author, secret, schedule, self.clock) {
             return Err("your identity, or a single one of your groups, must have all of the rights that the schedule needs".to_owned());
         }
-        let others = self.scheduled().filter(|other| other.id != secret.id);
+        let others = self.scheduled_secrets().filter(|other| other.id != secret.id);
         let authors = others.filter_map(|other| other.rotation()?.author.as_ref());
         if authors.filter(|other| *other == author).count() >= SCHEDULES_PER_AUTHOR_MAX {
             return Err(format!(
@@ -194,21 +196,28 @@ impl State {
         action: &RotationAction,
     ) -> Vec<RequiredRight> {
         let RotationAction::Change(id, change) = action else {
-            return vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)];
+            return vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)];
         };
         let Some(secret) = self.secrets().get(*id) else { return Vec::new() };
         match change {
-            RotationChange::Set(schedule) => self.needs_of_schedule(secret, schedule),
-            RotationChange::Start => {
-                self.needs_of_round(secret, secret.rotation().map(|rotation| &rotation.schedule))
+            RotationChange::Set(schedule) => self.required_rights_for_schedule(secret, schedule),
+            RotationChange::Start => self.required_rights_for_round(
+                secret,
+                secret.rotation().map(|rotation| &rotation.schedule),
+            ),
+            RotationChange::Remove | RotationChange::Cancel => {
+                self.required_rights_for_round(secret, None)
             }
-            RotationChange::Remove | RotationChange::Cancel => self.needs_of_round(secret, None),
         }
     }
 
     /// Returns the rights needed to perform a round manually: write and destroy versions, and run
     /// the schedule's job.
-    fn needs_of_round(&self, secret: &Secret, schedule: Option<&Schedule>) -> Vec<RequiredRight> {
+    fn required_rights_for_round(
+        &self,
+        secret: &Secret,
+        schedule: Option<&Schedule>,
+    ) -> Vec<RequiredRight> {
         let mut needs = self.needs_to_update(Class::Secret, secret.id, false);
         needs.extend(self.need_on_value(Verb::Remove, Class::Secret, secret.id));
         let job = schedule.and_then(|schedule| schedule.job.as_ref());
@@ -216,11 +225,15 @@ impl State {
         needs
     }
 
-    fn needs_of_schedule(&self, secret: &Secret, schedule: &Schedule) -> Vec<RequiredRight> {
-        let mut needs = self.needs_of_round(secret, Some(schedule));
+    fn required_rights_for_schedule(
+        &self,
+        secret: &Secret,
+        schedule: &Schedule,
+    ) -> Vec<RequiredRight> {
+        let mut needs = self.required_rights_for_round(secret, Some(schedule));
         if schedule.every_secs < TENANT_INTERVAL_SECS_MIN {
             let purpose = "rotate more often than once an hour: that needs an admin over '*'";
-            needs.push(RequiredRight::of_all(Verb::Write, Kind::Cluster).with_action(purpose));
+            needs.push(RequiredRight::on_all(Verb::Write, Kind::Cluster).with_action(purpose));
         }
         needs
     }
@@ -233,7 +246,7 @@ impl State {
         now: Timestamp,
     ) -> bool {
         let rights = self.policy.rights_of_subject(author, now);
-        self.needs_of_schedule(secret, schedule)
+        self.required_rights_for_schedule(secret, schedule)
             .iter()
             .all(|need| rights.binding_for(need).is_some())
     }
@@ -284,13 +297,13 @@ pub(super) fn job_problem(job: &Service, secret: &Secret) -> Option<String> {
 
 /// Resumes the schedule, and clears the reason why it was stuck. The leader reports the reason
 /// again if it still applies.
-fn resumed(rotation: Rotation) -> Rotation {
+fn resume_schedule(rotation: Rotation) -> Rotation {
     let has_failed = rotation.failures > 0 || matches!(rotation.step, RoundStep::Halted { .. });
     Rotation { paused_index: None, failure: rotation.failure.filter(|_| has_failed), ..rotation }
 }
 
-fn started(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> {
-    let mut rotation = resumed(rotation);
+fn start_round(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> {
+    let mut rotation = resume_schedule(rotation);
     match rotation.step {
         RoundStep::Idle | RoundStep::Halted { .. } => {
             rotation.enter(RoundStep::Waiting, now);

@@ -21,11 +21,11 @@ fn profile(name: &str, dns: &str, expected: Option<u64>) -> Action {
     Action::Cert(CertAction::PutProfile(Box::new(profile), expected))
 }
 
-fn certified(service: &str, grant: CertificateGrant) -> ServiceSpec {
-    with(reading(service, &[]), |task| task.certificates = vec![grant])
+fn spec_with_certificate(service: &str, grant: CertificateGrant) -> ServiceSpec {
+    with(spec_with_secrets(service, &[]), |task| task.certificates = vec![grant])
 }
 
-fn from(profile: &str) -> CertificateGrant {
+fn grant_from_profile(profile: &str) -> CertificateGrant {
     CertificateGrant { profile: profile.into(), ..CertificateGrant::new("tls") }
 }
 
@@ -61,9 +61,11 @@ impl World {
     fn with_ca() -> Self {
         let mut world = shop();
         world.new_root("first");
-        world
-            .root([profile("shop-tls", "shop.test", None), profile("bank-tls", "bank.test", None)]);
-        world.root([profile("hosts", "{{.Node.Hostname}}", None), admit(3, Role::Worker)]);
+        world.apply_as_root([
+            profile("shop-tls", "shop.test", None),
+            profile("bank-tls", "bank.test", None),
+        ]);
+        world.apply_as_root([profile("hosts", "{{.Node.Hostname}}", None), admit(3, Role::Worker)]);
         world
     }
 
@@ -91,11 +93,11 @@ impl World {
             keys,
             is_immediate: false,
         };
-        self.root([Action::Cert(CertAction::Replace(Box::new(new)))]);
+        self.apply_as_root([Action::Cert(CertAction::Replace(Box::new(new)))]);
     }
 
     fn advance(&mut self) {
-        self.root([Action::Cert(CertAction::Advance(self.ca_version()))]);
+        self.apply_as_root([Action::Cert(CertAction::Advance(self.ca_version()))]);
     }
 
     fn sign(&self, request: CertificateRequest) -> Record {
@@ -116,17 +118,17 @@ impl World {
     }
 
     /// Creates the service `shop-api` with one task on node 3.
-    fn running(mut self, grant: CertificateGrant) -> Self {
+    fn with_running_task(mut self, grant: CertificateGrant) -> Self {
         let id = id_of("task").into();
         let service = id_of("shop-api").into();
         let task = NewTask { id, service, slot: 1, node: node_id(3), attempt: 0, beside: vec![] };
         let schedule = Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]));
-        self.root([create(certified("shop-api", grant)), schedule]);
+        self.apply_as_root([create(spec_with_certificate("shop-api", grant)), schedule]);
         self
     }
 
     /// Returns the request that the task's node would trigger, or `None` if nothing is due.
-    fn due(&self, held: Option<Serial>, now_secs: u64) -> Option<CertificateRequest> {
+    fn due_request(&self, held: Option<Serial>, now_secs: u64) -> Option<CertificateRequest> {
         let task = id_of("task").into();
         let address = Some([10, 0, 0, 3].into());
         let request = TaskCertificateRequest { task, position: 0, csr: Vec::new(), held, address };
@@ -140,8 +142,8 @@ impl World {
     }
 
     fn deliver(&mut self) -> Serial {
-        let record = self.sign(self.due(None, 0).unwrap());
-        self.root([issue(record.clone())]);
+        let record = self.sign(self.due_request(None, 0).unwrap());
+        self.apply_as_root([issue(record.clone())]);
         record.serial
     }
 
@@ -152,7 +154,7 @@ impl World {
         let loaded_revision = if is_loaded { revision } else { 0 };
         let report =
             TaskCertificateReport { task, position: 0, serial, revision, loaded_revision, error };
-        self.root([Action::Cert(CertAction::Report(node_id(3), vec![report]))]);
+        self.apply_as_root([Action::Cert(CertAction::Report(node_id(3), vec![report]))]);
     }
 }
 
@@ -160,21 +162,28 @@ impl World {
 fn certificates_need_rights_on_profile_and_service() {
     let mut world = World::with_ca();
     let bank_record = world.sign(manual_request("bank-tls", None, "bank.test"));
-    world.root([issue(bank_record.clone()), create(certified("shop-old", from("bank-tls")))]);
+    world.apply_as_root([
+        issue(bank_record.clone()),
+        create(spec_with_certificate("shop-old", grant_from_profile("bank-tls"))),
+    ]);
     let hidden = world.sign(manual_request("shop-tls", Some("bank-web"), "shop.test"));
-    world.root([issue(hidden.clone())]);
+    world.apply_as_root([issue(hidden.clone())]);
     let sign = |profile, service, name| issue(world.sign(manual_request(profile, service, name)));
-    let foreign_grant = CertificateGrant { dns: vec!["bank-web".into()], ..from("default") };
+    let foreign_grant =
+        CertificateGrant { dns: vec!["bank-web".into()], ..grant_from_profile("default") };
     for (action, allowed) in [
         (sign("default", Some("shop-web"), "shop-web"), "lead dev ci boss"),
         (sign("default", Some("bank-web"), "bank-web"), "boss"),
         (sign("default", Some("shop-web"), "bank-web"), ""),
         (sign("shop-tls", None, "shop.test"), "lead dev ci boss"),
         (sign("bank-tls", Some("shop-web"), "bank.test"), "boss"),
-        (create(certified("shop-new", from("default"))), "lead dev ci boss"),
-        (create(certified("shop-new", from("bank-tls"))), "boss"),
-        (create(certified("shop-new", foreign_grant)), ""),
-        (update(reading("shop-old", &[])), "boss"),
+        (
+            create(spec_with_certificate("shop-new", grant_from_profile("default"))),
+            "lead dev ci boss",
+        ),
+        (create(spec_with_certificate("shop-new", grant_from_profile("bank-tls"))), "boss"),
+        (create(spec_with_certificate("shop-new", foreign_grant)), ""),
+        (update(spec_with_secrets("shop-old", &[])), "boss"),
         (Action::Cert(CertAction::Revoke(bank_record.serial, Reason::Unspecified)), "boss"),
         (Action::Cert(CertAction::Revoke(hidden.serial, Reason::Unspecified)), "lead boss"),
         (Action::Cert(CertAction::Revoke(serial(0), Reason::Unspecified)), "boss"),
@@ -195,18 +204,20 @@ fn certificate_signed_before_a_change_is_not_recorded() {
     let world = World::with_ca();
     let signed = world.sign(manual_request("shop-tls", None, "shop.test"));
     let [mut narrowed, mut rotated] = [world.clone(), world];
-    narrowed.root([profile("shop-tls", "other.test", Some(signed.profile_version))]);
+    narrowed.apply_as_root([profile("shop-tls", "other.test", Some(signed.profile_version))]);
     assert!(narrowed.error_for("dev", issue(signed.clone())).contains("does not allow"));
     rotated.new_root("second");
     rotated.advance();
-    assert_eq!(rotated.by("dev", issue(signed)), Err(Refusal::NumberTaken));
+    assert_eq!(rotated.apply_as("dev", issue(signed)), Err(Refusal::NumberTaken));
 }
 
 #[test]
 fn automatic_rollback_does_not_restore_profile_access() {
-    let mut world = World::with_ca().running(from("bank-tls"));
-    world.root([give("ci deployer bank-tls", FOREVER)]);
-    world.by("ci", update(certified("shop-api", from("default")))).unwrap();
+    let mut world = World::with_ca().with_running_task(grant_from_profile("bank-tls"));
+    world.apply_as_root([grant_role("ci deployer bank-tls", FOREVER)]);
+    world
+        .apply_as("ci", update(spec_with_certificate("shop-api", grant_from_profile("default"))))
+        .unwrap();
     let id = id_of("shop-api");
     let since = world.state.index();
     let failure = TaskChange::UpdateTransition(
@@ -214,11 +225,14 @@ fn automatic_rollback_does_not_restore_profile_access() {
         since,
         UpdateTransition::RollBack(id_of("task").into()),
     );
-    world.root([
-        take("ci deployer bank-tls"),
+    world.apply_as_root([
+        revoke_role("ci deployer bank-tls"),
         Action::Service(ServiceAction::ChangeTasks(vec![failure])),
     ]);
-    assert_eq!(world.state.services().get(id).unwrap().spec.task.certificates, [from("default")]);
+    assert_eq!(
+        world.state.services().get(id).unwrap().spec.task.certificates,
+        [grant_from_profile("default")]
+    );
 }
 
 #[test]
@@ -226,9 +240,9 @@ fn only_a_confirmed_hostname_is_certified() {
     let grant = CertificateGrant {
         per: Per::Task,
         addresses: vec![CertificateAddress::Node],
-        ..from("hosts")
+        ..grant_from_profile("hosts")
     };
-    let mut world = World::with_ca().running(grant);
+    let mut world = World::with_ca().with_running_task(grant);
     let task = id_of("task").into();
     let address = Some([10, 0, 0, 3].into());
     let request =
@@ -236,27 +250,30 @@ fn only_a_confirmed_hostname_is_certified() {
     let refusal = world.state.plan_task_certificate(node_id(3), &request, 0).unwrap_err();
     assert!(refusal.text.contains("unconfirmed"), "{refusal}");
     let reported = world.state.node(node_id(3)).unwrap().reported();
-    world.root([Action::Node(NodeAction::Confirm(node_id(3), reported))]);
-    assert_eq!(world.due(None, 0).unwrap().names_text(), "host-3, 10.0.0.3");
+    world.apply_as_root([Action::Node(NodeAction::Confirm(node_id(3), reported))]);
+    assert_eq!(world.due_request(None, 0).unwrap().names_text(), "host-3, 10.0.0.3");
 }
 
 #[test]
 fn service_has_one_shared_key_until_removed() {
-    let mut world = World::with_ca().running(from("default"));
-    let loser = Record { serial: serial(0), ..world.sign(world.due(None, 0).unwrap()) };
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
+    let loser = Record { serial: serial(0), ..world.sign(world.due_request(None, 0).unwrap()) };
     let held = Some(world.deliver());
     assert_eq!(world.apply(None, issue(loser)), Err(Refusal::NumberTaken));
-    assert!(world.due(held, WEEK / 2 - 1).is_none() && world.due(held, WEEK * 2 / 3).is_some());
-    world.root([Action::Cert(CertAction::Renew(id_of("shop-api").into()))]);
+    assert!(
+        world.due_request(held, WEEK / 2 - 1).is_none()
+            && world.due_request(held, WEEK * 2 / 3).is_some()
+    );
+    world.apply_as_root([Action::Cert(CertAction::Renew(id_of("shop-api").into()))]);
     world.deliver();
     assert_eq!(world.state.workload().keys.len(), 3);
-    world.root([Action::Service(ServiceAction::Remove(id_of("shop-api").into()))]);
+    world.apply_as_root([Action::Service(ServiceAction::Remove(id_of("shop-api").into()))]);
     assert_eq!(world.state.workload().keys.len(), 2);
 }
 
 #[test]
 fn root_rotation_waits_until_programs_have_reloaded() {
-    let mut world = World::with_ca().running(from("default"));
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     let assert_blocker = |world: &World, now_secs, text| {
         let blockers: String = world
             .state
@@ -278,7 +295,7 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     world.report(old, true);
     assert_blocker(&world, 2, "is reloading");
     assert_blocker(&world, 60, "");
-    world.root([issue(world.sign(manual_request("shop-tls", None, "shop.test")))]);
+    world.apply_as_root([issue(world.sign(manual_request("shop-tls", None, "shop.test")))]);
     world.advance();
     let new = Some(world.deliver());
     world.report(new, true);
@@ -335,9 +352,9 @@ fn renewals_spread_between_half_and_two_thirds() {
 
 #[test]
 fn crash_loop_evicts_only_its_own_replaced_records() {
-    let mut world =
-        World::with_ca().running(CertificateGrant { per: Per::Task, ..from("default") });
-    let mut request = world.due(None, 0).unwrap();
+    let mut world = World::with_ca()
+        .with_running_task(CertificateGrant { per: Per::Task, ..grant_from_profile("default") });
+    let mut request = world.due_request(None, 0).unwrap();
     request.names = vec![Name::parse(&vec!["a".repeat(60); 4].join(".")).unwrap(); 100];
     let healthy = world.deliver();
     let record = world.sign(request);
@@ -349,7 +366,7 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
         *task = id;
         records.require_capacity(&record).unwrap();
         records.add(Record { serial: serial(index), index, ..record });
-        records.forget_task(id);
+        records.mark_task_replaced(id);
     }
     let is_present =
         [healthy, serial(1_000), serial(1_999)].map(|serial| records.get(serial).is_some());
@@ -358,7 +375,7 @@ fn crash_loop_evicts_only_its_own_replaced_records() {
 
 #[test]
 fn unresponsive_task_eventually_requires_an_operator() {
-    let mut world = World::with_ca().running(from("default"));
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     world.deliver();
     world.new_root("second");
     let needs_operator =
@@ -368,10 +385,10 @@ fn unresponsive_task_eventually_requires_an_operator() {
 
 #[test]
 fn revoked_certificate_is_reported_until_the_program_reloads() {
-    let mut world = World::with_ca().running(from("default"));
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     let old = world.deliver();
     world.report(Some(old), true);
-    world.root([Action::Cert(CertAction::Revoke(old, Reason::KeyCompromise))]);
+    world.apply_as_root([Action::Cert(CertAction::Revoke(old, Reason::KeyCompromise))]);
     let new = world.deliver();
     for is_loaded in [false, true] {
         world.report(Some(new), is_loaded);
@@ -381,14 +398,15 @@ fn revoked_certificate_is_reported_until_the_program_reloads() {
 
 #[test]
 fn former_specs_certificate_is_replaced_once_its_tasks_stop() {
-    let mut world = World::with_ca().running(from("default"));
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
     let serial = world.deliver();
     let status = |World { state, .. }: &World| {
         state.certificate_status(state.workload().certificate(serial).unwrap(), 0)
     };
-    world.root([update(certified("shop-api", from("shop-tls")))]);
+    world
+        .apply_as_root([update(spec_with_certificate("shop-api", grant_from_profile("shop-tls")))]);
     assert_eq!(status(&world), CertificateStatus::Valid);
     let stop = TaskChange::Desire(id_of("task").into(), TaskState::Shutdown);
-    world.root([Action::Service(ServiceAction::ChangeTasks(vec![stop]))]);
+    world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![stop]))]);
     assert_eq!(status(&world), CertificateStatus::Replaced);
 }

@@ -33,33 +33,33 @@ fn only_keys_may_end_with_a_slash() {
 
 #[test]
 fn write_sealed_for_an_old_state_is_refused() {
-    let mut world = World::of(&[]);
-    world.root([put(draft("a", 1)), put(draft("a", 5))]);
+    let mut world = World::with_bindings(&[]);
+    world.apply_as_root([put(draft("a", 1)), put(draft("a", 5))]);
     let recreated = KeyPut { id: id_of("other"), ..draft("a", 9) };
     for stale in [draft("a", 1), draft("a", 5), recreated, draft("deleted", 2)] {
         assert_eq!(world.apply(None, put(stale)), Err(Refusal::NumberTaken));
     }
     assert!(world.apply(None, put(draft("a", u32::MAX))).is_err());
     // The value equals that of a version that has since been replaced.
-    world.root([put(KeyPut { same_as: Some(1), ..draft("a", 6) })]);
+    world.apply_as_root([put(KeyPut { same_as: Some(1), ..draft("a", 6) })]);
     let versions = &world.state.configs().get(id_of("a")).unwrap().versions;
     assert!(versions.iter().map(|version| version.number).eq([6]));
 }
 
 #[test]
 fn growth_of_keys_is_predicted_exactly() {
-    let mut world = World::of(&[]);
+    let mut world = World::with_bindings(&[]);
     for number in 1..=3 {
         let action = put(draft("a", number));
         let expected = world.state.total_memory_bytes() + world.state.growth(&action).memory_bytes;
-        world.root([action]);
+        world.apply_as_root([action]);
         assert_eq!(world.state.total_memory_bytes(), expected, "version {number}");
     }
 }
 
 #[test]
 fn recursive_delete_needs_the_right_over_its_prefix() {
-    let world = World::of(&["dev deployer consul/shop/*", "one deployer consul/shop"]);
+    let world = World::with_bindings(&["dev deployer consul/shop/*", "one deployer consul/shop"]);
     for (session, prefix, is_allowed) in
         [("dev", "shop/", true), ("dev", "shop", false), ("dev", "", false), ("one", "shop", false)]
     {
@@ -73,24 +73,24 @@ fn recursive_delete_needs_the_right_over_its_prefix() {
 
 #[test]
 fn listings_and_recursive_deletes_are_bounded() {
-    let mut world = World::of(&[]);
+    let mut world = World::with_bindings(&[]);
     let mut large = sealed();
     large.text = vec![0; VALUE_BYTES_MAX].into();
     let key = |number| KeyPut { sealed: large.clone(), ..draft(&format!("{number:05}"), 1) };
-    world.root((0..=BATCH_MAX).map(key).map(put));
+    world.apply_as_root((0..=BATCH_MAX).map(key).map(put));
     let path = KeyPrefix::parse("0000").unwrap().path();
     let list =
         |verb| world.state.list_keys(&Rights::root(), verb, &path, "").map(|keys| keys.len());
     assert!(list(Verb::See) == Ok(10) && list(Verb::Read).is_err());
     assert!(world.apply(None, delete_tree("")).is_err());
-    world.root([delete_tree("0")]);
+    world.apply_as_root([delete_tree("0")]);
     assert_eq!(world.state.configs().len(), 1);
 }
 
 #[test]
 fn write_cannot_replace_a_restored_template() {
-    let mut world = World::of(&[]);
-    world.root([put(draft("a", 1))]);
+    let mut world = World::with_bindings(&[]);
+    world.apply_as_root([put(draft("a", 1))]);
     let mut config = world.state.configs().get(id_of("a")).unwrap().as_ref().clone();
     config.is_template = true;
     world.state.configs.insert(config);

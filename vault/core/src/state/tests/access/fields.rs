@@ -29,13 +29,13 @@ fn canary(number: u32, json: &str) -> Action {
 fn reader(name: &str, field: &str, version: &str) -> ServiceSpec {
     let field = FieldName::parse(field).ok();
     let version = VersionRef::parse(version).unwrap();
-    granting(name, vec![Grant { version, field, ..grant(id_of(DB), DB, "x") }])
+    spec_with_grants(name, vec![Grant { version, field, ..grant(id_of(DB), DB, "x") }])
 }
 
 /// Returns a cluster whose secret is raw in version 1, and has both fields in version 2.
 fn with_fields() -> World {
-    let mut world = World::of(&["dev developer shop-*"]);
-    world.root([secret(DB), write(2, BOTH)]);
+    let mut world = World::with_bindings(&["dev developer shop-*"]);
+    world.apply_as_root([secret(DB), write(2, BOTH)]);
     world
 }
 
@@ -50,7 +50,7 @@ fn start_task() -> (TaskId, Action) {
 #[test]
 fn breaking_changes_are_rejected_and_name_visible_services() {
     let mut world = with_fields();
-    world.root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
+    world.apply_as_root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
     let activate_first =
         SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
     let rollback = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
@@ -64,24 +64,27 @@ fn breaking_changes_are_rejected_and_name_visible_services() {
         let error = world.error_for("dev", action);
         assert!(error.contains(reason) && error.contains("shop-web, (hidden from you)"), "{error}");
     }
-    world.root([write(3, A), rotate(vec![NewVersion { activate: false, ..version(4, B) }])]);
+    world.apply_as_root([
+        write(3, A),
+        rotate(vec![NewVersion { activate: false, ..version(4, B) }]),
+    ]);
 }
 
 #[test]
 fn whole_value_grant_only_blocks_raw_json_switch() {
     let mut world = with_fields();
-    world.root([create(reader("shop-old", "a", "2")), write(3, RAW)]);
-    world.root([create(reader("shop-web", "", "current"))]);
+    world.apply_as_root([create(reader("shop-old", "a", "2")), write(3, RAW)]);
+    world.apply_as_root([create(reader("shop-web", "", "current"))]);
     assert!(world.error_for("dev", write(4, A)).contains("is a JSON object instead of raw"));
     let mut world = with_fields();
-    world.root([create(reader("shop-web", "", "current")), write(3, B)]);
+    world.apply_as_root([create(reader("shop-web", "", "current")), write(3, B)]);
     assert!(world.error_for("dev", write(4, RAW)).contains("is raw bytes instead"));
 }
 
 #[test]
 fn new_grant_must_fit_its_version_and_canary() {
     let mut world = with_fields();
-    world.root([canary(3, B)]);
+    world.apply_as_root([canary(3, B)]);
     for (field, version, reason) in
         [("c", "current", "2 has no"), ("a", "current", "3 has no"), ("a", "1", "1 is raw")]
     {
@@ -94,9 +97,9 @@ fn new_grant_must_fit_its_version_and_canary() {
 fn older_spec_is_protected_while_tasks_run_it() {
     for has_task in [false, true] {
         let mut world = with_fields();
-        world.root([create(reader("shop-web", "a", "current"))]);
-        world.root(has_task.then(|| start_task().1));
-        world.root([update(reader("shop-web", "b", "current"))]);
+        world.apply_as_root([create(reader("shop-web", "a", "current"))]);
+        world.apply_as_root(has_task.then(|| start_task().1));
+        world.apply_as_root([update(reader("shop-web", "b", "current"))]);
         assert_eq!(world.error_for("dev", write(3, B)).contains("no field"), has_task);
     }
 }
@@ -104,10 +107,14 @@ fn older_spec_is_protected_while_tasks_run_it() {
 #[test]
 fn canary_fails_rather_than_break_the_previous_label() {
     let mut world = with_fields();
-    world.root([write(3, B), create(reader("shop-web", "a", "previous")), canary(4, BOTH)]);
+    world.apply_as_root([
+        write(3, B),
+        create(reader("shop-web", "a", "previous")),
+        canary(4, BOTH),
+    ]);
     let passed = Decision { class: Class::Secret, targets: vec![(id_of(DB), 4)], failure: None };
-    world.root([Action::Secret(SecretAction::EndCanary(Box::new(passed)))]);
-    assert_eq!(world.state.canary_outcome(id_of(DB)).unwrap().result.word(), "failed");
+    world.apply_as_root([Action::Secret(SecretAction::EndCanary(Box::new(passed)))]);
+    assert_eq!(world.state.canary_outcome(id_of(DB)).unwrap().result.display_name(), "failed");
 }
 
 // Covers case 5 in docs/attacks.md.
@@ -115,12 +122,12 @@ fn canary_fails_rather_than_break_the_previous_label() {
 fn failing_task_does_not_regain_the_whole_object() {
     let mut world = with_fields();
     let (task, start) = start_task();
-    world.root([create(reader("shop-web", "", "current")), start]);
-    world.root([update(reader("shop-web", "a", "current"))]);
+    world.apply_as_root([create(reader("shop-web", "", "current")), start]);
+    world.apply_as_root([update(reader("shop-web", "a", "current"))]);
     let id = id_of("shop-web");
     let since = world.state.index();
     let rollback = TaskChange::UpdateTransition(id.into(), since, UpdateTransition::RollBack(task));
-    world.root([Action::Service(ServiceAction::ChangeTasks(vec![rollback]))]);
+    world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![rollback]))]);
     let update = world.state.services().get(id).unwrap().update.as_ref().unwrap();
     assert!(update.message.contains("would restore access"), "{update:?}");
 }
@@ -128,8 +135,8 @@ fn failing_task_does_not_regain_the_whole_object() {
 #[test]
 fn version_used_by_an_outdated_task_cannot_be_deleted() {
     let mut world = with_fields();
-    world.root([create(reader("shop-web", "a", "2")), start_task().1, write(3, BOTH)]);
-    world.root([update(reader("shop-web", "a", "3"))]);
+    world.apply_as_root([create(reader("shop-web", "a", "2")), start_task().1, write(3, BOTH)]);
+    world.apply_as_root([update(reader("shop-web", "a", "3"))]);
     let delete = KvAction::Mark(world.key(DB), Mark::Delete, vec![2]);
     assert!(world.error_for("dev", Action::Secret(SecretAction::Kv(delete))).ends_with("shop-web"));
 }

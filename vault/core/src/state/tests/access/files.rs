@@ -96,7 +96,7 @@ fn policy_file_assertions_check_every_matching_name() {
 
 #[test]
 fn every_fact_kind_can_be_applied_exported_and_removed() {
-    let mut world = World::of(&[]);
+    let mut world = World::with_bindings(&[]);
     let host = world.state.nodes().next().unwrap().hostname.clone();
     let file = format!(
         "grant team reader a-* until 2027-06-30T00:00:00Z\ngroup empty\ngroup team ann\nidentity ann\n\
@@ -123,8 +123,8 @@ fn every_fact_kind_can_be_applied_exported_and_removed() {
 #[test]
 fn exported_file_and_expired_grants_plan_no_changes() {
     let mut world = shop();
-    world.root([
-        give("ci reader a", world.later(9).plus(5)),
+    world.apply_as_root([
+        grant_role("ci reader a", world.later(9).plus(5)),
         change("dev", |change| change.is_suspended = Some(true)),
     ]);
     let file = world.export(None);
@@ -140,10 +140,10 @@ fn only_access_changes_invalidate_a_plan() {
     let mut world = shop();
     let plan = world.plan(None, "scope shop-db\n").unwrap();
     let apply = || Action::Access(PolicyChange::Apply(plan.batch.clone()));
-    world.root([log_in("again", "dev", None), secret("more")]);
-    world.by("ci", open_request("r", "ci admin *", 1)).unwrap();
+    world.apply_as_root([log_in("again", "dev", None), secret("more")]);
+    world.apply_as("ci", open_request("r", "ci admin *", 1)).unwrap();
     assert_eq!(world.error_for("lead", apply()), "");
-    world.root([join("team", "dev")]);
+    world.apply_as_root([join("team", "dev")]);
     assert!(world.error_for("lead", apply()).starts_with("access has changed since the plan"));
 }
 
@@ -183,7 +183,7 @@ fn batch_is_atomic_and_checked_against_initial_rights() {
     world.apply_file(Some("lead"), handover).unwrap();
     assert_eq!(world.export(Some("dev")), handover);
 
-    expiring.root([give("lead admin shop-*", expiring.later(60))]);
+    expiring.apply_as_root([grant_role("lead admin shop-*", expiring.later(60))]);
     let before = expiring.export(None);
     let refusal = expiring.plan(Some("lead"), handover).unwrap().refusal.unwrap().text;
     assert!(refusal.starts_with("line 2: lead may write 'access/shop-*' only until"), "{refusal}");
@@ -200,7 +200,7 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
         from: Vec::new(),
         used_at: None,
     };
-    world.root([change("bot", |change| {
+    world.apply_as_root([change("bot", |change| {
         (change.add_token, change.is_suspended) = (Some(token), Some(true))
     })]);
     let file = world.export(None);
@@ -222,7 +222,7 @@ fn apply_preserves_tokens_and_warns_before_revoking_them() {
 
 #[test]
 fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
-    let mut world = World::of(&[]);
+    let mut world = World::with_bindings(&[]);
     let url = coffer_pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
     let client = Some(OidcClient {
         id: "coffer".into(),
@@ -231,7 +231,7 @@ fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
     });
     let issuer =
         Issuer { client, ..Issuer::new(IssuerName::parse("corp").unwrap(), IssuerKind::Oidc, url) };
-    world.root([Action::Access(PolicyChange::SetIssuer(Arc::new(issuer)))]);
+    world.apply_as_root([Action::Access(PolicyChange::SetIssuer(Arc::new(issuer)))]);
     let short = "grant corp:Ops reader a-*\n";
     let long = format!("grant ann admin *\n{short}identity ann\nlogin ann jwt corp sub=1\n");
     let effects = world.plan(None, &long).unwrap().effects.listed;
@@ -247,7 +247,7 @@ fn unlisted_oidc_users_keep_their_identity_but_lose_grants() {
     assert_eq!(world.state.policy().identity("ann").map(|identity| identity.logins.len()), Some(1));
     // A suspended user's identity is kept even if it has another login. Otherwise the user could
     // log in again through the provider under a new name.
-    world.root([change("ann", |ann| {
+    world.apply_as_root([change("ann", |ann| {
         ann.add_login = Some(crate::access::Login::SshKey(Fingerprint(bytes_of("ann"))));
         ann.is_suspended = Some(true);
     })]);
@@ -267,7 +267,7 @@ fn plan_lists_affected_objects_and_omits_existing_rights() {
 
 #[test]
 fn plan_too_large_for_audit_log_is_rejected() {
-    let world = World::of(&[]);
+    let world = World::with_bindings(&[]);
     let file = |count, width| {
         world.export(None)
             + &(0..count).map(|i| format!("identity a{i:0width$}\n")).collect::<Vec<_>>().concat()

@@ -22,7 +22,7 @@ fn mount(name: &str, rules: RulesChange) -> Action {
     }))
 }
 
-fn keeping(versions: u32) -> RulesChange {
+fn max_versions_rule(versions: u32) -> RulesChange {
     RulesChange { limit: VersionLimit::from_setting(versions).ok(), ..RulesChange::default() }
 }
 
@@ -31,18 +31,19 @@ fn roll_back() -> Action {
 }
 
 fn web() -> Action {
-    create(granting("web", vec![grant(id_of(DB), DB, "db")]))
+    create(spec_with_grants("web", vec![grant(id_of(DB), DB, "db")]))
 }
 
 impl World {
     fn with_versions(count: usize) -> Self {
-        let mut world = Self::of(&["boss admin *", "dev developer s/*", "app reader s/db"]);
+        let mut world =
+            Self::with_bindings(&["boss admin *", "dev developer s/*", "app reader s/db"]);
         (0..count).for_each(|_| world.write());
         world
     }
 
     fn write(&mut self) {
-        self.root([self.put(DB, None)]);
+        self.apply_as_root([self.put(DB, None)]);
     }
 
     pub(super) fn key(&self, name: &str) -> Key {
@@ -63,7 +64,7 @@ impl World {
     }
 
     fn set_rules(&mut self, rules: RulesChange) {
-        self.root([kv(KvAction::Configure(self.key(DB), rules, None))]);
+        self.apply_as_root([kv(KvAction::Configure(self.key(DB), rules, None))]);
     }
 
     fn unmount(&self) -> Action {
@@ -71,7 +72,7 @@ impl World {
         kv(KvAction::Unmount(name.clone(), self.state.plan_unmount(&name).unwrap()))
     }
 
-    fn readable(&self) -> Vec<u32> {
+    fn readable_versions(&self) -> Vec<u32> {
         let statuses = self.state.version_statuses(self.state.secrets().get(id_of(DB)).unwrap());
         statuses
             .iter()
@@ -90,15 +91,15 @@ impl World {
 #[test]
 fn check_and_set_compares_with_the_current_version() {
     let mut world = World::with_versions(2);
-    world.root([roll_back()]);
+    world.apply_as_root([roll_back()]);
     for wrong_cas in [-1, 0, 2] {
         world.assert_rejects(world.put(DB, Some(wrong_cas)), "did not match");
     }
-    world.root([world.put(DB, Some(1))]);
-    world.root([world.mark(Mark::Destroy, 3)]);
+    world.apply_as_root([world.put(DB, Some(1))]);
+    world.apply_as_root([world.mark(Mark::Destroy, 3)]);
     world.assert_rejects(world.put(DB, Some(0)), "did not match");
-    world.root([world.put(DB, Some(3))]);
-    assert_eq!(world.readable(), [1, 2, 4]);
+    world.apply_as_root([world.put(DB, Some(3))]);
+    assert_eq!(world.readable_versions(), [1, 2, 4]);
 }
 
 #[test]
@@ -113,7 +114,7 @@ fn action_prepared_for_an_older_state_is_rejected() {
         world.mark(Mark::Delete, 2),
         kv(KvAction::Remove(world.key(DB))),
     ];
-    world.root([roll_back()]);
+    world.apply_as_root([roll_back()]);
     for action in stale {
         assert_eq!(world.apply(None, action), Err(Refusal::NumberTaken));
     }
@@ -122,25 +123,27 @@ fn action_prepared_for_an_older_state_is_rejected() {
 #[test]
 fn secret_without_a_readable_version_cannot_be_granted() {
     let mut world = World::with_versions(0);
-    world.set_rules(keeping(3));
+    world.set_rules(max_versions_rule(3));
     world.assert_rejects(web(), "has no version");
-    world.root([world.put(DB, Some(0))]);
+    world.apply_as_root([world.put(DB, Some(0))]);
     world.assert_rejects(roll_back(), "no previous version");
-    world.root([world.mark(Mark::Delete, 1)]);
+    world.apply_as_root([world.mark(Mark::Delete, 1)]);
     world.assert_rejects(web(), "is deleted");
-    world.root([world.mark(Mark::Undelete, 1), web()]);
+    world.apply_as_root([world.mark(Mark::Undelete, 1), web()]);
 }
 
 #[test]
 fn granted_secret_keeps_a_readable_version() {
     let mut world = World::with_versions(2);
-    world.root([web(), secret("s/a"), world.mark(Mark::Delete, 1)]);
+    world.apply_as_root([web(), secret("s/a"), world.mark(Mark::Delete, 1)]);
     let remove = kv(KvAction::Remove(world.key(DB)));
     for action in
         [world.mark(Mark::Delete, 2), world.mark(Mark::Destroy, 2), remove, world.unmount()]
     {
         world.assert_rejects(action.clone(), "service: web");
-        assert!(world.by("dev", action).unwrap_err().to_string().ends_with("(hidden from you)"));
+        assert!(
+            world.apply_as("dev", action).unwrap_err().to_string().ends_with("(hidden from you)")
+        );
     }
     assert_eq!(world.state.secrets().len(), 2);
     world.assert_rejects(roll_back(), "is deleted");
@@ -155,24 +158,27 @@ fn version_does_not_expire_while_it_is_granted() {
     let delete_after =
         |secs| RulesChange { delete_after_secs: Some(secs), ..RulesChange::default() };
     world.assert_rejects(mount("s", delete_after(u64::MAX)), "100 years");
-    world.root([mount("s", delete_after(10)), secret(DB), web()]);
+    world.apply_as_root([mount("s", delete_after(10)), secret(DB), web()]);
     world.set_rules(delete_after(99));
     world.write();
-    assert_eq!(world.readable(), [1, 2]);
+    assert_eq!(world.readable_versions(), [1, 2]);
     world.now = world.later(10);
-    assert_eq!(world.readable(), [2]);
-    world.root([Action::Service(ServiceAction::Remove(id_of("web").into()))]);
-    assert!(world.readable().is_empty());
+    assert_eq!(world.readable_versions(), [2]);
+    world.apply_as_root([Action::Service(ServiceAction::Remove(id_of("web").into()))]);
+    assert!(world.readable_versions().is_empty());
 }
 
 #[test]
 fn larger_limit_of_secret_and_mount_applies() {
     for (secret_limit, mount_limit, expected) in [(0, 0, 10), (3, 0, 3), (3, 4, 4), (0, 1, 1)] {
         let mut world = World::with_versions(1);
-        world.root([mount("s", keeping(mount_limit)), world.mark(Mark::Destroy, 1)]);
-        world.set_rules(keeping(secret_limit));
+        world.apply_as_root([
+            mount("s", max_versions_rule(mount_limit)),
+            world.mark(Mark::Destroy, 1),
+        ]);
+        world.set_rules(max_versions_rule(secret_limit));
         (0..12).for_each(|_| world.write());
-        assert_eq!(world.readable().len(), expected);
+        assert_eq!(world.readable_versions().len(), expected);
         assert_eq!(world.state.secrets().get(id_of(DB)).unwrap().versions.lifecycle(), None);
     }
 }
@@ -195,7 +201,7 @@ fn write_is_rejected_during_a_canary() {
         expected,
         expires: None,
     };
-    world.root([Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))]);
+    world.apply_as_root([Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))]);
     world.assert_rejects(world.put(DB, None), "canary in progress");
     world.assert_rejects(world.mark(Mark::Delete, 2), "tested by a canary");
 }
@@ -206,30 +212,30 @@ fn each_action_needs_its_right_when_applied() {
     let marks = [Mark::Delete, Mark::Undelete, Mark::Destroy].map(|mark| world.mark(mark, 1));
     let others = [
         world.put(DB, None),
-        kv(KvAction::Configure(world.key(DB), keeping(1), None)),
+        kv(KvAction::Configure(world.key(DB), max_versions_rule(1), None)),
         kv(KvAction::Remove(world.key(DB))),
-        mount("s", keeping(1)),
+        mount("s", max_versions_rule(1)),
         world.unmount(),
     ];
     for action in marks.into_iter().chain(others) {
         assert!(world.error_for("app", action.clone()).starts_with("app may not"), "{action:?}");
         assert_eq!(world.error_for("dev", action), "");
     }
-    for action in [world.put("S/db", None), mount("coffer", keeping(1))] {
+    for action in [world.put("S/db", None), mount("coffer", max_versions_rule(1))] {
         assert!(world.error_for("dev", action).starts_with("dev may not"));
     }
 }
 
 #[test]
 fn folders_list_one_level_of_visible_keys() {
-    let mut world = World::of(&[
+    let mut world = World::with_bindings(&[
         "boss admin *",
         "app reader s/b/x/*",
         "app reader s/b/y",
         "app reader s/c",
         "app reader a-*",
     ]);
-    world.root(
+    world.apply_as_root(
         [
             "a-1", "z", "a-1/x", "s/a", "s/b", "s/b-c", "s/b/x/1", "s/b/y", "s/b/z", "s/c",
             "s/c/d", "t/a",
@@ -271,17 +277,26 @@ fn import_respects_numbers_grants_and_mount_rules() {
     for number in [0, 2, u32::MAX] {
         world.assert_rejects(import(&world, number, false), "expected a number from 3");
     }
-    world.root([mount("s", RulesChange { delete_after_secs: Some(60), ..RulesChange::default() })]);
-    world.root([import(&world, 7, false), web()]);
-    assert_eq!(world.readable(), [1, 2, 7]);
+    world.apply_as_root([mount(
+        "s",
+        RulesChange { delete_after_secs: Some(60), ..RulesChange::default() },
+    )]);
+    world.apply_as_root([import(&world, 7, false), web()]);
+    assert_eq!(world.readable_versions(), [1, 2, 7]);
     assert!(world.state.secrets().get(id_of(DB)).unwrap().lifecycle().deleted.contains_key(&7));
     let destroyed = import(&world, 8, true);
-    assert!(world.state.needs(&destroyed, world.now).iter().any(|need| need.verb == Verb::Remove));
+    assert!(
+        world
+            .state
+            .required_rights(&destroyed, world.now)
+            .iter()
+            .any(|need| need.verb == Verb::Remove)
+    );
     world.assert_rejects(destroyed, "web");
 }
 
 /// Returns an action that adds a pending version.
-fn pending(number: u32) -> Action {
+fn add_pending_version(number: u32) -> Action {
     rotate(vec![NewVersion { id: id_of(DB), activate: false, ..new_version(0, number) }])
 }
 
@@ -290,21 +305,21 @@ fn standby_never_falls_back_to_a_deleted_version() {
     let mut world = World::with_versions(2);
     let standby =
         Grant { version: VersionRef::parse("standby").unwrap(), ..grant(id_of(DB), DB, "db") };
-    let verifier = || create(granting("web", vec![standby.clone()]));
-    world.root([world.mark(Mark::Delete, 1)]);
+    let verifier = || create(spec_with_grants("web", vec![standby.clone()]));
+    world.apply_as_root([world.mark(Mark::Delete, 1)]);
     world.assert_rejects(verifier(), "undelete");
     let target = DestroyVersion { id: id_of(DB), number: 3, is_forced: false };
     let destroy = Action::Secret(SecretAction::DestroyVersion(Class::Secret, target));
-    world.root([pending(3), verifier(), destroy]);
-    assert_eq!((world.state.version_of(&standby), world.readable()), (Some(2), vec![2]));
+    world.apply_as_root([add_pending_version(3), verifier(), destroy]);
+    assert_eq!((world.state.version_of(&standby), world.readable_versions()), (Some(2), vec![2]));
 }
 
 #[test]
 fn canary_of_a_pending_version_records_its_author() {
     let mut world = World::with_versions(1);
-    world.root([pending(2)]);
+    world.apply_as_root([add_pending_version(2)]);
     let start = SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(2))], 1);
-    world.by("dev", Action::Secret(start.clone())).unwrap();
+    world.apply_as("dev", Action::Secret(start.clone())).unwrap();
     assert!(world.state.canary_author(id_of(DB)).is_some());
     world.assert_rejects(Action::Secret(start), "already being tested");
 }
@@ -314,8 +329,11 @@ fn deleted_version_does_not_become_previous() {
     let mut world = World::with_versions(2);
     let previous =
         Grant { version: VersionRef::parse("previous").unwrap(), ..grant(id_of(DB), DB, "db") };
-    world.root([create(granting("web", vec![previous.clone()])), world.mark(Mark::Delete, 2)]);
+    world.apply_as_root([
+        create(spec_with_grants("web", vec![previous.clone()])),
+        world.mark(Mark::Delete, 2),
+    ]);
     world.write();
     assert_eq!(world.state.version_of(&previous), Some(1));
-    assert_eq!(world.readable(), [1, 3]);
+    assert_eq!(world.readable_versions(), [1, 3]);
 }

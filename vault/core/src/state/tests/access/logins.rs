@@ -12,24 +12,24 @@ pub(super) fn is_logged_in(world: &World, session: &str) -> bool {
 
 #[test]
 fn invitation_registers_one_key_within_15_minutes() {
-    let mut world = World::of(&[]);
-    world.root([invite("alice", "code")]);
+    let mut world = World::with_bindings(&[]);
+    world.apply_as_root([invite("alice", "code")]);
     let mut expired = World { now: world.now.plus(INVITATION_NS), ..world.clone() };
-    assert!(expired.by("a", log_in("a", "key", Some("code"))).is_err());
-    assert!(world.by("a", log_in("a", "key", Some("guess"))).is_err());
-    assert_eq!(world.by("a", log_in("a", "key", Some("code"))), Ok(()));
-    assert!(world.by("b", log_in("b", "thief", Some("code"))).is_err());
+    assert!(expired.apply_as("a", log_in("a", "key", Some("code"))).is_err());
+    assert!(world.apply_as("a", log_in("a", "key", Some("guess"))).is_err());
+    assert_eq!(world.apply_as("a", log_in("a", "key", Some("code"))), Ok(()));
+    assert!(world.apply_as("b", log_in("b", "thief", Some("code"))).is_err());
     // The response was lost, so the user runs the command again.
-    assert_eq!(world.by("c", log_in("c", "key", Some("code"))), Ok(()));
+    assert_eq!(world.apply_as("c", log_in("c", "key", Some("code"))), Ok(()));
     assert_eq!(["a", "b", "c"].map(|session| is_logged_in(&world, session)), [true, false, true]);
 }
 
 #[test]
 fn ssh_keys_and_sessions_cannot_change_owner() {
-    let mut world = World::of(&["alice admin *"]);
-    world.root([invite("eve", "code")]);
-    assert!(world.by("e", log_in("e", "alice", Some("code"))).is_err());
-    assert!(world.by("alice", log_in("alice", "eve", Some("code"))).is_err());
+    let mut world = World::with_bindings(&["alice admin *"]);
+    world.apply_as_root([invite("eve", "code")]);
+    assert!(world.apply_as("e", log_in("e", "alice", Some("code"))).is_err());
+    assert!(world.apply_as("alice", log_in("alice", "eve", Some("code"))).is_err());
     assert_eq!(world.rights("alice").identity().unwrap().name, subject("alice"));
 }
 
@@ -47,14 +47,14 @@ fn session_ends_on_logout_revocation_or_expiry() {
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
         (0..IDENTITY_SESSIONS_MAX).map(|n| log_in(&n.to_string(), "bob", None)).collect(),
     ] {
-        let mut world = World::of(&["bob developer *"]);
-        world.root(actions.clone());
+        let mut world = World::with_bindings(&["bob developer *"]);
+        world.apply_as_root(actions.clone());
         assert!(
-            !is_logged_in(&world, "bob") && world.by("bob", secret("a")).is_err(),
+            !is_logged_in(&world, "bob") && world.apply_as("bob", secret("a")).is_err(),
             "{actions:?}"
         );
     }
-    let mut world = World::of(&["bob developer *"]);
+    let mut world = World::with_bindings(&["bob developer *"]);
     world.now = world.now.plus(SESSION_NS);
     assert_eq!(
         world.error_for("bob", secret("a")),
@@ -64,7 +64,7 @@ fn session_ends_on_logout_revocation_or_expiry() {
 
 #[test]
 fn suspension_blocks_login_and_socket_group_rights() {
-    let mut world = World::of(&["bob"]);
+    let mut world = World::with_bindings(&["bob"]);
     let node = NodeId::from_entropy(entropy(2));
     let user = |node| {
         Some(Actor {
@@ -74,9 +74,9 @@ fn suspension_blocks_login_and_socket_group_rights() {
             ..Actor::CLUSTER
         })
     };
-    world.root([change("bob", |bob| bob.add_login = Some(Login::User(node, 1000)))]);
+    world.apply_as_root([change("bob", |bob| bob.add_login = Some(Login::User(node, 1000)))]);
     assert_eq!(world.apply(user(node), secret("a")), Ok(()));
-    world.root([change("bob", |bob| bob.is_suspended = Some(true))]);
+    world.apply_as_root([change("bob", |bob| bob.is_suspended = Some(true))]);
     assert!(world.error_for("new", log_in("new", "bob", None)).starts_with("bob is suspended"));
     assert!(world.apply(user(node), secret("b")).is_err());
     assert_eq!(
@@ -88,7 +88,10 @@ fn suspension_blocks_login_and_socket_group_rights() {
 
 #[test]
 fn login_replayed_after_logout_is_rejected() {
-    let mut world = World::of(&["bob developer *"]);
-    world.root([Action::Access(PolicyChange::Logout(key_of("bob"))), log_in("other", "bob", None)]);
-    assert!(world.by("bob", log_in("bob", "bob", None)).is_err());
+    let mut world = World::with_bindings(&["bob developer *"]);
+    world.apply_as_root([
+        Action::Access(PolicyChange::Logout(key_of("bob"))),
+        log_in("other", "bob", None),
+    ]);
+    assert!(world.apply_as("bob", log_in("bob", "bob", None)).is_err());
 }

@@ -19,9 +19,9 @@ const CI: &str = "jwt github repository_id=1 environment=production";
 const HOUR: u64 = 3_600 * SECOND;
 
 /// Returns a cluster in which the pipeline `ci` is a developer and `corp` is an OIDC provider.
-fn world_of(bindings: &[&str]) -> World {
-    let mut world = World::of(bindings);
-    world.root([trust("ci", CI), give("ci developer *", FOREVER), set(corp())]);
+fn world_with_bindings(bindings: &[&str]) -> World {
+    let mut world = World::with_bindings(bindings);
+    world.apply_as_root([trust("ci", CI), grant_role("ci developer *", FOREVER), set(corp())]);
     world
 }
 
@@ -95,33 +95,33 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
         vec![unset(github(), true), trust("ci", CI)],
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
     ] {
-        let mut world = world_of(&[]);
-        world.root([job("job")]);
-        assert_eq!(world.by("job", secret("a")), Ok(()));
-        world.root(actions.clone());
+        let mut world = world_with_bindings(&[]);
+        world.apply_as_root([job("job")]);
+        assert_eq!(world.apply_as("job", secret("a")), Ok(()));
+        world.apply_as_root(actions.clone());
         assert!(!is_logged_in(&world, "job"), "{actions:?}");
     }
-    let mut world = world_of(&[]);
-    world.root([job("job")]);
+    let mut world = world_with_bindings(&[]);
+    world.apply_as_root([job("job")]);
     assert_eq!(world.rights("job").session().unwrap().until, world.now.plus(PROGRAM_SESSION_NS));
 }
 
 #[test]
 fn many_pipeline_jobs_do_not_evict_other_sessions() {
-    let mut world = world_of(&["bob"]);
-    world.root((0..1_000).map(|n| job(&n.to_string())));
+    let mut world = world_with_bindings(&["bob"]);
+    world.apply_as_root((0..1_000).map(|n| job(&n.to_string())));
     assert!(
         is_logged_in(&world, "0") && is_logged_in(&world, "999") && is_logged_in(&world, "bob")
     );
     for session in ["0", "bob"] {
-        assert!(world.by(session, job(session)).is_err(), "a session cannot change owner");
+        assert!(world.apply_as(session, job(session)).is_err(), "a session cannot change owner");
     }
-    assert!(world.by("0", log_in("0", "bob", None)).is_err());
+    assert!(world.apply_as("0", log_in("0", "bob", None)).is_err());
 }
 
 #[test]
 fn unsafe_duplicate_or_unknown_issuer_login_is_rejected() {
-    let mut world = world_of(&[]);
+    let mut world = world_with_bindings(&[]);
     for (text, reason) in [
         ("jwt github repository_id=1", "needs environment=NAME"),
         (CI, "already belongs to another identity"),
@@ -134,7 +134,7 @@ fn unsafe_duplicate_or_unknown_issuer_login_is_rejected() {
 
 #[test]
 fn issuer_in_use_cannot_be_replaced_or_silently_removed() {
-    let mut world = world_of(&[]);
+    let mut world = world_with_bindings(&[]);
     for action in [
         set(Issuer { url: corp().url, ..github() }),
         set(Issuer { kind: IssuerKind::Jwt, ..github() }),
@@ -143,30 +143,30 @@ fn issuer_in_use_cannot_be_replaced_or_silently_removed() {
     ] {
         assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
     }
-    world.root([set(Issuer { is_private: true, ..github() }), unset(github(), true)]);
-    assert!(world.by("job", job("job")).is_err(), "an in-flight login must fail");
+    world.apply_as_root([set(Issuer { is_private: true, ..github() }), unset(github(), true)]);
+    assert!(world.apply_as("job", job("job")).is_err(), "an in-flight login must fail");
 }
 
 #[test]
 fn issuers_logins_and_tokens_allow_no_privilege_escalation() {
-    let mut world = world_of(&["lead admin shop-*", "temp", "boss admin *"]);
-    world.root([
-        give("temp admin *", Timestamp::from_nanos(HOUR)),
-        give("corp:ops reader *", FOREVER),
+    let mut world = world_with_bindings(&["lead admin shop-*", "temp", "boss admin *"]);
+    world.apply_as_root([
+        grant_role("temp admin *", Timestamp::from_nanos(HOUR)),
+        grant_role("corp:ops reader *", FOREVER),
     ]);
     let other = "jwt github repository_id=2 environment=e";
     for action in [set(github()), set(corp()), trust("ci", other), token("ci", "t", HOUR)] {
         let allowed =
-            ["lead", "temp", "boss"].map(|session| world.by(session, action.clone()).is_ok());
+            ["lead", "temp", "boss"].map(|session| world.apply_as(session, action.clone()).is_ok());
         assert_eq!(allowed, [false, false, true], "{action:?}");
     }
-    assert!(world.by("lead", unset(corp(), true)).is_err());
+    assert!(world.apply_as("lead", unset(corp(), true)).is_err());
 }
 
 #[test]
 fn token_works_from_its_networks_until_expired_or_removed() {
-    let mut world = world_of(&[]);
-    world.root([token("ci", "short", HOUR / 2), token("ci", "long", 48 * HOUR)]);
+    let mut world = world_with_bindings(&[]);
+    world.apply_as_root([token("ci", "short", HOUR / 2), token("ci", "long", 48 * HOUR)]);
     assert!(
         world.error_for("a", token_login("a", "guess", "10.0.0.1")).contains("is not registered")
     );
@@ -175,7 +175,10 @@ fn token_works_from_its_networks_until_expired_or_removed() {
             .error_for("a", token_login("a", "long", "11.0.0.1"))
             .ends_with("may not be used from 11.0.0.1")
     );
-    world.root([token_login("a", "short", "10.0.0.1"), token_login("b", "long", "10.0.0.1")]);
+    world.apply_as_root([
+        token_login("a", "short", "10.0.0.1"),
+        token_login("b", "long", "10.0.0.1"),
+    ]);
     let allows_from =
         |address: &str| world.rights("b").require_login_from(address.parse().unwrap()).is_ok();
     assert!(allows_from("10.9.9.9") && !allows_from("11.0.0.1"));
@@ -185,13 +188,14 @@ fn token_works_from_its_networks_until_expired_or_removed() {
         !is_logged_in(&world, "a")
             && world.error_for("c", token_login("c", "short", "10.0.0.1")).contains("expired")
     );
-    world.root([token("ci", "third", 48 * HOUR)]);
+    world.apply_as_root([token("ci", "third", 48 * HOUR)]);
     assert!(is_logged_in(&world, "b"));
-    world.root([change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("long"))))]);
+    world
+        .apply_as_root([change("ci", |ci| ci.remove_token = Some(AccessDigest(bytes_of("long"))))]);
     assert!(world.state.policy().session(&key_of("b")).is_none());
     for (hours, recorded_hours) in [(1, 1), (23, 1), (25, 25)] {
         world.now = Timestamp::from_nanos(hours * HOUR);
-        world.root([token_login(&hours.to_string(), "third", "10.0.0.1")]);
+        world.apply_as_root([token_login(&hours.to_string(), "third", "10.0.0.1")]);
         let used_at = world.state.policy().identity("ci").unwrap().tokens[0].used_at;
         assert_eq!(used_at, Some(Timestamp::from_nanos(recorded_hours * HOUR)));
     }
@@ -199,8 +203,8 @@ fn token_works_from_its_networks_until_expired_or_removed() {
 
 #[test]
 fn tokens_must_expire_and_cannot_belong_to_people() {
-    let mut world = world_of(&["bob"]);
-    world.root([
+    let mut world = world_with_bindings(&["bob"]);
+    world.apply_as_root([
         token("bot", "bot", HOUR),
         trust("carol", "jwt corp sub=c"),
         invite("dana", "code"),
@@ -220,20 +224,20 @@ fn tokens_must_expire_and_cannot_belong_to_people() {
 
 #[test]
 fn oidc_user_needs_an_invitation_or_a_bound_group() {
-    let mut world = world_of(&[]);
+    let mut world = world_with_bindings(&[]);
     let newcomer = |session: &str, group: &str| {
         jwt_login(session, "jwt corp sub=n", |entry| {
             (entry.groups, entry.newcomer) =
                 (vec![subject(group)], Some((subject("new"), id_of("new"))));
         })
     };
-    world.root([give("corp:Ops developer *", FOREVER), invite("alice", "code")]);
-    assert!(world.by("n", newcomer("n", "corp:ops")).is_err());
-    world.root([newcomer("n", "corp:Ops"), jwt_login("later", "jwt corp sub=n", |_| {})]);
+    world.apply_as_root([grant_role("corp:Ops developer *", FOREVER), invite("alice", "code")]);
+    assert!(world.apply_as("n", newcomer("n", "corp:ops")).is_err());
+    world.apply_as_root([newcomer("n", "corp:Ops"), jwt_login("later", "jwt corp sub=n", |_| {})]);
     assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
-    assert_eq!(world.by("n", secret("a")), Ok(()));
+    assert_eq!(world.apply_as("n", secret("a")), Ok(()));
     assert!(
-        world.by("later", secret("b")).is_err(),
+        world.apply_as("later", secret("b")).is_err(),
         "groups apply only to the login that presented them"
     );
     let invited = |sub| {
@@ -241,22 +245,22 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
             entry.code = Some(CodeDigest(bytes_of("code")));
         })
     };
-    world.root([invited("a")]);
+    world.apply_as_root([invited("a")]);
     assert_eq!(world.rights("a").identity().unwrap().name, subject("alice"));
-    assert!(world.by("thief", invited("thief")).is_err());
-    world.root([unset(corp(), true), set(corp())]);
+    assert!(world.apply_as("thief", invited("thief")).is_err());
+    world.apply_as_root([unset(corp(), true), set(corp())]);
     assert!(!is_logged_in(&world, "n") && world.state.policy().provider_groups().next().is_none());
 }
 
 #[test]
 fn provider_group_names_are_reserved() {
-    let mut world = world_of(&["bob"]);
+    let mut world = world_with_bindings(&["bob"]);
     for name in ["corp:ops", "later:ops", "github:ops"] {
         for action in [join(name, "bob"), invite(name, "code"), token(name, "t", HOUR)] {
             assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
         }
         assert_eq!(
-            world.apply(None, give(&format!("{name} reader *"), FOREVER)).is_ok(),
+            world.apply(None, grant_role(&format!("{name} reader *"), FOREVER)).is_ok(),
             name == "corp:ops"
         );
     }
@@ -264,9 +268,9 @@ fn provider_group_names_are_reserved() {
 
 #[test]
 fn temporary_admin_cannot_leave_lasting_tokens_or_issuers() {
-    let mut world = world_of(&["temp"]);
+    let mut world = world_with_bindings(&["temp"]);
     let hour = world.later(3_600);
-    world.root([give("temp admin *", hour)]);
+    world.apply_as_root([grant_role("temp admin *", hour)]);
     assert_eq!(world.error_for("temp", token("bot", "a", hour.nanos())), "");
     for action in [token("bot", "a", world.later(3_601).nanos()), set(corp())] {
         assert!(world.error_for("temp", action.clone()).contains("only until"), "{action:?}");

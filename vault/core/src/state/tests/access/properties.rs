@@ -22,14 +22,14 @@ const ENDS: [u64; 3] = [100, 200, u64::MAX];
 
 type Verdict = Result<(), TestCaseError>;
 
-fn end() -> impl Strategy<Value = Timestamp> {
+fn any_expiry() -> impl Strategy<Value = Timestamp> {
     select(&ENDS[..]).prop_map(|secs| Timestamp::from_nanos(secs.saturating_mul(SECOND)))
 }
 
 fn some_binding() -> impl Strategy<Value = Binding> {
     let subjects = select([&PEOPLE_HERE[..], &GROUPS].concat());
     let roles = prop_oneof![Just(Bound::Admin), select(Bound::ALL)];
-    (subjects, roles, select(&PATTERNS[..]), end())
+    (subjects, roles, select(&PATTERNS[..]), any_expiry())
         .prop_map(|(name, role, names, until)| binding(&format!("{name} {role} {names}"), until))
 }
 
@@ -40,16 +40,21 @@ fn access_action() -> impl Strategy<Value = Action> {
         1 => some_binding().prop_map(|binding| Action::Access(PolicyChange::Revoke(binding))),
         2 => (select(&GROUPS[..]), person()).prop_map(|(group, member)| join(group, member)),
         1 => person().prop_map(|name| invite(name, "stolen")),
-        1 => (person(), end()).prop_map(|(name, until)| change(name, |change| change.until = Some(until))),
+        1 => (person(), any_expiry()).prop_map(|(name, until)| change(name, |change| change.until = Some(until))),
         1 => (person(), any::<bool>()).prop_map(|(name, is_suspended)| change(name, |change| change.is_suspended = Some(is_suspended))),
     ]
 }
 
 /// Generates a cluster with a random policy and all the test secrets and services.
 fn world() -> impl Strategy<Value = World> {
-    let mut start = World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat());
-    start.root(GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)));
-    start.root([create(reading("a-web", &["a-x", "b"])), create(reading("b-web", &["B-z"]))]);
+    let mut start = World::with_bindings(&[&PEOPLE_HERE[..], &["nobody"]].concat());
+    start.apply_as_root(
+        GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)),
+    );
+    start.apply_as_root([
+        create(spec_with_secrets("a-web", &["a-x", "b"])),
+        create(spec_with_secrets("b-web", &["B-z"])),
+    ]);
     let actions = prop::collection::vec(access_action(), 0..14);
     actions.prop_map(move |actions| {
         let mut world = start.clone();
@@ -92,7 +97,9 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
     {
         let time = Timestamp::from_nanos(secs * SECOND);
         let pattern = binding.names.as_str();
-        for (verb, kind, name) in questions().filter(|_| time < binding.until.min(identity.until)) {
+        for (verb, kind, name) in
+            access_queries().filter(|_| time < binding.until.min(identity.until))
+        {
             let folded = name.to_lowercase();
             let is_match = match (kind.has_names(), pattern.strip_suffix('*')) {
                 (false, _) => verb == Verb::See || pattern == "*",
@@ -100,14 +107,14 @@ fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static 
                 (true, None) => folded == pattern,
             };
             allowed.extend(
-                (is_match && binding.role.has(verb, kind)).then_some((time, verb, kind, name)),
+                (is_match && binding.role.allows(verb, kind)).then_some((time, verb, kind, name)),
             );
         }
     }
     allowed
 }
 
-fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
+fn access_queries() -> impl Iterator<Item = (Verb, Of, &'static str)> {
     let rights = [
         (Verb::See, Of::Secret),
         (Verb::Read, Of::Secret),
@@ -128,7 +135,7 @@ enum Attempt {
     Batch(Vec<Action>),
 }
 
-fn singles() -> BoxedStrategy<Attempt> {
+fn single_attempts() -> BoxedStrategy<Attempt> {
     access_action().prop_map(Attempt::Single).boxed()
 }
 
@@ -154,17 +161,17 @@ impl World {
                 .map_or_else(|| "nobody".to_owned(), |identity| identity.name.to_string())
         };
         match attempt {
-            Attempt::Single(action) => self.by(session, action),
+            Attempt::Single(action) => self.apply_as(session, action),
             Attempt::Batch(actions) => {
                 let step = |action| if let Action::Access(step) = action { step } else { panic!() };
                 let index = self.state.policy().index();
                 let steps = actions.into_iter().map(step).collect();
-                self.by(session, Action::Access(PolicyChange::Apply(Batch { index, steps })))
+                self.apply_as(session, Action::Access(PolicyChange::Apply(Batch { index, steps })))
             }
             Attempt::Request(Binding { role, names, until, .. }) => {
                 let id = format!("r{}", self.state.index());
                 let requester = name(self, session);
-                self.by(
+                self.apply_as(
                     session,
                     open_request(
                         &id,
@@ -175,7 +182,7 @@ impl World {
                 for other in sessions {
                     let approver = name(self, other);
                     let approved =
-                        self.by(other, close_request(&id, Closed::Approved, Some(&approver)));
+                        self.apply_as(other, close_request(&id, Closed::Approved, Some(&approver)));
                     assert!(
                         approved.is_err() || approver != requester,
                         "{requester} approved their own request"
@@ -197,13 +204,14 @@ fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Re
             sessions.iter().flat_map(|session| expected(world, session)).collect::<Vec<_>>()
         };
         // Invalidate root's invitations, which the two users would not know.
-        world.root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
+        world.apply_as_root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
         let before = all_rights(&world, &sessions);
         for (session_index, attempt) in history {
             if world.attempt(session_index.get::<String>(&sessions), &sessions, attempt).is_ok() {
                 let new = format!("new-{}", sessions.len());
-                sessions
-                    .extend(world.by(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new));
+                sessions.extend(
+                    world.apply_as(&new, log_in(&new, &new, Some("stolen"))).ok().map(|()| new),
+                );
             }
         }
         let gained =
@@ -219,7 +227,7 @@ fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
     check(bug, world(), |world| {
         let rights = world.rights("ann");
         let expected = expected(&world, "ann");
-        for (verb, kind, name) in questions() {
+        for (verb, kind, name) in access_queries() {
             let is_allowed = expected.contains(&(world.now, verb, kind, name));
             prop_assert_eq!(rights.may(verb, kind, name), is_allowed, "{} {}/{}", verb, kind, name);
             prop_assert_eq!(
@@ -246,7 +254,8 @@ fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
 fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
     let specs = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
     check(bug, (world(), specs), |(world, (service, secrets))| {
-        let spec = with(reading(service, &secrets), |task| task.command = vec!["leak".into()]);
+        let spec =
+            with(spec_with_secrets(service, &secrets), |task| task.command = vec!["leak".into()]);
         let before = &world.state.services().get(id_of(service)).unwrap().spec.task.grants;
         let mut grants = before.iter().chain(&spec.task.grants);
         let may_use =
@@ -265,9 +274,9 @@ fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
             world.rights("ann").binding_for(&RequiredRight::new(Verb::Read, Of::Secret, name))
         {
             prop_assert_eq!(world.state.authorize(&world.rights("ann"), &read, world.now), Ok(()));
-            world.root([Action::Access(PolicyChange::Revoke(binding.clone()))]);
+            world.apply_as_root([Action::Access(PolicyChange::Revoke(binding.clone()))]);
         }
-        prop_assert!(world.by("ann", read).is_err());
+        prop_assert!(world.apply_as("ann", read).is_err());
         Ok(())
     })
 }
@@ -292,10 +301,10 @@ fn check<S: Strategy>(
 
 #[test]
 fn colluding_users_cannot_gain_new_rights() {
-    let mixed = prop_oneof![2 => singles(), 1 => requests(), 1 => batches()];
+    let mixed = prop_oneof![2 => single_attempts(), 1 => requests(), 1 => batches()];
     assert_eq!(check_no_escalation(None, mixed.boxed()), Ok(()));
     for (strategy, attempts) in
-        [("singles", singles()), ("requests", requests()), ("batches", batches())]
+        [("singles", single_attempts()), ("requests", requests()), ("batches", batches())]
     {
         assert_eq!(check_no_escalation(None, attempts.clone()), Ok(()), "{strategy}");
         assert!(
@@ -309,17 +318,17 @@ fn colluding_users_cannot_gain_new_rights() {
 fn applying_an_export_reproduces_the_policy_as_planned() {
     let verdict = check(None, (world(), world()), |(mut world, mut other)| {
         for world in [&mut world, &mut other] {
-            world.root(
+            world.apply_as_root(
                 PEOPLE_HERE.map(|name| change(name, |change| change.is_suspended = Some(false))),
             );
         }
         let before = world.clone();
         let file = other.export(None);
         let plan = world.plan(None, &file).unwrap();
-        world.root([Action::Access(PolicyChange::Apply(plan.batch))]);
+        world.apply_as_root([Action::Access(PolicyChange::Apply(plan.batch))]);
         prop_assert_eq!(world.export(None), file.as_str());
         prop_assert_eq!(world.plan(None, &file).unwrap().changes, []);
-        let named_questions = questions().filter(|(_, kind, _)| kind.has_names());
+        let named_questions = access_queries().filter(|(_, kind, _)| kind.has_names());
         for (verb, kind, name) in named_questions {
             let may = |world: &World| {
                 world
@@ -371,19 +380,19 @@ fn applying_an_export_reproduces_the_policy_as_planned() {
 #[test]
 fn policy_file_assertions_agree_with_the_cluster() {
     let verdict = check(None, world(), |mut world| {
-        world.root([change("ann", |change| change.is_suspended = Some(false))]);
+        world.apply_as_root([change("ann", |change| change.is_suspended = Some(false))]);
         let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
         let line = |is_true: bool, (verb, kind, name): (Verb, Of, &str)| {
             let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
             format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))
         };
         let lines = |is_true: bool| {
-            let lines = questions().map(|question| line(is_true, question));
+            let lines = access_queries().map(|question| line(is_true, question));
             PolicyFile::parse(&lines.collect::<Vec<_>>().join("\n")).unwrap()
         };
         let file = PolicyFile::parse(&world.export(None)).unwrap();
         prop_assert_eq!(file.failures(&lines(true), world.now), []);
-        prop_assert_eq!(file.failures(&lines(false), world.now).len(), questions().count());
+        prop_assert_eq!(file.failures(&lines(false), world.now).len(), access_queries().count());
         Ok(())
     });
     assert_eq!(verdict, Ok(()));
@@ -415,13 +424,13 @@ fn bindings_are_additive_and_order_independent() {
     );
     let verdict = check(None, (world(), permanent), |(world, extra)| {
         let decisions = |world: &World| {
-            questions()
+            access_queries()
                 .map(|(verb, kind, name)| world.rights("ann").may(verb, kind, name))
                 .collect::<Vec<_>>()
         };
         let granted = |bindings: Vec<&Binding>| {
             let mut world = world.clone();
-            world.root(
+            world.apply_as_root(
                 bindings
                     .into_iter()
                     .map(|binding| Action::Access(PolicyChange::Grant(binding.clone()))),
@@ -442,11 +451,11 @@ fn lists_and_lookups_treat_hidden_objects_as_missing() {
         let rights = world.rights("ann");
         let state = &world.state;
         let mut without_hidden = world.clone();
-        without_hidden.root(
+        without_hidden.apply_as_root(
             SERVICES_HERE.map(|name| Action::Service(ServiceAction::Remove(id_of(name).into()))),
         );
         let hidden = SECRETS.into_iter().filter(|name| !rights.may(Verb::See, Of::Secret, name));
-        without_hidden.root(
+        without_hidden.apply_as_root(
             hidden.map(|name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)))),
         );
         for after in SECRETS.into_iter().chain(["", "a-", "zz"]).map(Folded::of) {

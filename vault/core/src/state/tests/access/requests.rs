@@ -21,14 +21,14 @@ pub(super) fn close_request(id: &str, verdict: Verdict, decider: Option<&str>) -
     Action::Access(PolicyChange::Request(RequestChange::Close(id_of(id), decision)))
 }
 
-fn approving(approver: &str) -> Action {
+fn approve_request(approver: &str) -> Action {
     close_request("r", Verdict::Approved, Some(approver))
 }
 
 /// Returns a cluster in which `ci` has requested read access to the shop's secrets for ten minutes.
-fn waiting() -> World {
+fn world_with_open_request() -> World {
     let mut world = shop();
-    world.by("ci", open_request("r", "ci reader shop-*", 600)).unwrap();
+    world.apply_as("ci", open_request("r", "ci reader shop-*", 600)).unwrap();
     world
 }
 
@@ -42,17 +42,18 @@ fn assert_refusal(refusal: &str, expected: &str) {
 
 #[test]
 fn approval_grants_the_requested_role_once_starting_now() {
-    let mut world = waiting();
+    let mut world = world_with_open_request();
     let can_read = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
     assert!(!can_read(&world));
-    let attribution = world.state.attribute(&world.rights("lead"), &approving("lead")).unwrap();
+    let attribution =
+        world.state.attribute(&world.rights("lead"), &approve_request("lead")).unwrap();
     let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
     assert_eq!((attribution.detail, attribution.note.as_str()), (detail, "incident 7"));
-    world.by("lead", approving("lead")).unwrap();
+    world.apply_as("lead", approve_request("lead")).unwrap();
     world.now = world.later(599);
     assert!(can_read(&world));
-    assert_refusal(&world.error_for("boss", approving("boss")), "was already approved");
+    assert_refusal(&world.error_for("boss", approve_request("boss")), "was already approved");
     world.now = world.later(1);
     assert!(!can_read(&world));
 }
@@ -60,8 +61,11 @@ fn approval_grants_the_requested_role_once_starting_now() {
 #[test]
 fn only_authorized_callers_can_close_a_request() {
     use Verdict::{Approved, Denied, Withdrawn};
-    let mut world = waiting();
-    world.root([give("app admin shop-*", world.later(60)), give("ops admin bank-*", FOREVER)]);
+    let mut world = world_with_open_request();
+    world.apply_as_root([
+        grant_role("app admin shop-*", world.later(60)),
+        grant_role("ops admin bank-*", FOREVER),
+    ]);
     for (session, verdict, decider, expected) in [
         ("boss", Approved, "boss", ""),
         ("ci", Approved, "ci", "cannot approve your own"),
@@ -92,8 +96,8 @@ fn self_approval_is_rejected_through_any_route() {
     let local = |caller| {
         Some(Actor { caller: Some(caller), uid: 1000, node: Some(node), ..Actor::CLUSTER })
     };
-    let mut world = waiting();
-    world.root([give("local:coffer admin *", FOREVER)]);
+    let mut world = world_with_open_request();
+    world.apply_as_root([grant_role("local:coffer admin *", FOREVER)]);
     for caller in [Caller::Root, Caller::Operator] {
         let refusal =
             world.apply(local(caller), close_request("r", Verdict::Approved, None)).unwrap_err();
@@ -102,17 +106,23 @@ fn self_approval_is_rejected_through_any_route() {
             "cannot approve requests, because ci could be acting through them",
         );
     }
-    world.root([change("ci", |change| change.add_login = Some(Login::User(node, 1000)))]);
-    let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
+    world.apply_as_root([change("ci", |change| change.add_login = Some(Login::User(node, 1000)))]);
+    let refusal = world.apply(local(Caller::Operator), approve_request("ci")).unwrap_err();
     assert_refusal(&refusal.to_string(), "cannot approve your own");
-    assert_refusal(&world.error_for("lead", approving("lead")), "could log in as the approver");
+    assert_refusal(
+        &world.error_for("lead", approve_request("lead")),
+        "could log in as the approver",
+    );
 
-    let mut world = waiting();
-    world.root([join("admins", "ci"), give("admins admin *", FOREVER)]);
-    assert_refusal(&world.error_for("ci", approving("ci")), "cannot approve your own");
-    world.by("ci", invite("lead", "code")).unwrap();
-    world.by("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
-    assert_refusal(&world.error_for("puppet", approving("lead")), "could log in as the approver");
+    let mut world = world_with_open_request();
+    world.apply_as_root([join("admins", "ci"), grant_role("admins admin *", FOREVER)]);
+    assert_refusal(&world.error_for("ci", approve_request("ci")), "cannot approve your own");
+    world.apply_as("ci", invite("lead", "code")).unwrap();
+    world.apply_as("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
+    assert_refusal(
+        &world.error_for("puppet", approve_request("lead")),
+        "could log in as the approver",
+    );
     assert_refusal(
         &world.error_for("ci", open_request("s", "ci reader bank-*", 60)),
         "you do not need approval",
@@ -122,18 +132,18 @@ fn self_approval_is_rejected_through_any_route() {
 #[test]
 fn request_expires_after_an_hour_or_with_its_identity() {
     let assert_approval = |change: fn(&mut World), expected| {
-        let mut world = waiting();
+        let mut world = world_with_open_request();
         change(&mut world);
-        assert_refusal(&world.error_for("lead", approving("lead")), expected);
+        assert_refusal(&world.error_for("lead", approve_request("lead")), expected);
     };
     assert_approval(|world| world.now = world.later(3_599), "");
     assert_approval(|world| world.now = world.later(3_600), "expire after an hour");
     assert_approval(
-        |world| world.root([change("ci", |change| change.is_suspended = Some(true))]),
+        |world| world.apply_as_root([change("ci", |change| change.is_suspended = Some(true))]),
         "is suspended",
     );
     assert_approval(
-        |world| world.root([close_request("r", Verdict::Denied, None)]),
+        |world| world.apply_as_root([close_request("r", Verdict::Denied, None)]),
         "was already denied",
     );
     assert_approval(
@@ -141,7 +151,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
             let namesake = change("ci", |change| {
                 (change.id, change.invite) = (id_of("new"), Some(CodeDigest([1; 32])));
             });
-            world.root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
+            world.apply_as_root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
         },
         "not found",
     );
@@ -149,7 +159,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
 
 #[test]
 fn invalid_modified_or_excessive_access_requests_are_rejected() {
-    let mut world = waiting();
+    let mut world = world_with_open_request();
     for (action, expected) in [
         (open_request("r", "ci admin *", 600), "cannot be changed"),
         (open_request("s", "dev admin *", 600), "only for itself"),
@@ -162,20 +172,20 @@ fn invalid_modified_or_excessive_access_requests_are_rejected() {
         assert_refusal(&world.error_for("ci", action), expected);
     }
     for id in (1..IDENTITY_REQUESTS_MAX).map(|number| format!("r{number}")) {
-        world.by("ci", open_request(&id, "ci admin *", 1)).unwrap();
-        world.by("ci", close_request(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
+        world.apply_as("ci", open_request(&id, "ci admin *", 1)).unwrap();
+        world.apply_as("ci", close_request(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
     }
     assert_refusal(&world.error_for("ci", open_request("s", "ci admin *", 1)), "requests an hour");
     assert_refusal(&world.error_for("dev", open_request("s", "dev admin *", 1)), "");
     world.now = world.later(3_600);
-    world.by("ci", open_request("s", "ci admin *", 1)).unwrap();
+    world.apply_as("ci", open_request("s", "ci admin *", 1)).unwrap();
     assert_eq!(world.state.policy().requests().count(), 1);
 }
 
 #[test]
 fn approval_does_not_shorten_an_existing_binding() {
-    let mut world = waiting();
-    world.root([give("ci reader shop-*", FOREVER)]);
-    world.by("lead", approving("lead")).unwrap();
+    let mut world = world_with_open_request();
+    world.apply_as_root([grant_role("ci reader shop-*", FOREVER)]);
+    world.apply_as("lead", approve_request("lead")).unwrap();
     assert!(world.state.policy().bindings().all(|binding| binding.until == FOREVER));
 }

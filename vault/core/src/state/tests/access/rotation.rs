@@ -26,13 +26,13 @@ fn daily(job: &str) -> Schedule {
     Schedule { job: ServiceName::parse(job).ok(), ..Schedule::every(DAY) }
 }
 
-fn following(name: &str, version: &str) -> ServiceSpec {
+fn spec_following_version(name: &str, version: &str) -> ServiceSpec {
     let version = VersionRef::parse(version).unwrap();
-    granting(name, vec![Grant { version, ..grant(id_of("shop-db"), "shop-db", "db") }])
+    spec_with_grants(name, vec![Grant { version, ..grant(id_of("shop-db"), "shop-db", "db") }])
 }
 
 fn job() -> ServiceSpec {
-    ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-job", "standby") }
+    ServiceSpec { mode: Mode::ReplicatedJob, ..spec_following_version("shop-job", "standby") }
 }
 
 fn write(number: u32) -> Action {
@@ -40,10 +40,10 @@ fn write(number: u32) -> Action {
 }
 
 /// Returns a cluster in which `dev` has scheduled `shop-db`, and the first round is due.
-fn due(schedule: Schedule) -> World {
+fn world_with_due_round(schedule: Schedule) -> World {
     let mut world = shop();
-    world.root(schedule.job.is_some().then(|| create(job())));
-    world.by("dev", change_rotation(RotationChange::Set(schedule))).unwrap();
+    world.apply_as_root(schedule.job.is_some().then(|| create(job())));
+    world.apply_as("dev", change_rotation(RotationChange::Set(schedule))).unwrap();
     assert_eq!(world.take_steps(), [""; 0]);
     world.now = world.later(DAY);
     world
@@ -58,7 +58,7 @@ impl World {
         self.db().rotation().unwrap()
     }
 
-    fn generated(&self) -> Action {
+    fn create_version_action(&self) -> Action {
         let id = self.db().id;
         let expected = Some(self.db().meta.version_index);
         act(RotationAction::Create(NewVersion { id, expected, ..new_version(0, self.db().next) }))
@@ -68,7 +68,7 @@ impl World {
     fn take_steps(&mut self) -> Vec<String> {
         let mut records = Vec::new();
         while self.state.due_step(self.db(), self.now).is_some() {
-            let command = at(self.now.nanos(), self.generated());
+            let command = at(self.now.nanos(), self.create_version_action());
             let applied = self.state.apply(self.state.index() + 1, command);
             records.push(applied.attribution.unwrap().detail.replacen("rotation ", "", 1));
             assert!(records.len() < 10, "{records:?}");
@@ -81,7 +81,9 @@ impl World {
         let service = id_of("shop-job").into();
         let node = NodeId::from_entropy(entropy(2));
         let task = NewTask { id, service, slot: 1, node, attempt: 0, beside: Vec::new() };
-        self.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(task)]))]);
+        self.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![
+            TaskChange::Create(task),
+        ]))]);
         id
     }
 
@@ -90,7 +92,10 @@ impl World {
         let state = if code == 0 { TaskState::Complete } else { TaskState::Failed };
         let status = TaskStatus { state, exit_code: Some(code), ..existing.status.clone() };
         let report = TaskReport { task, status, held: None, seen: 0 };
-        self.root([Action::Service(ServiceAction::ReportTasks(existing.node, vec![report]))]);
+        self.apply_as_root([Action::Service(ServiceAction::ReportTasks(
+            existing.node,
+            vec![report],
+        ))]);
     }
 
     fn run_job(&mut self, code: i32) -> Vec<String> {
@@ -102,13 +107,13 @@ impl World {
 
 #[test]
 fn missed_rounds_run_once_and_destroy_older_versions() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     assert_eq!(world.take_steps(), ["started", "created v2", "runs job shop-job"]);
     assert_eq!(world.db().current(), 1);
     assert_eq!(world.run_job(0), ["completed: v2 is current"]);
     world.now = world.later(9 * DAY);
     assert_eq!(world.take_steps(), [""; 0], "an outage this long starts a hold");
-    world.root([TimeChange::EndHold.into()]);
+    world.apply_as_root([TimeChange::EndHold.into()]);
     assert_eq!(world.take_steps(), ["started", "created v3 and destroyed v1", "runs job shop-job"]);
     assert_eq!(world.run_job(0), ["completed: v3 is current"]);
     assert_eq!((world.rotation().rounds, world.rotation().next_at), (2, world.later(DAY)));
@@ -116,7 +121,7 @@ fn missed_rounds_run_once_and_destroy_older_versions() {
 
 #[test]
 fn failed_job_is_retried_with_the_same_version() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
     for delay in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1_024, 2_048, 3_600, 3_600] {
         assert!(world.run_job(3).concat().starts_with("failed: job shop-job exited with status 3"));
@@ -127,13 +132,13 @@ fn failed_job_is_retried_with_the_same_version() {
     }
     world.now = world.later(600);
     assert!(world.take_steps()[0].contains("did not finish within"));
-    world.root([update(job())]);
+    world.apply_as_root([update(job())]);
     assert_eq!(world.run_job(0), ["is no longer stuck", "completed: v2 is current"]);
 }
 
 #[test]
 fn earlier_run_delays_a_round_and_proves_nothing() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     let task = world.start_job();
     assert_eq!(world.take_steps(), ["started"]);
     world.now = world.later(60);
@@ -146,31 +151,33 @@ fn earlier_run_delays_a_round_and_proves_nothing() {
 
 #[test]
 fn canceled_run_that_starts_late_delays_nothing() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
-    world.root([change_rotation(RotationChange::Cancel)]);
+    world.apply_as_root([change_rotation(RotationChange::Cancel)]);
     world.start_job();
-    world.root([change_rotation(RotationChange::Start)]);
+    world.apply_as_root([change_rotation(RotationChange::Start)]);
     assert_eq!(world.take_steps(), ["stops an earlier run of job shop-job"]);
 }
 
 #[test]
 fn version_from_an_outdated_view_is_ignored() {
     let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")]));
-    for change in
-        [rollback, create(following("shop-old", "1")), change_rotation(RotationChange::Cancel)]
-    {
-        let mut world = due(daily(""));
-        world.root([write(2), change_rotation(RotationChange::Start)]);
-        world.root([change, world.generated()]);
+    for change in [
+        rollback,
+        create(spec_following_version("shop-old", "1")),
+        change_rotation(RotationChange::Cancel),
+    ] {
+        let mut world = world_with_due_round(daily(""));
+        world.apply_as_root([write(2), change_rotation(RotationChange::Start)]);
+        world.apply_as_root([change, world.create_version_action()]);
         assert_eq!((world.db().next, world.db().versions.len()), (3, 2));
     }
 }
 
 #[test]
 fn audit_does_not_name_another_teams_service() {
-    let mut world = due(daily("shop-job"));
-    world.root([write(2), create(following("bank-old", "1"))]);
+    let mut world = world_with_due_round(daily("shop-job"));
+    world.apply_as_root([write(2), create(spec_following_version("bank-old", "1"))]);
     assert_eq!(world.take_steps(), ["started", "stuck: it is waiting for another team's service"]);
 }
 
@@ -179,13 +186,13 @@ fn untested_version_can_never_be_activated() {
     let targets = vec![(id_of("shop-db"), VersionRef::Number(2))];
     let activate = Action::Secret(SecretAction::Activate(Class::Secret, targets, 0));
     for end in [RotationChange::Cancel, RotationChange::Remove] {
-        let mut world = due(daily("shop-job"));
+        let mut world = world_with_due_round(daily("shop-job"));
         world.take_steps();
         for action in [write(3), activate.clone(), change_rotation(RotationChange::Set(daily("")))]
         {
             assert!(world.apply(None, action).unwrap_err().to_string().contains("--cancel"));
         }
-        world.root([change_rotation(end)]);
+        world.apply_as_root([change_rotation(end)]);
         assert!(world.apply(None, activate.clone()).is_err());
         assert_eq!(world.run_job(0), [""; 0]);
     }
@@ -193,11 +200,11 @@ fn untested_version_can_never_be_activated() {
 
 #[test]
 fn failed_canary_halts_until_an_operator_decides() {
-    let mut world = due(Schedule { canary: 1, ..daily("") });
+    let mut world = world_with_due_round(Schedule { canary: 1, ..daily("") });
     assert_eq!(world.take_steps(), ["started", "created v2", "started the canary of v2"]);
     let failure = Some(Failure { service: "shop-web".into(), reason: "it exited".into() });
     let decision = Decision { class: Class::Secret, targets: vec![(world.db().id, 2)], failure };
-    world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
+    world.apply_as_root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
     world.now = world.later(9 * DAY);
     assert_eq!(world.take_steps(), ["halted: the canary of v2 failed"]);
     let targets = vec![(world.db().id, VersionRef::Number(2))];
@@ -207,7 +214,7 @@ fn failed_canary_halts_until_an_operator_decides() {
         (write(3), "abandoned"),
     ] {
         let mut world = world.clone();
-        world.root([decision]);
+        world.apply_as_root([decision]);
         assert!(world.take_steps()[0].starts_with(next), "{next}");
         assert_eq!(world.rotation().failure, None);
         assert!([world.db().current(), world.db().standby()].contains(&1), "{next}");
@@ -217,9 +224,11 @@ fn failed_canary_halts_until_an_operator_decides() {
 #[test]
 fn schedule_needs_rights_and_a_suitable_job() {
     let mut world = shop();
-    let no_standby =
-        ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-blind", "current") };
-    world.root([create(no_standby), create(ServiceSpec { replicas: 0, ..job() })]);
+    let no_standby = ServiceSpec {
+        mode: Mode::ReplicatedJob,
+        ..spec_following_version("shop-blind", "current")
+    };
+    world.apply_as_root([create(no_standby), create(ServiceSpec { replicas: 0, ..job() })]);
     let users = Users::parse("a,b").ok();
     for (session, schedule, expected) in [
         ("ci", daily(""), "shop-db"),
@@ -234,55 +243,55 @@ fn schedule_needs_rights_and_a_suitable_job() {
         let error = world.error_for(session, change_rotation(RotationChange::Set(schedule)));
         assert!(error.contains(expected), "{expected}: {error}");
     }
-    world.by("boss", change_rotation(RotationChange::Set(daily("bank-job")))).unwrap();
+    world.apply_as("boss", change_rotation(RotationChange::Set(daily("bank-job")))).unwrap();
     assert!(world.take_steps()[0].contains("job bank-job does not exist"));
     assert!(world.error_for("dev", change_rotation(RotationChange::Start)).contains("bank-job"));
-    assert_ne!(world.error_for("dev", world.generated()), "");
+    assert_ne!(world.error_for("dev", world.create_version_action()), "");
 }
 
 #[test]
 fn schedules_per_author_are_limited() {
     let mut world = shop();
     for name in (0..SCHEDULES_PER_AUTHOR_MAX).map(|number| format!("shop-{number}")) {
-        world.root([secret(&name)]);
+        world.apply_as_root([secret(&name)]);
         let set = RotationAction::Change(id_of(&name), RotationChange::Set(daily("")));
-        world.by("dev", act(set)).unwrap();
+        world.apply_as("dev", act(set)).unwrap();
     }
     assert!(
         world
             .error_for("dev", change_rotation(RotationChange::Set(daily(""))))
             .contains("already has")
     );
-    world.by("lead", change_rotation(RotationChange::Set(daily("")))).unwrap();
+    world.apply_as("lead", change_rotation(RotationChange::Set(daily("")))).unwrap();
 }
 
 #[test]
 fn round_stops_when_its_author_loses_rights() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
-    world.root([take("dev developer shop-*")]);
+    world.apply_as_root([revoke_role("dev developer shop-*")]);
     assert!(world.run_job(0).concat().ends_with("--rotate-every 1d shop-db"));
-    world.root([change_rotation(RotationChange::Set(daily("shop-job")))]);
+    world.apply_as_root([change_rotation(RotationChange::Set(daily("shop-job")))]);
     assert_eq!(world.take_steps(), ["completed: v2 is current"]);
 }
 
 #[test]
 fn restored_round_is_paused_and_tested_again() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
     let task = world.start_job();
     world.exit(task, 0);
     let node = Node::clone(world.state.nodes().next().unwrap());
     world.state = world.state.into_single_node(node);
     assert!(world.take_steps().concat().starts_with("stuck: it is paused"));
-    world.root([change_rotation(RotationChange::Start)]);
+    world.apply_as_root([change_rotation(RotationChange::Start)]);
     assert_eq!(world.take_steps(), ["runs job shop-job"]);
     assert!(matches!(world.rotation().step, RoundStep::Testing { version: 2, .. }));
 }
 
 #[test]
 fn restored_job_does_not_run_while_paused() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
     let node = Node::clone(world.state.nodes().next().unwrap());
     let starts_job = |world: &World| {
@@ -295,17 +304,17 @@ fn restored_job_does_not_run_while_paused() {
     assert!(starts_job(&world));
     world.state = world.state.into_single_node(node);
     assert!(!starts_job(&world));
-    world.root([change_rotation(RotationChange::Start)]);
+    world.apply_as_root([change_rotation(RotationChange::Start)]);
     world.take_steps();
     assert!(starts_job(&world));
 }
 
 #[test]
 fn setting_the_time_back_repairs_a_schedule() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     let correct_time = world.now;
     world.now = world.later(400 * DAY);
-    world.root([change_rotation(RotationChange::Start)]);
+    world.apply_as_root([change_rotation(RotationChange::Start)]);
     world.take_steps();
     world.run_job(0);
     world.set_back(correct_time);
@@ -330,18 +339,19 @@ fn users_alternate_and_other_fields_are_kept() {
 
 #[test]
 fn manual_write_cannot_displace_a_version_in_use() {
-    let mut world = due(daily("shop-job"));
-    world.root([write(2), create(following("shop-old", "1"))]);
+    let mut world = world_with_due_round(daily("shop-job"));
+    world.apply_as_root([write(2), create(spec_following_version("shop-old", "1"))]);
     assert!(world.apply(None, write(3)).unwrap_err().to_string().contains("would disable it"));
-    world.root([change_rotation(RotationChange::Remove), write(3)]);
+    world.apply_as_root([change_rotation(RotationChange::Remove), write(3)]);
 }
 
 #[test]
 fn round_waits_for_the_schedules_former_job() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     let task = world.start_job();
-    let other = ServiceSpec { mode: Mode::ReplicatedJob, ..following("shop-new", "standby") };
-    world.root([create(other), change_rotation(RotationChange::Set(daily("shop-new")))]);
+    let other =
+        ServiceSpec { mode: Mode::ReplicatedJob, ..spec_following_version("shop-new", "standby") };
+    world.apply_as_root([create(other), change_rotation(RotationChange::Set(daily("shop-new")))]);
     assert_eq!(world.take_steps(), ["started"]);
     world.exit(task, 0);
     assert_eq!(world.take_steps(), ["created v2", "runs job shop-new"]);
@@ -349,32 +359,35 @@ fn round_waits_for_the_schedules_former_job() {
 
 #[test]
 fn repaired_job_gets_its_full_timeout() {
-    let mut world = due(daily("shop-job"));
+    let mut world = world_with_due_round(daily("shop-job"));
     world.take_steps();
-    world.root([update(ServiceSpec { replicas: 0, ..job() })]);
+    world.apply_as_root([update(ServiceSpec { replicas: 0, ..job() })]);
     world.take_steps();
     assert_eq!(world.rotation().failure.as_ref().unwrap().service, "shop-job");
     world.now = world.later(DAY);
-    world.root([update(job())]);
+    world.apply_as_root([update(job())]);
     assert_eq!(world.take_steps(), ["is no longer stuck"]);
 }
 
 #[test]
 fn recreated_schedule_must_specify_its_job() {
-    let mut world = due(daily("shop-job"));
-    world.root([change_rotation(RotationChange::Remove)]);
+    let mut world = world_with_due_round(daily("shop-job"));
+    world.apply_as_root([change_rotation(RotationChange::Remove)]);
     let refusal = world.apply(None, change_rotation(RotationChange::Set(daily("")))).unwrap_err();
     assert!(refusal.to_string().contains("Pass --rotate-job"));
 }
 
 #[test]
 fn wrong_manual_value_can_still_be_rolled_back() {
-    let mut world = due(daily("shop-job"));
-    world.root([write(2)]);
+    let mut world = world_with_due_round(daily("shop-job"));
+    world.apply_as_root([write(2)]);
     assert_eq!(world.take_steps(), ["started", "runs job shop-job"]);
     assert_eq!(world.clone().run_job(0)[0], "created v3 and destroyed v1");
     assert!(world.run_job(1).concat().starts_with("failed"));
-    world.root([Action::Secret(SecretAction::Rollback(Class::Secret, vec![world.db().id]))]);
+    world.apply_as_root([Action::Secret(SecretAction::Rollback(
+        Class::Secret,
+        vec![world.db().id],
+    ))]);
     world.now = world.later(1);
     assert_eq!(world.take_steps()[0], "created v3 and destroyed v2");
 }
@@ -382,15 +395,15 @@ fn wrong_manual_value_can_still_be_rolled_back() {
 #[test]
 fn failed_run_outside_a_round_is_reported() {
     let mut world = shop();
-    world.root([change_rotation(RotationChange::Set(daily("shop-job"))), create(job())]);
+    world.apply_as_root([change_rotation(RotationChange::Set(daily("shop-job"))), create(job())]);
     assert!(world.run_job(1).concat().starts_with("stuck: the last run of job shop-job failed"));
     assert_eq!(world.run_job(0), ["is no longer stuck"]);
 }
 
 #[test]
 fn canary_without_services_is_skipped() {
-    let mut world = due(Schedule { canary: 1, ..daily("") });
-    world.root([Action::Service(ServiceAction::Remove(id_of("shop-web").into()))]);
+    let mut world = world_with_due_round(Schedule { canary: 1, ..daily("") });
+    world.apply_as_root([Action::Service(ServiceAction::Remove(id_of("shop-web").into()))]);
     assert!(world.take_steps()[2].ends_with("no service could take part in a canary"));
     assert_eq!(world.state.canary_outcome(world.db().id), None);
 }

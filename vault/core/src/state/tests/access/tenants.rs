@@ -11,11 +11,11 @@ fn automatic_rollback_requires_the_authors_rights() {
     for (is_revoked, expected) in [(false, "shop-db"), (true, "shop-key")] {
         let mut world = shop();
         let id = id_of("shop-web");
-        world.by("ci", update(reading("shop-web", &["shop-key"]))).unwrap();
+        world.apply_as("ci", update(spec_with_secrets("shop-web", &["shop-key"]))).unwrap();
         let since = world.state.index();
-        world.root(is_revoked.then(|| take("ci deployer shop-*")));
+        world.apply_as_root(is_revoked.then(|| revoke_role("ci deployer shop-*")));
         let transition = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::Service(ServiceAction::ChangeTasks(vec![
+        world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![
             TaskChange::UpdateTransition(id.into(), since, transition),
         ]))]);
         let service = world.state.services().get(id).unwrap();
@@ -27,16 +27,16 @@ fn automatic_rollback_requires_the_authors_rights() {
 
 #[test]
 fn team_lead_cannot_grant_roles_to_oidc_groups() {
-    let refusal = shop().error_for("lead", give("corp:everyone reader shop-db", FOREVER));
+    let refusal = shop().error_for("lead", grant_role("corp:everyone reader shop-db", FOREVER));
     assert!(refusal.contains("that lets all its members log in"), "{refusal}");
 }
 
 #[test]
 fn quota_uses_broadest_prefix_and_counts_pending_changes() {
     let mut world = shop();
-    world.root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
-    world.by("lead", give("sub developer shop-a-*", FOREVER)).unwrap();
-    let action = create(ServiceSpec { replicas: 5, ..reading("shop-a-web", &[]) });
+    world.apply_as_root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
+    world.apply_as("lead", grant_role("sub developer shop-a-*", FOREVER)).unwrap();
+    let action = create(ServiceSpec { replicas: 5, ..spec_with_secrets("shop-a-web", &[]) });
     let prefixes =
         |session| world.state.charged_prefixes(&world.rights(session), &action, world.now);
     assert_eq!(prefixes("boss"), []);
@@ -59,13 +59,15 @@ fn canary_fails_when_its_author_loses_write_access() {
     let mut world = shop();
     let id = id_of("shop-db");
     let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
-    world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))).unwrap();
+    world
+        .apply_as("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version])))
+        .unwrap();
     let decisions = |world: &World| decide(&world.state, world.now, &mut CanaryTimers::default());
     assert_eq!(decisions(&world), [], "the canary waits for shop-web's tasks");
-    world.root([change("dev", |change| change.is_suspended = Some(true))]);
+    world.apply_as_root([change("dev", |change| change.is_suspended = Some(true))]);
     let decision = decisions(&world).remove(0);
     assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started the canary"));
-    world.root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
+    world.apply_as_root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
     assert_eq!(world.state.secrets().get(id).unwrap().current(), 1);
     assert_eq!(world.state.canary_authors().count(), 0);
 }
@@ -73,7 +75,8 @@ fn canary_fails_when_its_author_loses_write_access() {
 #[test]
 fn task_count_is_weighted_by_spec_size() {
     let tasks = |replicas, grants| {
-        let spec = ServiceSpec { replicas, ..reading("shop-big", &vec!["shop-db"; grants]) };
+        let spec =
+            ServiceSpec { replicas, ..spec_with_secrets("shop-big", &vec!["shop-db"; grants]) };
         shop().state.growth(&create(spec)).tasks
     };
     assert_eq!([tasks(0, 1), tasks(100, 10)], [1, 100]);
@@ -91,8 +94,12 @@ fn command_cost_grows_with_affected_objects_and_tasks() {
     };
     let large_batch =
         Action::Secret(SecretAction::Create(Class::Secret, vec![new_secret(0, "shop-new"); 1_000]));
-    let actions =
-        [secret("shop-new"), rotate("shop-db"), large_batch, create(reading("shop-new", &[]))];
+    let actions = [
+        secret("shop-new"),
+        rotate("shop-db"),
+        large_batch,
+        create(spec_with_secrets("shop-new", &[])),
+    ];
     assert_eq!(actions.map(|action| state.cost(&action)), [1, 5, COST_MAX, COST_MAX]);
 }
 
@@ -100,10 +107,13 @@ fn command_cost_grows_with_affected_objects_and_tasks() {
 fn rollback_capacity_stays_reserved_until_update_finishes() {
     let mut world = shop();
     let id = id_of("shop-web");
-    world.root([update(ServiceSpec { replicas: 10_000, ..reading("shop-web", &["shop-db"]) })]);
-    let mut small = reading("shop-web", &["shop-key"]);
+    world.apply_as_root([update(ServiceSpec {
+        replicas: 10_000,
+        ..spec_with_secrets("shop-web", &["shop-db"])
+    })]);
+    let mut small = spec_with_secrets("shop-web", &["shop-key"]);
     small.update.on_failure = FailureAction::Rollback;
-    world.by("ci", update(small)).unwrap();
+    world.apply_as("ci", update(small)).unwrap();
     let since = world.state.index();
     let has_capacity = |world: &World| {
         let growth = Growth { memory_bytes: 0, tasks: 1 };
@@ -111,17 +121,15 @@ fn rollback_capacity_stays_reserved_until_update_finishes() {
         world.state.check_prefix_share(&team, growth, &[], Growth { tasks: 100, ..growth }).is_ok()
     };
     assert!(!has_capacity(&world));
-    world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::UpdateTransition(
-        id.into(),
-        since,
-        UpdateTransition::Finish,
-    )]))]);
+    world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![
+        TaskChange::UpdateTransition(id.into(), since, UpdateTransition::Finish),
+    ]))]);
     assert!(has_capacity(&world));
 }
 
 #[test]
 fn shared_mount_does_not_merge_team_quotas() {
-    let world = World::of(&[
+    let world = World::with_bindings(&[
         "tool developer s/*",
         "dev developer s/a/*",
         "app reader s/a/db",

@@ -14,13 +14,15 @@ const DAY: u64 = 86_400;
 impl World {
     fn tick(&mut self, secs: u64, lead_secs: u64) {
         self.now = self.later(secs);
-        self.root(
-            [TimeChange::Tick { lead_ns: lead_secs * SECOND, compares_states: false }.into()],
-        );
+        self.apply_as_root([TimeChange::Tick {
+            lead_ns: lead_secs * SECOND,
+            compares_states: false,
+        }
+        .into()]);
     }
 
     pub(super) fn set_back(&mut self, to: Timestamp) {
-        self.root([TimeChange::SetBack(to).into()]);
+        self.apply_as_root([TimeChange::SetBack(to).into()]);
         self.now = to;
     }
 
@@ -33,7 +35,7 @@ impl World {
     }
 
     fn add_token(&mut self, name: &str, secret: &str, secs: u64) {
-        self.root([token(name, secret, self.later(secs).nanos())]);
+        self.apply_as_root([token(name, secret, self.later(secs).nanos())]);
     }
 }
 
@@ -86,13 +88,16 @@ fn setting_back_restores_only_credentials_from_before_the_jump() {
     for jump in [8 * DAY, 400 * DAY] {
         let mut world = shop();
         world.add_token("early", "early", 90 * DAY);
-        world.root([log_in("left", "dev", None)]);
-        world.root([Action::Access(PolicyChange::Logout(key_of("left")))]);
+        world.apply_as_root([log_in("left", "dev", None)]);
+        world.apply_as_root([Action::Access(PolicyChange::Logout(key_of("left")))]);
         let correct_time = world.later(10);
         world.tick(jump, 0);
         assert!(!is_logged_in(&world, "dev"));
         world.add_token("late", "late", 30 * DAY);
-        world.root([log_in("during", "dev", None), give("dev reader bank-*", world.later(HOUR))]);
+        world.apply_as_root([
+            log_in("during", "dev", None),
+            grant_role("dev reader bank-*", world.later(HOUR)),
+        ]);
         let revived = world.state.revived_at(world.now, correct_time).listed;
         let lists = |text| revived.iter().any(|(description, _)| description.contains(text));
         assert_eq!(
@@ -147,7 +152,7 @@ fn setting_back_in_two_steps_or_after_two_holds_keeps_expiries() {
         if is_in_two_steps {
             world.set_back(correct_time.plus(50 * DAY * SECOND));
         } else {
-            world.root([TimeChange::EndHold.into()]);
+            world.apply_as_root([TimeChange::EndHold.into()]);
             world.tick(100 * DAY, 0);
         }
         world.set_back(correct_time);
@@ -184,12 +189,12 @@ fn setting_back_a_short_jump_extends_no_credential() {
 
 #[test]
 fn hold_keeps_expired_credentials_until_a_limit() {
-    let mut world = World::of(&["dev developer *"]);
+    let mut world = World::with_bindings(&["dev developer *"]);
     world.add_token("app", "first", DAY);
-    world.root([give("dev reader a-*", world.later(DAY))]);
+    world.apply_as_root([grant_role("dev reader a-*", world.later(DAY))]);
     world.tick(400 * DAY, 0);
     world.add_token("app", "second", DAY);
-    world.root([give("dev reader b-*", FOREVER), log_in("new", "dev", None)]);
+    world.apply_as_root([grant_role("dev reader b-*", FOREVER), log_in("new", "dev", None)]);
     let policy = world.state.policy();
     assert_eq!(policy.identity("app").unwrap().tokens.len(), 2);
     assert_eq!(policy.identity("dev").unwrap().sessions.len(), 2);
@@ -203,8 +208,10 @@ fn stamp_from_an_earlier_era_cannot_raise_the_time() {
     let correct_time = world.now;
     world.tick(400 * DAY, 0);
     let stale_command = |action| at(world.now.nanos(), action);
-    let [write, grant] =
-        [stale_command(secret("new")), stale_command(give("dev reader bank-*", world.later(HOUR)))];
+    let [write, grant] = [
+        stale_command(secret("new")),
+        stale_command(grant_role("dev reader bank-*", world.later(HOUR))),
+    ];
     world.set_back(correct_time);
     assert!(matches!(world.state.run(1_000, write), Outcome::Created(_)));
     assert!(matches!(world.state.run(1_001, grant), Outcome::Refused(_)));
@@ -216,7 +223,7 @@ fn secret_removed_during_a_jump_is_purged_on_time() {
     let mut world = shop();
     let correct_time = world.now;
     world.tick(400 * DAY, 0);
-    world.root([Action::Secret(SecretAction::Remove(Class::Secret, id_of("shopping")))]);
+    world.apply_as_root([Action::Secret(SecretAction::Remove(Class::Secret, id_of("shopping")))]);
     world.set_back(correct_time);
     (0..7).for_each(|_| world.tick(DAY, 0));
     assert_eq!(world.state.expired_secrets(world.now), [id_of("shopping")]);

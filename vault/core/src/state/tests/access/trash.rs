@@ -28,7 +28,7 @@ fn copy(from: &str, to: &str) -> Action {
 
 pub(super) fn with_deleted(names: &[&str]) -> World {
     let mut world = shop();
-    world.root(names.iter().flat_map(|name| [secret(name), remove(name)]));
+    world.apply_as_root(names.iter().flat_map(|name| [secret(name), remove(name)]));
     world
 }
 
@@ -37,7 +37,8 @@ fn undelete_purge_move_and_copy_check_every_right() {
     let mut world = with_deleted(&["shop-old", "bank-old"]);
     let extra = ["app developer own-*", "ci developer own-*", "ops developer own-*"];
     let ops_bindings = ["ops reader shop-*", "ops deployer shop-*"];
-    world.root(extra.into_iter().chain(ops_bindings).map(|text| give(text, FOREVER)));
+    world
+        .apply_as_root(extra.into_iter().chain(ops_bindings).map(|text| grant_role(text, FOREVER)));
     for (session, action, expected) in [
         ("dev", trash(TrashStep::Undelete, &["shop-old"]), ""),
         ("ci", trash(TrashStep::Undelete, &["shop-old"]), "may not write secret/shop-old"),
@@ -68,9 +69,9 @@ fn undelete_purge_move_and_copy_check_every_right() {
 fn old_name_gives_no_access_after_a_rename() {
     let mut world = shop();
     let web = id_of("shop-web");
-    world.root([update(reading("shop-web", &["shop-key"]))]);
+    world.apply_as_root([update(spec_with_secrets("shop-web", &["shop-key"]))]);
     let spec_index = world.state.services().get(web).unwrap().spec_index;
-    world.root([rename("shop-db", "bank-moved"), rename("shop-key", "shop-new")]);
+    world.apply_as_root([rename("shop-db", "bank-moved"), rename("shop-key", "shop-new")]);
     let service = world.state.services().get(web).unwrap();
     let grants = service.task_specs().flat_map(|spec| &spec.grants);
     let grants: Vec<_> = grants.map(|grant| (grant.name.as_str(), grant.target.as_str())).collect();
@@ -80,7 +81,7 @@ fn old_name_gives_no_access_after_a_rename() {
     let rollback = Action::Service(ServiceAction::Rollback(web.into(), None));
     assert!(world.error_for("dev", rollback.clone()).contains("may not use secret/bank-moved"));
     assert_eq!(world.error_for("boss", rollback), "");
-    let by_old_name = create(reading("shop-thief", &["shop-db"]));
+    let by_old_name = create(spec_with_secrets("shop-thief", &["shop-db"]));
     assert_eq!(world.error_for("dev", by_old_name), "secret not found: shop-db");
 }
 
@@ -91,7 +92,7 @@ fn only_admins_rename_the_api_ports_secrets() {
     let certificate = Some(ApiCertificate::Secrets { chain: key, key });
     let api = ApiChange { certificate, ..ApiChange::default() };
     let change = SettingsChange { api, ..SettingsChange::default() };
-    world.root([Action::Cluster(ClusterAction::Configure(change))]);
+    world.apply_as_root([Action::Cluster(ClusterAction::Configure(change))]);
     assert!(world.error_for("dev", rename("shop-key", "shop-new")).contains("API port"));
     assert_eq!(world.error_for("boss", rename("shop-key", "shop-new")), "");
 }
@@ -101,8 +102,11 @@ fn driver_survives_undeletion_and_prevents_a_rename() {
     let mut world = shop();
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
     let object = NewObject { id: id_of("a"), driver, ..new_secret(0, "a") };
-    world.root([Action::Secret(SecretAction::Create(Class::Secret, vec![object])), remove("a")]);
-    world.root([trash(TrashStep::Undelete, &["a"])]);
+    world.apply_as_root([
+        Action::Secret(SecretAction::Create(Class::Secret, vec![object])),
+        remove("a"),
+    ]);
+    world.apply_as_root([trash(TrashStep::Undelete, &["a"])]);
     assert!(world.error_for("boss", rename("a", "b")).contains("its driver"));
 }
 
@@ -115,7 +119,7 @@ fn deleted_secret_expires_after_seven_days() {
     assert_eq!(world.apply(None, trash(TrashStep::Expire, &["a"])), Err(Refusal::OutOfSequence));
     world.now = world.later(1);
     assert_eq!(world.state.expired_secrets(world.now), [id_of("a")]);
-    world.root([trash(TrashStep::Expire, &["a"])]);
+    world.apply_as_root([trash(TrashStep::Expire, &["a"])]);
     assert_eq!(world.state.memory_bytes(), shop().state.memory_bytes());
 }
 
@@ -124,7 +128,7 @@ fn stale_purge_keeps_a_secret_that_was_removed_again() {
     let mut world = with_deleted(&["a"]);
     let ids = vec![id_of("a")];
     let seen_index = world.state.index();
-    world.root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
+    world.apply_as_root([trash(TrashStep::Undelete, &["a"]), remove("a")]);
     let stale =
         SecretAction::Trash(TrashChange { ids, seen: seen_index, step: TrashStep::MakeRoom(None) });
     assert_eq!(world.apply(None, Action::Secret(stale)), Err(Refusal::OutOfSequence));
@@ -156,9 +160,9 @@ fn move_into_another_team_counts_toward_its_quota() {
 
 #[test]
 fn gains_include_group_members_and_longer_access() {
-    let mut world = World::of(&["ann", "bob reader to-*", "cat reader *"]);
-    world.root([join("team", "ann"), give("team deployer to-*", FOREVER)]);
-    world.root([give("bob reader from-*", world.later(60))]);
+    let mut world = World::with_bindings(&["ann", "bob reader to-*", "cat reader *"]);
+    world.apply_as_root([join("team", "ann"), grant_role("team deployer to-*", FOREVER)]);
+    world.apply_as_root([grant_role("bob reader from-*", world.later(60))]);
     let gains = world.state.policy().gains(&name("from-a"), &name("to-a"), world.now);
     let expected = [(Verb::Read, "bob"), (Verb::Use, "ann")];
     let expected = expected.map(|(verb, name)| (vec![Verb::See, verb], vec![subject(name)]));
@@ -167,9 +171,14 @@ fn gains_include_group_members_and_longer_access() {
 
 #[test]
 fn memory_pressure_skips_other_teams_in_same_mount() {
-    let mut world =
-        World::of(&["tool developer p/*", "ci deployer p/ci/*", "bank developer p/bank/*"]);
-    world.root(["p/bank/a", "p/a"].into_iter().flat_map(|name| [secret(name), remove(name)]));
+    let mut world = World::with_bindings(&[
+        "tool developer p/*",
+        "ci deployer p/ci/*",
+        "bank developer p/bank/*",
+    ]);
+    world.apply_as_root(
+        ["p/bank/a", "p/a"].into_iter().flat_map(|name| [secret(name), remove(name)]),
+    );
     let error = CapacityError::Memory { used: 1_001, budget: 1_000 };
     assert_eq!(world.state.plan_purge("p/ci/*", error), []);
     assert_eq!(world.state.plan_purge("p/*", error), [id_of("p/a")]);
@@ -179,7 +188,7 @@ fn memory_pressure_skips_other_teams_in_same_mount() {
 fn longer_name_does_not_add_to_the_task_count() {
     let tasks = |name: &str| {
         let grants = (0..100).map(|i| grant(id_of("a"), name, &i.to_string())).collect();
-        shop().state.growth(&create(granting("web", grants))).tasks
+        shop().state.growth(&create(spec_with_grants("web", grants))).tasks
     };
     assert_eq!(tasks("a"), tasks(&["a"; 500].join("/")));
 }

@@ -1,7 +1,7 @@
 //! Converts container options to the format of a stock Docker Engine.
 
 use coffer_core::service::{self, ContainerOptions, Source};
-use coffer_manager::client::wire::port_to;
+use coffer_manager::client::wire::encode_port;
 use coffer_proto::swarmkit::{
     Annotations, BindOptions, ContainerSpec, DnsConfig, Driver, Endpoint, EngineUlimit, Flag,
     Mount, Network, NetworkAttachment, NetworkSpec, ResourceRequirements, Resources, TmpfsOptions,
@@ -13,7 +13,7 @@ const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rs
 /// The label that marks a predefined network, which every engine has.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
 
-fn number(size: u64) -> i64 {
+fn saturating_i64(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         hosts: dns.hosts.iter().map(host).collect(),
         read_only: *is_read_only,
         init: init.map(|value| Flag { value }),
-        pids_limit: number(limits.pids),
+        pids_limit: saturating_i64(limits.pids),
         sysctls: sysctls.clone(),
         capability_add: privileges.added.clone(),
         capability_drop: privileges.dropped.clone(),
@@ -102,7 +102,8 @@ fn mount(mount: &service::Mount) -> Mount {
         }
         Source::Tmpfs { bytes, mode } => {
             message.r#type = 2;
-            message.tmpfs_options = Some(TmpfsOptions { size_bytes: number(*bytes), mode: *mode });
+            message.tmpfs_options =
+                Some(TmpfsOptions { size_bytes: saturating_i64(*bytes), mode: *mode });
         }
     }
     message
@@ -111,8 +112,8 @@ fn mount(mount: &service::Mount) -> Mount {
 /// Returns the task's resource limits and reservations.
 pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
     let to_resources = |nano_cpus, memory_bytes| {
-        let nano_cpus = number(nano_cpus);
-        let memory_bytes = number(memory_bytes);
+        let nano_cpus = saturating_i64(nano_cpus);
+        let memory_bytes = saturating_i64(memory_bytes);
         Some(Resources { nano_cpus, memory_bytes })
     };
     ResourceRequirements {
@@ -142,6 +143,6 @@ pub(super) fn networks(options: &ContainerOptions) -> Vec<NetworkAttachment> {
 }
 
 pub(super) fn endpoint(options: &ContainerOptions) -> Option<Endpoint> {
-    let ports: Vec<_> = options.ports.iter().copied().map(port_to).collect();
+    let ports: Vec<_> = options.ports.iter().copied().map(encode_port).collect();
     (!ports.is_empty()).then_some(Endpoint { ports })
 }

@@ -48,29 +48,30 @@ pub(in crate::api) async fn render_templates(
             .filter(is_match)
             .for_each(|reference| reference.id = task_scoped_id(*key, id));
     }
-    let originals: Vec<String> = texts(container).map(|(text, _)| text.clone()).collect();
-    let is_variable: Vec<bool> = texts(container).map(|(_, is_variable)| is_variable).collect();
+    let originals: Vec<String> = template_fields(container).map(|(text, _)| text.clone()).collect();
+    let is_variable: Vec<bool> =
+        template_fields(container).map(|(_, is_variable)| is_variable).collect();
     let needs_values = !templates.is_empty() && task.reached < TaskState::Running;
     if !needs_values && !originals.iter().any(|text| text.contains("{{")) {
         return Ok(RenderedValues::new());
     }
-    texts(container).for_each(|(text, _)| text.clear());
+    template_fields(container).for_each(|(text, _)| text.clear());
     let recipient =
         recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
     let values = decrypt_values(manager, task.files().filter(|_| needs_values))?;
     let task = task.clone();
-    let rendered = recipient.fill(move |renderer| {
+    let rendered = recipient.render(move |renderer| {
         let texts = originals
             .iter()
             .zip(&is_variable)
-            .map(|(text, is_variable)| literal(renderer, text, *is_variable));
+            .map(|(text, is_variable)| render_and_escape(renderer, text, *is_variable));
         Ok::<_, RenderError>((
             texts.collect::<Result<Vec<_>, _>>()?,
             render_values(renderer, id, &task, &values)?,
         ))
     });
     let (literals, rendered) = rendered.await.map_err(|error| chain(&error))?;
-    texts(container).zip(literals).for_each(|((text, _), literal)| *text = literal);
+    template_fields(container).zip(literals).for_each(|((text, _), literal)| *text = literal);
     Ok(rendered)
 }
 
@@ -79,7 +80,7 @@ fn task_scoped_id(key: ValueKey, task: TaskId) -> String {
 }
 
 /// Returns every string that an engine treats as a template, and whether it is a `NAME=VALUE` pair.
-fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bool)> {
+fn template_fields(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bool)> {
     let mounts = container.mounts.iter_mut().flat_map(|mount| {
         let options = mount.volume_options.iter_mut().flat_map(|volume| {
             let driver_options =
@@ -93,10 +94,14 @@ fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bo
 }
 
 /// Renders a string, and escapes anything in the result that would start a template action.
-fn literal(renderer: &Renderer<'_>, text: &str, is_variable: bool) -> Result<String, RenderError> {
+fn render_and_escape(
+    renderer: &Renderer<'_>,
+    text: &str,
+    is_variable: bool,
+) -> Result<String, RenderError> {
     let name_end = text.find('=').filter(|_| is_variable).map_or(0, |index| index + 1);
     let (name, template) = text.split_at(name_end);
-    Ok(format!("{name}{}", renderer.text(template)?.replace("{{", r#"{{"{{"}}"#)))
+    Ok(format!("{name}{}", renderer.render_text(template)?.replace("{{", r#"{{"{{"}}"#)))
 }
 
 fn recipient(manager: &Manager, id: TaskId, node: NodeId, task: &Assignment) -> Option<Recipient> {
@@ -142,7 +147,7 @@ fn render_values(
     let render = |(key, value): (&ValueKey, _)| {
         Ok((
             (key.class, task_scoped_id(*key, id)),
-            renderer.value(key.class, value, &granted_values)?.value,
+            renderer.render_value(key.class, value, &granted_values)?.value,
         ))
     };
     templates.map(render).collect()

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::nodes::{AuditNode, Nodes};
+use super::nodes::{AuditFetcher, AuditNode};
 
 /// The target for the number of records buffered across all logs. With very many logs it is
 /// exceeded, because each log buffers at least `PAGE_RECORDS_MIN`.
@@ -89,7 +89,7 @@ impl Source {
 
     /// Fetches pages until a record is buffered or the log is exhausted. Returns any notices for
     /// the reader.
-    async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Part> {
+    async fn fill(&mut self, nodes: &AuditFetcher, backwards: bool, limit: u32) -> Vec<Part> {
         let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
             let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
@@ -106,10 +106,10 @@ impl Source {
                 sync,
             };
             let start = Instant::now();
-            match nodes.page(&self.node, request).await {
+            match nodes.fetch_page(&self.node, request).await {
                 Ok(page) => {
                     notices.extend(self.gap(&page).filter(|_| !backwards));
-                    self.take(page, backwards);
+                    self.buffer_page(page, backwards);
                 }
                 Err(reason) => {
                     let text = format!("records from {} are missing: {reason}", self.node.hostname);
@@ -150,7 +150,7 @@ impl Source {
         Some(Part::Missing(text))
     }
 
-    fn take(&mut self, page: v1::AuditPage, backwards: bool) {
+    fn buffer_page(&mut self, page: v1::AuditPage, backwards: bool) {
         let end = *self.end.get_or_insert(page.last);
         // A node that makes no progress is not queried again in this round.
         let from = self.next.filter(|from| (page.first..=page.last).contains(from));
@@ -193,7 +193,7 @@ impl Merge {
     }
 
     /// Returns the next record in this round.
-    pub(super) async fn next(&mut self, nodes: &Nodes) -> Option<v1::AuditRecord> {
+    pub(super) async fn next(&mut self, nodes: &AuditFetcher) -> Option<v1::AuditRecord> {
         let index = self.peek(nodes).await?;
         let source = self.sources.get_mut(index)?;
         let record = source.buffer.pop_front()?;
@@ -209,7 +209,7 @@ impl Merge {
     }
 
     /// Moves back past the next record in order of time, and returns its time.
-    pub(super) async fn step_back(&mut self, nodes: &Nodes) -> Option<i64> {
+    pub(super) async fn step_back(&mut self, nodes: &AuditFetcher) -> Option<i64> {
         loop {
             let index = self.peek(nodes).await;
             let count = self.sources.iter_mut().find_map(|source| {
@@ -228,7 +228,7 @@ impl Merge {
     }
 
     /// Skips duplicates, and returns the index of the source with the next record.
-    pub(super) async fn peek(&mut self, nodes: &Nodes) -> Option<usize> {
+    pub(super) async fn peek(&mut self, nodes: &AuditFetcher) -> Option<usize> {
         loop {
             self.fill(nodes).await;
             let heads = self.sources.iter().enumerate();
@@ -268,7 +268,7 @@ impl Merge {
             && self.sources.iter().any(is_origin)
     }
 
-    async fn fill(&mut self, nodes: &Nodes) {
+    async fn fill(&mut self, nodes: &AuditFetcher) {
         let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
         let limit = share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX);
         let backwards = self.is_backwards;

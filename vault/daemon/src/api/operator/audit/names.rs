@@ -12,7 +12,7 @@ use coffer_core::state::State;
 use coffer_proto::v1;
 
 use super::merge::{Merge, Source};
-use super::nodes::{AuditNode, Nodes};
+use super::nodes::{AuditFetcher, AuditNode};
 
 /// The number of removed objects whose names are cached per query.
 const CACHED_NAMES_MAX: usize = 4_096;
@@ -20,14 +20,14 @@ const CACHED_NAMES_MAX: usize = 4_096;
 const SAME_NAME_OBJECTS_MAX: usize = 1_000;
 
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct NameResolver {
     /// Removed objects, keyed by ID. `None` means that the lookup found nothing.
     removed: BTreeMap<String, Option<v1::AuditObject>>,
     /// Managers that did not respond. They are not retried just to resolve a name.
     silent: Vec<AuditNode>,
 }
 
-pub(super) fn rights(nodes: &Nodes, state: &State) -> Rights {
+pub(super) fn rights(nodes: &AuditFetcher, state: &State) -> Rights {
     nodes.reader.as_ref().map(|reader| reader.rights_in(state)).unwrap_or_default()
 }
 
@@ -46,11 +46,11 @@ fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })
 }
 
-impl Names {
+impl NameResolver {
     /// Returns all objects that have or had this name.
-    pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
+    pub(super) async fn find(&mut self, nodes: &AuditFetcher, name: &str) -> Vec<v1::AuditObject> {
         let mut objects =
-            self.removals(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
+            self.fetch_removed(nodes, Folded::of(name).as_str(), SAME_NAME_OBJECTS_MAX).await;
         let state = nodes.state();
         let folded = Folded::of(name);
         let values = [state.secrets(), state.configs()]
@@ -70,7 +70,7 @@ impl Names {
     }
 
     /// Adds names to a record, and removes those that the reader may not see.
-    pub(super) async fn fill(&mut self, nodes: &Nodes, record: &mut v1::AuditRecord) {
+    pub(super) async fn add_names(&mut self, nodes: &AuditFetcher, record: &mut v1::AuditRecord) {
         let state = nodes.state();
         let node = if record.open.is_some() { &record.source } else { &record.node };
         let mut host = v1::AuditObject { id: node.clone(), ..v1::AuditObject::default() };
@@ -82,7 +82,7 @@ impl Names {
             if object.name.is_empty() {
                 let resolved = match existing_object(&state, &object.id) {
                     Some(existing) => Some(existing),
-                    None => self.removed(nodes, &object.id).await,
+                    None => self.find_removed(nodes, &object.id).await,
                 };
                 (object.kind, object.name) =
                     resolved.map(|resolved| (resolved.kind, resolved.name)).unwrap_or_default();
@@ -94,7 +94,7 @@ impl Names {
         record.hostname = host.name;
     }
 
-    async fn removed(&mut self, nodes: &Nodes, id: &str) -> Option<v1::AuditObject> {
+    async fn find_removed(&mut self, nodes: &AuditFetcher, id: &str) -> Option<v1::AuditObject> {
         ObjectId::parse(id).ok()?;
         if let Some(cached) = self.removed.get(id) {
             return cached.clone();
@@ -102,21 +102,21 @@ impl Names {
         if self.removed.len() >= CACHED_NAMES_MAX {
             self.removed.clear();
         }
-        let object = self.removals(nodes, id, 1).await.pop();
+        let object = self.fetch_removed(nodes, id, 1).await.pop();
         self.removed.entry(id.to_owned()).or_insert(object).clone()
     }
 
     /// Returns the most recently removed objects with this name or ID.
-    async fn removals(
+    async fn fetch_removed(
         &mut self,
-        nodes: &Nodes,
+        nodes: &AuditFetcher,
         reference: &str,
         max: usize,
     ) -> Vec<v1::AuditObject> {
         let filter =
             v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
         let mut objects: Vec<v1::AuditObject> = Vec::new();
-        for node in nodes.all().into_iter().filter(|node| node.is_manager) {
+        for node in nodes.list_nodes().into_iter().filter(|node| node.is_manager) {
             if objects.len() >= max || self.silent.contains(&node) {
                 continue;
             }

@@ -9,7 +9,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::Role;
 use coffer_core::state::State;
 use coffer_manager::Manager;
-use coffer_manager::client::audit::{Files, OPENS, Relay, as_open};
+use coffer_manager::client::audit::{Files, OPENS, Relay, sanitize_open_record};
 use coffer_manager::client::peers;
 use coffer_proto::v1;
 use tokio::time::timeout;
@@ -39,7 +39,7 @@ impl AuditNode {
 }
 
 /// One reader's access to the records of all nodes.
-pub(super) struct Nodes {
+pub(super) struct AuditFetcher {
     /// The caller, whose permissions are checked. `None` if this node is not a manager.
     pub reader: Option<Reader>,
     pub files: Files,
@@ -47,7 +47,7 @@ pub(super) struct Nodes {
     pub is_root: bool,
 }
 
-impl Nodes {
+impl AuditFetcher {
     pub(super) fn manager(&self) -> Option<&Manager> {
         Some(&self.reader.as_ref()?.manager)
     }
@@ -58,7 +58,7 @@ impl Nodes {
     }
 
     /// Lists the nodes with records, starting with this one. Stock Docker Engines keep none.
-    pub(super) fn all(&self) -> Vec<AuditNode> {
+    pub(super) fn list_nodes(&self) -> Vec<AuditNode> {
         let id = self.manager().map(Manager::node_id);
         let state = self.state();
         let hostname = id
@@ -74,8 +74,8 @@ impl Nodes {
     }
 
     /// Completes when this manager leaves its cluster or stops.
-    pub(super) fn ended(&self) -> impl Future<Output = ()> + use<> {
-        let leadership = self.manager().map(|manager| manager.consensus().leads());
+    pub(super) fn wait_until_stopped(&self) -> impl Future<Output = ()> + use<> {
+        let leadership = self.manager().map(|manager| manager.consensus().watch_is_leader());
         async move {
             let Some(mut leadership) = leadership else { return pending().await };
             while leadership.changed().await.is_ok() {}
@@ -83,7 +83,7 @@ impl Nodes {
     }
 
     /// Fetches one page. The error is a message for the user.
-    pub(super) async fn page(
+    pub(super) async fn fetch_page(
         &self,
         node: &AuditNode,
         request: v1::AuditPageRequest,
@@ -93,13 +93,13 @@ impl Nodes {
         let page = timeout(PAGE_TIMEOUT, self.fetch(node, request)).await;
         let mut page = page
             .map_err(|_| "the request timed out".to_owned())?
-            .map_err(|status| reason(&status))?;
+            .map_err(|status| format_remote_error(&status))?;
         if !page.error.is_empty() {
-            return Err(peers::line(&page.error));
+            return Err(peers::sanitize_line(&page.error));
         }
         page.records.truncate(limit);
         if is_opens_log {
-            page.records = page.records.into_iter().map(as_open).collect();
+            page.records = page.records.into_iter().map(sanitize_open_record).collect();
         }
         Ok(page)
     }
@@ -119,7 +119,7 @@ impl Nodes {
         let request = v1::AuditPageRequest { node: id.to_string(), ..request };
         let raft_status = manager.consensus().raft_status();
         if !node.is_manager && raft_status.is_leader {
-            return self.relay.ask(id, request).await;
+            return self.relay.request_page(id, request).await;
         }
         let target = if node.is_manager {
             raft_status
@@ -131,12 +131,12 @@ impl Nodes {
             raft_status.leader_member().ok_or("there is no leader")
         };
         let target = target.map_err(Status::failed_precondition)?;
-        let mut client = peers::for_audit(manager.dialer(), &target.node_id);
+        let mut client = peers::audit_client(manager.dialer(), &target.node_id);
         Ok(client.read_audit(request).await?.into_inner())
     }
 }
 
 /// Formats another node's error as a single line.
-pub(super) fn reason(status: &Status) -> String {
-    peers::line(status.message())
+pub(super) fn format_remote_error(status: &Status) -> String {
+    peers::sanitize_line(status.message())
 }

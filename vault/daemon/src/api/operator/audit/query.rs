@@ -11,7 +11,7 @@ use coffer_core::limits::PAGE_DEFAULT;
 use coffer_core::name::PATH_BYTES_MAX;
 use coffer_core::service::Service;
 use coffer_manager::client::audit::OPENS;
-use coffer_manager::client::peers::line;
+use coffer_manager::client::peers::sanitize_line;
 use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::audit_response::Part;
@@ -20,8 +20,8 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::merge::{Merge, Source, is_repeat_count};
-use super::names::{Names, rights};
-use super::nodes::{AuditNode, Nodes, SELF};
+use super::names::{NameResolver, rights};
+use super::nodes::{AuditFetcher, AuditNode, SELF};
 
 /// The polling interval for new records.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
@@ -34,8 +34,8 @@ const CURSOR_EVERY: usize = 1_000;
 type Sender = mpsc::Sender<Result<v1::AuditResponse, Status>>;
 
 pub(super) struct Query {
-    nodes: Nodes,
-    names: Names,
+    nodes: AuditFetcher,
+    names: NameResolver,
     merge: Merge,
     /// The node to query, or `None` for all nodes.
     node: Option<AuditNode>,
@@ -46,7 +46,10 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) async fn parse(request: v1::AuditQuery, nodes: Nodes) -> Result<Self, Status> {
+    pub(super) async fn parse(
+        request: v1::AuditQuery,
+        nodes: AuditFetcher,
+    ) -> Result<Self, Status> {
         let lists = [&request.who, &request.objects, &request.calls, &request.logs];
         let is_long = |list: &&Vec<String>| {
             list.len() > VALUES_MAX || list.iter().any(|text| text.len() > VALUE_BYTES_MAX)
@@ -65,7 +68,7 @@ impl Query {
         };
         let node = parse_node(&request.node, &nodes)?;
         let logs = parse_logs(&request.logs)?;
-        let mut names = Names::default();
+        let mut names = NameResolver::default();
         let filter = parse_filter(&request, &nodes, &mut names).await?;
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
@@ -104,7 +107,7 @@ impl Query {
             .drain(..)
             .map(|source| (Source::key(&source.node, source.log), source))
             .collect();
-        for node in self.node.clone().map_or_else(|| self.nodes.all(), |node| vec![node]) {
+        for node in self.node.clone().map_or_else(|| self.nodes.list_nodes(), |node| vec![node]) {
             for log in self.logs.iter().filter(|log| node.is_manager || **log == OPENS) {
                 let key = Source::key(&node, log);
                 let filter = &self.filter;
@@ -133,7 +136,7 @@ impl Query {
     /// Streams the results until the reader disconnects. A slow reader does not delay the manager's
     /// shutdown.
     pub(super) async fn stream_results(mut self, reader: Sender) {
-        let stopped = self.nodes.ended();
+        let stopped = self.nodes.wait_until_stopped();
         tokio::select! {
             _ = self.send_all(&reader) => return,
             () = reader.closed() => return,
@@ -160,7 +163,7 @@ impl Query {
             }
             let is_round_over = next.is_none();
             if let Some(mut record) = next {
-                self.names.fill(&self.nodes, &mut record).await;
+                self.names.add_names(&self.nodes, &mut record).await;
                 self.send(reader, Some(Part::Record(record))).await?;
                 sent += 1;
             }
@@ -215,8 +218,8 @@ impl Query {
     }
 }
 
-fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
-    let mut candidates = nodes.all();
+fn parse_node(text: &str, nodes: &AuditFetcher) -> Result<Option<AuditNode>, Status> {
+    let mut candidates = nodes.list_nodes();
     match text {
         "" => return Ok(None),
         SELF => candidates.truncate(1),
@@ -248,8 +251,8 @@ fn parse_logs(requested: &[String]) -> Result<Vec<&'static str>, Status> {
 
 async fn parse_filter(
     request: &v1::AuditQuery,
-    nodes: &Nodes,
-    names: &mut Names,
+    nodes: &AuditFetcher,
+    names: &mut NameResolver,
 ) -> Result<v1::AuditFilter, Status> {
     let nanos = |time: i64| u64::try_from(time).unwrap_or(0);
     let mut filter = v1::AuditFilter {
@@ -277,7 +280,7 @@ async fn parse_filter(
         if ids.is_empty() {
             let text = format!(
                 "no current or removed secret, config, service or node is named {}: try its full ID",
-                line(reference)
+                sanitize_line(reference)
             );
             return Err(Status::not_found(text));
         }
@@ -315,7 +318,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     let unknown = || {
         format!(
             "unknown call {}: expected a name such as Secrets/Remove, Secrets or Remove",
-            line(text)
+            sanitize_line(text)
         )
     };
     if numbers.is_empty() { Err(Status::invalid_argument(unknown())) } else { Ok(numbers) }

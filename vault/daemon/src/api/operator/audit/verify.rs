@@ -10,7 +10,7 @@ use coffer_core::keys::seal::Kind;
 use coffer_core::node::Node;
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
-use coffer_manager::audit::{checkpoint, published};
+use coffer_manager::audit::{checkpoint, published_heads};
 use coffer_manager::client::peers;
 use coffer_manager::{AccessError, Manager};
 use coffer_os::error_chain::chain;
@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::nodes::reason;
+use super::nodes::format_remote_error;
 use crate::api::cluster::audit::check;
 use crate::api::convert::nanos;
 
@@ -36,7 +36,7 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The state of a manager's three audit hash chains at a point in time.
 type ChainsAtTime = ([Chain; 3], Timestamp);
 
-pub(super) async fn managers(
+pub(super) async fn verify_managers(
     manager: &Arc<Manager>,
     lines: &[String],
 ) -> Result<v1::VerifyAuditResponse, Status> {
@@ -103,7 +103,7 @@ async fn verify_one(
 ) -> v1::VerifyAuditResponse {
     // Clear `broken_at`, so that a break in the hash chain is reported every time, even if it is
     // already known.
-    let heads = published(state, node.id).unwrap_or_default();
+    let heads = published_heads(state, node.id).unwrap_or_default();
     let first = |chain: Chain| if heads.raft_id == 0 { u64::MAX } else { chain.first };
     let mut expected: Vec<ChainsAtTime> = vec![(
         heads.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
@@ -120,14 +120,15 @@ async fn verify_one(
         expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
     let name = &node.hostname;
     let mut response = v1::VerifyAuditResponse::default();
-    let reports = match reports(manager, node, numbers).await {
+    let reports = match fetch_reports(manager, node, numbers).await {
         Ok(reports) => reports,
         Err(status) => {
             let problem =
                 if status.code() == Code::DataLoss { "is damaged" } else { "was not checked" };
-            response
-                .problems
-                .push(format!("the audit log of {name} {problem}: {}", reason(&status)));
+            response.problems.push(format!(
+                "the audit log of {name} {problem}: {}",
+                format_remote_error(&status)
+            ));
             return response;
         }
     };
@@ -137,7 +138,7 @@ async fn verify_one(
     for log in Log::ALL {
         let compared = expected.iter().zip(reports);
         let losses = compared.flat_map(|((chains, time), reports)| {
-            log.of(reports).losses(log, log.of(chains), *time, keep_secs, now)
+            log.select(reports).losses(log, log.select(chains), *time, keep_secs, now)
         });
         let problems: Vec<String> =
             losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
@@ -149,7 +150,7 @@ async fn verify_one(
                 .cluster()
                 .is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
         let Chain { first, first_at, head, .. } =
-            reports.first().map(|reports| log.of(reports).chain).unwrap_or_default();
+            reports.first().map(|reports| log.select(reports).chain).unwrap_or_default();
         let hostname = name.clone();
         let log = log.name().to_owned();
         response.logs.push(v1::VerifiedLog {
@@ -166,7 +167,7 @@ async fn verify_one(
     response
 }
 
-async fn reports(
+async fn fetch_reports(
     manager: &Arc<Manager>,
     node: &Node,
     numbers: Vec<u64>,
@@ -175,7 +176,7 @@ async fn reports(
     let response = if node.id == manager.node_id() {
         check(Arc::clone(manager), numbers).await?
     } else {
-        let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
+        let mut client = peers::audit_client(manager.dialer(), node.id.as_str());
         timeout(CHECK_TIMEOUT, client.check_audit(v1::CheckAuditRequest { numbers }))
             .await
             .map_err(|_| timed_out())??
@@ -191,7 +192,9 @@ fn timed_out() -> Status {
     Status::deadline_exceeded("the request timed out")
 }
 
-pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::CheckpointResponse, Status> {
+pub(super) async fn create_checkpoints(
+    manager: &Arc<Manager>,
+) -> Result<v1::CheckpointResponse, Status> {
     let before = manager.read().await?.state;
     let mut calls = Vec::new();
     for node in before.managers() {
@@ -210,10 +213,10 @@ async fn publish(manager: &Manager, node: &Node) -> Option<String> {
     let error = if node.id == manager.node_id() {
         chain(&manager.publish_audit().await.err()?)
     } else {
-        let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
+        let mut client = peers::audit_client(manager.dialer(), node.id.as_str());
         let response =
             timeout(PUBLISH_TIMEOUT, client.publish_audit(v1::PublishAuditRequest {})).await;
-        reason(&response.unwrap_or_else(|_| Err(timed_out())).err()?)
+        format_remote_error(&response.unwrap_or_else(|_| Err(timed_out())).err()?)
     };
     Some(format!("the checkpoint for {} is outdated or missing: {error}", node.hostname))
 }

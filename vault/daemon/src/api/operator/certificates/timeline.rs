@@ -21,19 +21,19 @@ pub(super) fn page(
         let text = format!("expected {ATTENTION}, or one of these kinds: {}", KINDS.join(", "));
         return Err(Status::invalid_argument(text));
     }
-    let stored = manager.meters().stored_certificates.named(state);
+    let stored = manager.metrics().stored_certificates.list_with_names(state);
     let mut timeline = Timeline::of(state, rights, &stored, manager.wall_time().secs());
     if request.show.is_empty() {
         timeline.fold();
     }
-    let total = |view: &str| number(select(&timeline, view).map(|entry| entry.count).sum());
+    let total = |view: &str| saturating_u64(select(&timeline, view).map(|entry| entry.count).sum());
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
     let mut rest = select(&timeline, &request.show).skip(offset);
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
     let forbidden = kinds.filter(|kind| rights.require_some(Verb::See, *kind).is_err());
     Ok(v1::TimelineResponse {
         entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),
-        next: rest.next().map_or(0, |_| number(offset.saturating_add(PAGE_DEFAULT))),
+        next: rest.next().map_or(0, |_| saturating_u64(offset.saturating_add(PAGE_DEFAULT))),
         counts: views.map(|view| (view.to_owned(), total(view))).collect(),
         is_truncated: timeline.is_truncated,
         forbidden: forbidden.map(|kind| kind.to_string()).collect(),
@@ -57,10 +57,10 @@ fn message(entry: &TimelineEntry) -> v1::TimelineEntry {
         expiry_secs: entry.validity.not_after_secs,
         is_automatic: entry.is_automatic,
         needs_attention: entry.needs_attention,
-        count: number(entry.count),
+        count: saturating_u64(entry.count),
     }
 }
 
-fn number(count: usize) -> u64 {
+fn saturating_u64(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }

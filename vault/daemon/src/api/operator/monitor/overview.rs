@@ -20,7 +20,7 @@ use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::{self, nanos};
 use crate::api::errors::OrStatus as _;
 use crate::api::operator::status::manager_status;
-use crate::api::operator::subjects::binding_to;
+use crate::api::operator::subjects::encode_binding;
 
 /// How often to look for changes and for unresponsive managers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(400);
@@ -32,28 +32,31 @@ const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(10);
 const ENTRIES_MAX: usize = 6;
 
 /// The latest message, and the log index from before it was prepared.
-type Sent = (v1::ClusterOverview, u64);
+type OverviewSnapshot = (v1::ClusterOverview, u64);
 
 pub(super) fn watch(reader: Reader) -> ResponseStream<v1::ClusterOverview> {
     let initial = (reader, None, IssuedCertificates::default());
     Box::pin(stream::try_unfold(initial, |(reader, previous, mut issued)| async move {
-        let (overview, index) = Box::pin(next(&reader, previous, &mut issued)).await?;
+        let (overview, index) = Box::pin(next_overview(&reader, previous, &mut issued)).await?;
         Ok(Some((overview.clone(), (reader, Some((overview, index)), issued))))
     }))
 }
 
-async fn next(
+async fn next_overview(
     reader: &Reader,
-    previous: Option<Sent>,
+    previous: Option<OverviewSnapshot>,
     issued: &mut IssuedCertificates,
-) -> Result<Sent, Status> {
+) -> Result<OverviewSnapshot, Status> {
     let manager = &*reader.manager;
     let start = Instant::now();
     let applied = || manager.consensus().view().applied_index();
     while let Some((last, index)) = &previous {
         sleep(CHECK_INTERVAL).await;
-        let silent =
-            if last.status.is_some() { silent_managers(manager).await } else { Vec::new() };
+        let silent = if last.status.is_some() {
+            find_unresponsive_managers(manager).await
+        } else {
+            Vec::new()
+        };
         // Report a lost manager right away, because a new status may have to wait for an election.
         if silent.len() > last.silent_managers.len() {
             return Ok((v1::ClusterOverview { silent_managers: silent, ..last.clone() }, *index));
@@ -67,8 +70,8 @@ async fn next(
 }
 
 /// Also refreshes the cached reports, from which the status is derived.
-async fn silent_managers(manager: &Manager) -> Vec<String> {
-    let reports = manager.reports().newer_than(manager, CHECK_INTERVAL).await;
+async fn find_unresponsive_managers(manager: &Manager) -> Vec<String> {
+    let reports = manager.reports().get_with_max_age(manager, CHECK_INTERVAL).await;
     let silent = reports.iter().filter(|(_, report)| **report == PeerReport::Silence);
     silent.map(|(id, _)| id.clone()).collect()
 }
@@ -79,7 +82,8 @@ async fn summarize(
 ) -> Result<v1::ClusterOverview, Status> {
     let manager = &*reader.manager;
     let refusal = reader.rights().require_some(Verb::See, Kind::Cluster).or_status().err();
-    let health = async { (silent_managers(manager).await, manager_status(reader).await) };
+    let health =
+        async { (find_unresponsive_managers(manager).await, manager_status(reader).await) };
     let health = OptionFuture::from(refusal.is_none().then_some(health));
     let (has_majority, health) = tokio::join!(has_majority(manager), health);
     let (silent, status) = health.unzip();
@@ -128,7 +132,7 @@ fn add_requests(
     pending.sort_by_key(|request| request.until);
     overview.request_count = count(pending.len());
     for request in pending.iter().take(ENTRIES_MAX) {
-        let binding = binding_to(&request.grant.binding(now));
+        let binding = encode_binding(&request.grant.binding(now));
         overview.requests.push(v1::Binding { until: nanos(request.until), ..binding });
     }
 }
@@ -143,7 +147,7 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
     let now = manager.now();
     let secrets = state.next_expiries(rights, now, ENTRIES_MAX).into_iter();
     let secrets = secrets.map(|secret| entry(Kind::Secret, &secret.name, secret.expires_at, false));
-    let stored = manager.meters().stored_certificates.named(state);
+    let stored = manager.metrics().stored_certificates.list_with_names(state);
     let certificates = stored.iter().filter_map(|certificate| {
         let (kind, name) = certificate.object.split_once(' ')?;
         let kind = Kind::parse(kind).ok()?;

@@ -9,7 +9,7 @@ use coffer_testkit::TestDir;
 use super::*;
 
 /// Replaces a file by renaming a new one over it, as editors and scripts do.
-fn put(dir: &TestDir, name: &str, text: &str) {
+fn replace_file(dir: &TestDir, name: &str, text: &str) {
     let temp_path = dir.path().join("draft");
     fs::write(&temp_path, text).unwrap();
     fs::rename(temp_path, dir.path().join(name)).unwrap();
@@ -33,7 +33,7 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
     let new = coffer_testkit::credentials("new");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| dir.path().join(name));
     for (name, text) in [("ca", &old.roots), ("cert", &old.chain), ("key", &key_pem(&old))] {
-        put(&dir, name, text);
+        replace_file(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, loaded) = Files::open(paths.clone(), now_secs).unwrap();
@@ -47,17 +47,17 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
         )
     };
     // A certificate without its key is not used, and does not lock clients out.
-    put(&dir, "cert", &new.chain);
+    replace_file(&dir, "cert", &new.chain);
     assert_eq!(reload(), (true, false, key_of(&old)));
-    put(&dir, "key", &key_pem(&new));
+    replace_file(&dir, "key", &key_pem(&new));
     assert_eq!(reload(), (true, true, key_of(&new)));
     // All clients are rejected while the CA is missing, and accepted again once it is back.
     fs::remove_file(dir.path().join("ca")).unwrap();
     assert_eq!(reload(), (false, false, key_of(&new)));
-    put(&dir, "other-ca", &new.roots);
+    replace_file(&dir, "other-ca", &new.roots);
     std::os::unix::fs::symlink("other-ca", dir.path().join("ca")).unwrap();
     assert_eq!(reload(), (true, true, key_of(&new)));
-    put(&dir, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
+    replace_file(&dir, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
     assert_eq!(reload(), (false, false, key_of(&new)));
     assert!(Files::open(paths, now_secs).is_err(), "an invalid CA is an error at startup");
 }
@@ -71,7 +71,7 @@ fn expired_ca_rejects_all_clients() {
     for (name, text) in
         [("ca", &credentials.roots), ("cert", &credentials.chain), ("key", &key_pem(&credentials))]
     {
-        put(&dir, name, text);
+        replace_file(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();

@@ -6,9 +6,9 @@ use crate::access::{LeaseTerms, SessionChange};
 const TERMS: LeaseTerms = LeaseTerms { ttl_ns: 0, max_ttl_ns: 0, is_renewable: true };
 
 /// Returns a cluster with a person's session `bob`, a JWT session `job` and an access token `t`.
-fn logged_in() -> World {
-    let mut world = world_of(&["bob developer *"]);
-    world.root([job("job"), token("ci", "t", 20 * HOUR)]);
+fn world_with_sessions() -> World {
+    let mut world = world_with_bindings(&["bob developer *"]);
+    world.apply_as_root([job("job"), token("ci", "t", 20 * HOUR)]);
     world
 }
 
@@ -45,12 +45,12 @@ fn descendants_are_revoked_with_their_ancestor() {
                 .into(),
         ),
     ] {
-        let mut world = logged_in();
-        world.root([child("a", parent, TERMS), child("b", "a", TERMS)]);
-        assert_eq!(world.by("b", secret("a")), Ok(()));
-        world.root(actions.clone());
+        let mut world = world_with_sessions();
+        world.apply_as_root([child("a", parent, TERMS), child("b", "a", TERMS)]);
+        assert_eq!(world.apply_as("b", secret("a")), Ok(()));
+        world.apply_as_root(actions.clone());
         for action in [secret("b"), renew("b", 0), child("c", "b", TERMS)] {
-            assert!(world.by("b", action).is_err(), "{actions:?}");
+            assert!(world.apply_as("b", action).is_err(), "{actions:?}");
         }
     }
 }
@@ -64,22 +64,25 @@ fn zero_and_overflowing_lifetimes_still_expire() {
         ("t", u64::MAX, u64::MAX, SESSION_NS),
         ("job", u64::MAX, 0, HOUR),
     ] {
-        let mut world = logged_in();
-        world.root([child("a", parent, LeaseTerms { ttl_ns, max_ttl_ns, ..TERMS })]);
+        let mut world = world_with_sessions();
+        world.apply_as_root([child("a", parent, LeaseTerms { ttl_ns, max_ttl_ns, ..TERMS })]);
         world.now = world.now.plus(expected_ns - 1);
         assert!(is_logged_in(&world, "a") && secs_left(&world, "a") == 1, "{parent} {ttl_ns}");
         world.now = world.now.plus(1);
-        assert!(world.by("a", renew("a", HOUR)).is_err() && !is_logged_in(&world, "a"), "{ttl_ns}");
+        assert!(
+            world.apply_as("a", renew("a", HOUR)).is_err() && !is_logged_in(&world, "a"),
+            "{ttl_ns}"
+        );
     }
 }
 
 #[test]
 fn renewal_stops_at_the_limit_of_each_session() {
-    let mut world = logged_in();
+    let mut world = world_with_sessions();
     let session = key_of("role");
     let token = AccessDigest(bytes_of("t"));
     let from = [10; 4].into();
-    world.root([
+    world.apply_as_root([
         Action::Access(PolicyChange::TokenLogin { session, token, from, is_extensible: true }),
         token_login("cli", "t", "10.0.0.1"),
         child("capped", "t", LeaseTerms { max_ttl_ns: HOUR, ..TERMS }),
@@ -87,28 +90,28 @@ fn renewal_stops_at_the_limit_of_each_session() {
     ]);
     world.now = world.now.plus(HOUR - 1);
     for (name, expected) in [("job", 1), ("cli", 1), ("capped", 1), ("role", 12 * 3_600)] {
-        world.root([renew(name, u64::MAX)]);
+        world.apply_as_root([renew(name, u64::MAX)]);
         assert_eq!(secs_left(&world, name), expected, "{name}");
     }
     for name in ["fixed", "bob", "t"] {
         assert_eq!(world.error_for(name, renew(name, 0)), "lease is not renewable");
     }
     world.now = world.now.plus(11 * HOUR);
-    world.root([renew("role", u64::MAX)]);
+    world.apply_as_root([renew("role", u64::MAX)]);
     world.now = Timestamp::from_nanos(20 * HOUR);
     assert!(!is_logged_in(&world, "role") && !is_logged_in(&world, "t"));
 }
 
 #[test]
 fn children_inherit_networks_and_provider_groups() {
-    let mut world = logged_in();
+    let mut world = world_with_sessions();
     let person = jwt_login("pat", "jwt corp sub=s", |entry| {
         entry.groups = vec![subject("corp:ops")];
         entry.newcomer = Some((subject("pat"), id_of("pat")));
     });
-    world.root([give("corp:ops developer *", FOREVER), person]);
-    world.root([child("a", "pat", TERMS), renew("a", 0), child("b", "t", TERMS)]);
-    assert_eq!(world.by("a", secret("a")), Ok(()));
+    world.apply_as_root([grant_role("corp:ops developer *", FOREVER), person]);
+    world.apply_as_root([child("a", "pat", TERMS), renew("a", 0), child("b", "t", TERMS)]);
+    assert_eq!(world.apply_as("a", secret("a")), Ok(()));
     for name in ["t", "b"] {
         let allows = |byte: u8| world.rights(name).require_login_from([byte; 4].into()).is_ok();
         assert!(allows(10) && !allows(11), "{name}");
@@ -117,17 +120,19 @@ fn children_inherit_networks_and_provider_groups() {
 
 #[test]
 fn nesting_is_bounded_and_orphans_are_not_counted() {
-    let mut world = logged_in();
-    world.root(["job", "1", "2", "3", "4"].windows(2).map(|pair| child(pair[1], pair[0], TERMS)));
+    let mut world = world_with_sessions();
+    world.apply_as_root(
+        ["job", "1", "2", "3", "4"].windows(2).map(|pair| child(pair[1], pair[0], TERMS)),
+    );
     assert!(world.error_for("4", child("5", "4", TERMS)).contains("at most 4 deep"));
-    world.root([log_out("2")]);
+    world.apply_as_root([log_out("2")]);
     let policy = world.state.policy();
     assert_eq!(policy.sessions_of(policy.identity("ci").unwrap(), world.now), 2);
 }
 
 #[test]
 fn extra_audiences_are_bounded_and_only_for_programs() {
-    let mut world = world_of(&["alice admin *"]);
+    let mut world = world_with_bindings(&["alice admin *"]);
     for (issuer, audience, count, is_accepted) in [
         (github(), "vault", 64, true),
         (github(), "vault", 65, false),
@@ -135,14 +140,18 @@ fn extra_audiences_are_bounded_and_only_for_programs() {
         (corp(), "vault", 1, false),
     ] {
         let issuer = Issuer { audiences: vec![audience.to_owned(); count], ..issuer };
-        assert_eq!(world.by("alice", set(issuer)).is_ok(), is_accepted, "{count} of {audience}");
+        assert_eq!(
+            world.apply_as("alice", set(issuer)).is_ok(),
+            is_accepted,
+            "{count} of {audience}"
+        );
     }
 }
 
 #[test]
 fn revoked_key_cannot_log_in_again_to_revive_its_children() {
-    let mut world = logged_in();
-    world.root([child("a", "job", TERMS), log_out("job")]);
+    let mut world = world_with_sessions();
+    world.apply_as_root([child("a", "job", TERMS), log_out("job")]);
     for login in [job("job"), log_in("job", "bob", None)] {
         assert!(world.apply(None, login).unwrap_err().to_string().contains("already used"));
         assert!(!is_logged_in(&world, "a"));
@@ -151,19 +160,19 @@ fn revoked_key_cannot_log_in_again_to_revive_its_children() {
 
 #[test]
 fn only_the_first_logout_succeeds() {
-    let mut world = logged_in();
+    let mut world = world_with_sessions();
     for name in ["bob", "job"] {
-        assert_eq!(world.by(name, log_out(name)), Ok(()));
-        assert!(world.by(name, log_out(name)).is_err(), "{name}");
+        assert_eq!(world.apply_as(name, log_out(name)), Ok(()));
+        assert!(world.apply_as(name, log_out(name)).is_err(), "{name}");
     }
 }
 
 #[test]
 fn renewal_records_its_time_and_keeps_the_root_ancestor() {
-    let mut world = logged_in();
-    world.root([child("a", "t", TERMS), child("b", "a", TERMS)]);
+    let mut world = world_with_sessions();
+    world.apply_as_root([child("a", "t", TERMS), child("b", "a", TERMS)]);
     world.now = world.later(1);
-    world.root([renew("b", 0)]);
+    world.apply_as_root([renew("b", 0)]);
     assert_eq!(world.rights("b").session().unwrap().lease.unwrap().renewed_at, world.now);
     for (name, root) in [("b", "t"), ("t", "t"), ("job", "job")] {
         assert_eq!(world.state.policy().root_ancestor(key_of(name)), key_of(root));
