@@ -52,7 +52,7 @@ pub(crate) use access::{
 };
 pub(crate) use amount::{parse_bytes, parse_cpus, parse_ratio};
 pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};
-use backup::parse_time;
+use backup::parse_secs;
 pub(crate) use backup::{
     BackupCommand, BackupKeyArgs, ClusterSettingsArgs, SaveBackupArgs, UpdateClusterArgs,
 };

@@ -2,7 +2,7 @@
 //! server on top of it, and detached mounts that each expose one subtree to one task.
 //!
 //! The crate does not know where values come from. Attaching a mount is also left to the caller,
-//! using the descriptor from [`FileSystem::tree_of`] or [`ram::RamFiles::tree`].
+//! using the descriptor from [`FileSystem::mount_subtree`] or [`ram::RamFiles::tree`].
 
 mod audit;
 mod errno;

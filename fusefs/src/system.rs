@@ -61,7 +61,7 @@ pub struct SavedFileSystem {
     pub namespace: Option<OwnedFd>,
     /// The flags returned by [`FileSystem::capabilities`].
     pub capabilities: u64,
-    /// The poll handles last passed to `OpenObserver::waiting`.
+    /// The poll handles last passed to `OpenObserver::save_waiters`.
     pub waiters: Vec<u64>,
 }
 

@@ -44,7 +44,7 @@ const MODULES: &[(&str, &str)] = &[
     ("docker.swarmkit.v1", "crate::swarmkit"),
 ];
 
-/// Generates the messages, and `generate_shapes.rs`, which describes their memory use (see
+/// Generates the messages, and `shapes.rs`, which describes their memory use (see
 /// `proto/src/bound.rs`).
 fn main() {
     println!("cargo:rerun-if-changed=../proto");

@@ -55,8 +55,8 @@ while True:
 /// Returns the reader's command, which writes to `path` or else to standard output.
 pub fn command(path: Option<&str>) -> Vec<String> {
     needs::programs(&["python3"]);
-    let words = ["python3", "-c", READER].into_iter().chain(path);
-    words.map(str::to_owned).collect()
+    let argv = ["python3", "-c", READER].into_iter().chain(path);
+    argv.map(str::to_owned).collect()
 }
 
 /// A change observed by a task.

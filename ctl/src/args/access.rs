@@ -232,7 +232,7 @@ pub(crate) struct UpdateIdentityArgs {
 #[group(multiple = false)]
 pub(crate) struct EndArgs {
     /// Expire after this duration, such as 30m, 8h or 90d
-    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime_ns)]
     lasts_ns: Option<i64>,
     /// Expire at this UTC time: 2027-06-30 (start of day), 2027-06-30T18:00:00Z, or 'never'
     #[arg(long = "until", value_name = "MOMENT", value_parser = parse_expiry)]
@@ -285,7 +285,7 @@ impl RightArgs {
     }
 }
 
-fn parse_lifetime(text: &str) -> Result<i64, ParseAccessArgError> {
+fn parse_lifetime_ns(text: &str) -> Result<i64, ParseAccessArgError> {
     let ns = duration::parse(text).ok().and_then(|ns| i64::try_from(ns).ok());
     ns.filter(|ns| *ns > 0).ok_or(ParseAccessArgError::Lifetime)
 }
@@ -321,7 +321,7 @@ mod tests {
             assert_eq!(parse_expiry(text), Err(ParseAccessArgError::End), "{text:?}");
         }
         for text in ["0", "0s", "never", "200000d"] {
-            assert_eq!(parse_lifetime(text), Err(ParseAccessArgError::Lifetime), "{text:?}");
+            assert_eq!(parse_lifetime_ns(text), Err(ParseAccessArgError::Lifetime), "{text:?}");
         }
     }
 

@@ -106,14 +106,14 @@ pub(crate) struct SaveBackupArgs {
 #[derive(Debug, Default, Args)]
 pub(crate) struct ClusterSettingsArgs {
     /// Validity period for new node certificates, such as 12h or 90d (initially 90d). Requires root
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_secs)]
     pub(crate) cert_expiry: Option<u64>,
     /// Number of tasks to keep per replica, including the current one: 0 to 100 (initially 5)
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) task_history_limit: Option<i64>,
     /// How long to keep removed secrets for undeletion, such as 30d, or 0 to destroy them at once
     /// (initially 7d). Also applies to secrets that are already deleted
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_secs)]
     pub(crate) keep_deleted: Option<u64>,
     /// Address on which every manager serves logins and all the HTTP APIs: IP:PORT (typically
     /// 0.0.0.0:2376), a PORT on its advertised address, or 'none' (initially none). Requires root
@@ -167,7 +167,7 @@ pub(crate) struct UpdateClusterArgs {
     #[arg(long, value_name = "SECRET", requires = "api_cert")]
     pub(crate) api_key: Option<String>,
     /// Interval between scheduled backups (30m, 6h, 1d), or 0 to disable them. Requires root
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_secs)]
     pub(crate) backup_every: Option<u64>,
     /// Number of scheduled backups to keep
     #[arg(long, value_name = "N")]
@@ -199,7 +199,7 @@ impl UpdateClusterArgs {
 pub(crate) struct TimeError;
 
 /// Parses a duration such as `6h` into seconds.
-pub(super) fn parse_time(text: &str) -> Result<u64, TimeError> {
+pub(super) fn parse_secs(text: &str) -> Result<u64, TimeError> {
     parse_duration_secs(text).ok_or(TimeError)
 }
 
@@ -224,7 +224,7 @@ mod tests {
             ("6\u{e9}", Err(TimeError)),
             ("99999999999999999999d", Err(TimeError)),
         ] {
-            assert_eq!(parse_time(text), expected, "{text:?}");
+            assert_eq!(parse_secs(text), expected, "{text:?}");
         }
     }
 }

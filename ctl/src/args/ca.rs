@@ -23,12 +23,12 @@ pub(crate) enum CaCommand {
     Log(CaLogArgs),
     /// Print the certificate revocation list (CRL) as PEM
     #[command(
-        after_help = "The CRL is signed by the root CA and is valid for one week. It is meant for\nexternal systems that trust this root; nodes use the swarm's records instead.\n\nExample:\n  coffer cluster ca crl > crl.pem"
+        after_help = "The CRL is signed by the root CA and is valid for one week. It is meant for\nexternal systems that trust this root; nodes use the cluster's records instead.\n\nExample:\n  coffer cluster ca crl > crl.pem"
     )]
     Crl(JsonArgs),
     /// Print all trusted root certificates as PEM
     #[command(
-        after_help = "The bundle is meant for external systems that trust this swarm's nodes. Refresh\nit regularly, because a rotation starts by adding a second root to it.\n\nExample:\n  coffer cluster ca bundle > roots.pem"
+        after_help = "The bundle is meant for external systems that trust this cluster's nodes. Refresh\nit regularly, because a rotation starts by adding a second root to it.\n\nExample:\n  coffer cluster ca bundle > roots.pem"
     )]
     Bundle(JsonArgs),
 }

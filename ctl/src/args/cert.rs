@@ -169,7 +169,7 @@ pub(crate) struct CertRequestArgs {
     #[arg(long, value_name = "SERVICE")]
     pub(crate) service: Option<String>,
     /// Lifetime, such as 24h or 30d [default: the profile's]
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime_secs)]
     pub(crate) ttl: Option<u64>,
     /// Whether the certificate is for a TLS server, a client or both [default: the profile's]
     #[arg(long = "use", value_name = "USE", value_parser = USAGES)]
@@ -180,7 +180,7 @@ pub(crate) struct CertRequestArgs {
 }
 
 /// Parses a duration into seconds. It rounds up, because zero selects a profile's default.
-fn parse_lifetime(text: &str) -> Result<u64, &'static str> {
+fn parse_lifetime_secs(text: &str) -> Result<u64, &'static str> {
     parse_duration_secs(text).ok_or("expected a duration such as 24h or 30d")
 }
 

@@ -158,7 +158,7 @@ fn set_field(grant: &mut CertificateGrant, field: &str, value: &str) -> Result<(
                 Keyword::parse_word(value).ok_or_else(|| expected("p256, p384 or ed25519"))?;
         }
         "per" => {
-            grant.per = Keyword::parse_word(value).ok_or_else(|| expected("service or task"))?
+            grant.per = Keyword::parse_word(value).ok_or_else(|| expected("service or task"))?;
         }
         "uid" => grant.uid = Some(value.parse().map_err(|_| expected("a number"))?),
         "gid" => grant.gid = Some(value.parse().map_err(|_| expected("a number"))?),

@@ -172,7 +172,7 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
         "target" | "dst" | "destination" => value.clone_into(&mut parsed.target),
         "bind-propagation" => parsed.propagation = Some(value.to_owned()),
         "tmpfs-size" => {
-            parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1))
+            parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1));
         }
         "tmpfs-mode" => {
             let mode = u32::from_str_radix(value, 8).ok().or_else(|| parse_mode(value).ok());

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{FilterArgs, ListArgs, ReadArgs, TaskListArgs, parse_time};
+use super::{FilterArgs, ListArgs, ReadArgs, TaskListArgs, parse_secs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -104,7 +104,7 @@ pub(crate) enum NodeCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ReenrollArgs {
     /// Time allowed for rejoining, such as 30m, 6h or 7d
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_secs)]
     pub(crate) ttl: u64,
     /// Only display the token that the worker rejoins with
     #[arg(short, long)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::JsonArgs;
-use super::backup::parse_time;
+use super::backup::parse_secs;
 use super::external::{ExternalCa, parse_external};
 
 /// Flags that start, abort or inspect a root CA rotation.
@@ -28,7 +28,7 @@ pub(crate) struct RootArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_key: Option<PathBuf>,
     /// Validity period for new node certificates, such as 12h or 90d
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_secs)]
     pub(crate) cert_expiry: Option<u64>,
     /// External CA that signs with the --ca-cert root: protocol=cfssl,url=URL (repeatable)
     #[arg(long, value_name = "SPEC", value_parser = parse_external)]

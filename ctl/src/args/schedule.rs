@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::backup::parse_time;
+use super::backup::parse_secs;
 
 /// The help heading of these flags. The config commands hide everything under it.
 pub(super) const HEADING: &str = "Scheduled rotation";
@@ -12,7 +12,7 @@ pub(super) const HEADING: &str = "Scheduled rotation";
 pub(crate) struct ScheduleArgs {
     /// Generate a new password at this interval, such as 12h or 30d
     #[arg(long = "rotate-every", value_name = "TIME", help_heading = HEADING)]
-    #[arg(value_parser = parse_time)]
+    #[arg(value_parser = parse_secs)]
     pub(crate) every: Option<u64>,
     /// Job that sets and tests each password on the server before it is used ('' for none)
     #[arg(long = "rotate-job", value_name = "SERVICE", help_heading = HEADING)]
@@ -28,7 +28,7 @@ pub(crate) struct ScheduleArgs {
     pub(crate) length: Option<usize>,
     /// Time limit for one run of the job (initially 10m)
     #[arg(long = "rotate-timeout", value_name = "TIME", help_heading = HEADING)]
-    #[arg(value_parser = parse_time)]
+    #[arg(value_parser = parse_secs)]
     pub(crate) timeout: Option<u64>,
 }
 

@@ -9,7 +9,7 @@ use coffer_core::secret::expiry::ExpiryTime;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
-use super::backup::parse_time;
+use super::backup::parse_secs;
 use super::expiry::{self, ExpiryArgs};
 use super::schedule::{self, ScheduleArgs};
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
@@ -180,7 +180,7 @@ pub(crate) struct CreateArgs {
     pub(crate) driver: Option<String>,
     /// How often to poll the driver, such as 90s, 30m, 6h or 1d. A changed value becomes a new
     /// version [default: never]
-    #[arg(long, value_name = "TIME", requires = "driver", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", requires = "driver", value_parser = parse_secs)]
     pub(crate) refresh: Option<u64>,
     #[command(flatten)]
     pub(crate) content: ContentArgs,

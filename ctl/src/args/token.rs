@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 
-use super::backup::parse_time;
+use super::backup::parse_secs;
 use super::{JsonArgs, ListArgs};
 
 /// Arguments for showing or rotating a default join token, or a subcommand for additional tokens.
@@ -55,7 +55,7 @@ pub(crate) struct CreateTokenArgs {
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: String,
     /// Token lifetime, such as 90s, 30m, 6h or 1d; 0 for no expiry
-    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_secs)]
     pub(crate) ttl: u64,
     /// Maximum number of nodes that can join with the token [default: no limit]
     #[arg(long, value_name = "N")]

@@ -205,7 +205,7 @@ fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static st
 
 fn restored_text(restored: &RestoreResult) -> String {
     format!(
-        "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer cluster leave --force         (on each node)\n    coffer cluster join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
+        "Cluster restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer cluster leave --force         (on each node)\n    coffer cluster join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
         header_text(&restored.header),
         restored.recovery_epoch,

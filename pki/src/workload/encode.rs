@@ -45,7 +45,7 @@ pub(super) fn sequence(parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Der
 /// Wraps `content` in a constructed, context-specific tag.
 pub(super) fn tagged(tag: u64, content: &[u8]) -> Der {
     construct_der(|writer| {
-        writer.write_tagged(Tag::context(tag), |writer| writer.write_der(content))
+        writer.write_tagged(Tag::context(tag), |writer| writer.write_der(content));
     })
 }
 
@@ -155,6 +155,6 @@ fn bits(bytes: &[u8], count: usize) -> Der {
 
 fn tagged_bytes(tag: u64, bytes: &[u8]) -> Der {
     construct_der(|writer| {
-        writer.write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(bytes))
+        writer.write_tagged_implicit(Tag::context(tag), |writer| writer.write_bytes(bytes));
     })
 }

@@ -175,8 +175,8 @@ impl NewKey {
 /// Returns whether a PKCS #8 key belongs to the first certificate of a chain.
 pub fn key_matches(key_pem: &str, chain_pem: &str, random: &dyn SecureRandom) -> bool {
     let pair = KeyDocument::from_pem(key_pem).and_then(|key| KeyPair::parse(&key, random));
-    let parsed = pair.ok().zip(Summary::from_pem(chain_pem));
-    parsed.is_some_and(|(pair, certificate)| pair.public().digest() == certificate.key)
+    let key_and_certificate = pair.ok().zip(Summary::from_pem(chain_pem));
+    key_and_certificate.is_some_and(|(pair, certificate)| pair.public().digest() == certificate.key)
 }
 
 /// A workload's private key. Unlike a CA's, it may be an Ed25519 key.

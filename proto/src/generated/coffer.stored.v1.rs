@@ -187,7 +187,7 @@ pub mod command {
         #[prost(string, tag = "150")]
         RequestRenewal(::prost::alloc::string::String),
         #[prost(message, tag = "130")]
-        ChangeSeat(super::ChangeSeat),
+        ChangeRaftPeer(super::ChangeRaftPeer),
         #[prost(message, tag = "160")]
         EndCanary(super::EndCanary),
         #[prost(message, tag = "300")]
@@ -2322,10 +2322,10 @@ pub struct Node {
     pub confirmed: ::core::option::Option<Confirmed>,
     /// Absent for a worker, and for a manager that has not been admitted yet.
     #[prost(message, optional, tag = "130")]
-    pub seat: ::core::option::Option<Seat>,
+    pub raft_peer: ::core::option::Option<RaftPeer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Seat {
+pub struct RaftPeer {
     /// The digests of the current and next peer keys. Each is empty if there is no such key.
     #[prost(bytes = "vec", tag = "1")]
     pub peer_key: ::prost::alloc::vec::Vec<u8>,
@@ -2342,16 +2342,16 @@ pub struct Seat {
     pub unseen_removal: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeSeat {
+pub struct ChangeRaftPeer {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub raft_id: u64,
-    #[prost(oneof = "change_seat::Change", tags = "3, 4, 5, 6, 7, 8, 9")]
-    pub change: ::core::option::Option<change_seat::Change>,
+    #[prost(oneof = "change_raft_peer::Change", tags = "3, 4, 5, 6, 7, 8, 9")]
+    pub change: ::core::option::Option<change_raft_peer::Change>,
 }
-/// Nested message and enum types in `ChangeSeat`.
-pub mod change_seat {
+/// Nested message and enum types in `ChangeRaftPeer`.
+pub mod change_raft_peer {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "3")]

@@ -128,13 +128,17 @@ async fn measure_round(
 ) -> Result<(), Box<dyn Error>> {
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
-    for (results, (clients, bytes)) in rounds.iter_mut().zip(WORKLOADS) {
+    for (results, (clients, value_size)) in rounds.iter_mut().zip(WORKLOADS) {
         // Alternate which of the two systems is measured first.
         for turn in 0..2 {
             if (turn + round).is_multiple_of(2) {
-                results.coffer.push(measure_coffer(args, &managers, &swarm, clients, bytes).await?);
+                results
+                    .coffer
+                    .push(measure_coffer(args, &managers, &swarm, clients, value_size).await?);
             } else {
-                results.swarm.push(measure_swarm(args, &swarm, &managers, clients, bytes).await?);
+                results
+                    .swarm
+                    .push(measure_swarm(args, &swarm, &managers, clients, value_size).await?);
             }
         }
     }

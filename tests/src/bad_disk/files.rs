@@ -179,8 +179,8 @@ impl Files {
     /// Simulates a power loss, in which unflushed data and directory changes survive at random.
     /// Within a directory, a change survives only if all earlier ones do.
     pub(super) fn simulate_power_loss(&mut self, rng: &mut SeededRng) {
-        for (number, changes) in std::mem::take(&mut self.changes) {
-            let Ok(file) = self.path(number).and_then(|path| open(&path)) else { continue };
+        for (inode, changes) in std::mem::take(&mut self.changes) {
+            let Ok(file) = self.path(inode).and_then(|path| open(&path)) else { continue };
             changes
                 .simulate_power_loss(&file, rng)
                 .expect("the backing directory should be usable");

@@ -71,7 +71,7 @@ fn pending_changes() -> Vec<String> {
         let daemon = stage().machine_of(record.id).and_then(|node| stage().daemon(node));
         if !daemon.is_some_and(|daemon| has_role(&daemon, record, &raft)) {
             pending.push(format!("{} is not a working {:?}", label(record.id), record.role));
-        } else if state.should_renew(record) || record.seat.is_changing_key() {
+        } else if state.should_renew(record) || record.raft_peer.is_changing_key() {
             pending.push(format!("{} has not renewed its keys", label(record.id)));
         }
     }

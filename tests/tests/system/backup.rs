@@ -103,7 +103,10 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["RecoveryEpoch"], &json["Secrets"]), (&1.into(), &1.into()), "{json}");
     let output = output_of(&new, &["backup", "restore", "-i", &key, &backup]);
-    assert!(output.contains("Swarm restored") && output.contains("1 secret, 1 config"), "{output}");
+    assert!(
+        output.contains("Cluster restored") && output.contains("1 secret, 1 config"),
+        "{output}"
+    );
 
     assert_eq!(output_of(&new, &["config", "inspect", "motd"]), config);
     assert_eq!(output_of(&new, &versions_args), secret);

@@ -134,7 +134,7 @@ impl RoleHandle {
     }
 }
 
-enum Item {
+enum QueueMessage {
     Report(TaskReport),
     Flush(oneshot::Sender<()>),
 }
@@ -142,7 +142,7 @@ enum Item {
 /// A handle for reporting task status. Clones share one ordered queue.
 #[derive(Clone)]
 pub(super) struct Reports {
-    items: mpsc::UnboundedSender<Item>,
+    items: mpsc::UnboundedSender<QueueMessage>,
     /// The container's status. It is included in every report, because a manager may keep only the
     /// last of several reports.
     container: Option<Arc<ContainerStatus>>,
@@ -195,14 +195,14 @@ impl Reports {
     fn send(&self, mut report: TaskReport) {
         report.status.container.clone_from(&self.container);
         // The receiver lives until the process exits.
-        self.items.send(Item::Report(report)).ok();
+        self.items.send(QueueMessage::Report(report)).ok();
     }
 
     /// Waits until all earlier reports have been accepted. Returns `false` on timeout.
     pub(super) async fn flush(&self) -> bool {
         let (sender, flushed) = oneshot::channel();
         // The receiver lives until the process exits.
-        self.items.send(Item::Flush(sender)).is_err()
+        self.items.send(QueueMessage::Flush(sender)).is_err()
             || tokio::time::timeout(FLUSH_TIMEOUT, flushed).await.is_ok()
     }
 }
@@ -211,15 +211,15 @@ fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
     TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
-async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<Item>) {
+async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<QueueMessage>) {
     let mut pending = Vec::new();
     while receiver.recv_many(&mut pending, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
         let mut flushes = Vec::new();
         for message in pending.drain(..) {
             match message {
-                Item::Report(report) => reports.push(report),
-                Item::Flush(done) => flushes.push(done),
+                QueueMessage::Report(report) => reports.push(report),
+                QueueMessage::Flush(done) => flushes.push(done),
             }
         }
         for reports in split_batches(reports) {

@@ -152,13 +152,13 @@ pub(super) struct StartedTask {
 }
 
 impl Job {
-    /// Runs the task until it exits. The agent considers it running for as long as `orders` is
+    /// Runs the task until it exits. The agent considers it running for as long as `commands` is
     /// open.
     pub(super) async fn run(
         mut self,
         origin: TaskOrigin,
         works: watch::Receiver<Arc<Work>>,
-        mut orders: watch::Receiver<TaskCommand>,
+        mut commands: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
         let mut versions = TaskVersions::new(&self.spec.grants);
@@ -166,7 +166,7 @@ impl Job {
             self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
         let mut renewer = Renewer::new(&self, works.clone());
         let started =
-            self.start_or_adopt(origin, &mut versions, &mut renewer, &works, &mut orders).await;
+            self.start_or_adopt(origin, &mut versions, &mut renewer, &works, &mut commands).await;
         let Some(mut started) = started else { return self.leave_volumes() };
         self.reports.set_container(started.container.take());
         self.record_gap_if_unaudited(&started.delivered, &versions);
@@ -176,7 +176,7 @@ impl Job {
             self.spec = Arc::new(spec);
         }
         let renewals = renewer.start(&self, &versions.certificates, started.running.prober());
-        self.supervise(started, versions, renewals, works, orders).await;
+        self.supervise(started, versions, renewals, works, commands).await;
     }
 
     async fn supervise(
@@ -185,7 +185,7 @@ impl Job {
         mut versions: TaskVersions,
         mut renewals: RenewerHandle,
         mut works: watch::Receiver<Arc<Work>>,
-        mut orders: watch::Receiver<TaskCommand>,
+        mut commands: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
         let mut health = self.watch_health(&running, &mut versions);
@@ -194,7 +194,7 @@ impl Job {
         self.report(&versions);
         let outputs = capture_output(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
-        let mut last_order = TaskCommand::Run;
+        let mut last_command = TaskCommand::Run;
         let mut revoke_at = None;
         if versions.unhealthy.is_some() {
             // The previous daemon may have exited before it could stop the task.
@@ -206,21 +206,21 @@ impl Job {
             };
             tokio::select! {
                 exit = running.wait() => break exit,
-                work = self.next_change(&mut works, &versions), if last_order < TaskCommand::Revoke => {
+                work = self.next_change(&mut works, &versions), if last_command < TaskCommand::Revoke => {
                     let signal = tokio::select! {
                         biased;
                         signal = self.redeliver(work, &delivered, &mut versions, save) => signal,
                         // Keep handling stop requests while the task's templates are waiting to be
                         // rendered.
-                        _ = next_order(&mut orders, last_order) => None,
+                        _ = next_order(&mut commands, last_command) => None,
                     };
                     if let Some(signal) = signal {
                         stop.signal(signal.number().into()).await.ok();
                     }
                 }
-                Some(update) = renewals.updates.recv(), if last_order == TaskCommand::Run => tokio::select! {
+                Some(update) = renewals.updates.recv(), if last_command == TaskCommand::Run => tokio::select! {
                     biased;
-                    _ = next_order(&mut orders, last_order) => {}
+                    _ = next_order(&mut commands, last_command) => {}
                     () = self.update_certificates(update, &delivered, &mut versions, save) => {}
                 },
                 () = sleep_until(revoke_at.unwrap_or_else(Instant::now)), if revoke_at.is_some() => {
@@ -229,20 +229,20 @@ impl Job {
                     save(&versions);
                 }
                 state = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    if self.set_health(state, &mut versions, save) && last_order == TaskCommand::Run {
+                    if self.set_health(state, &mut versions, save) && last_command == TaskCommand::Run {
                         tracing::info!(task = %id, reason = versions.unhealthy, "stopping an unhealthy task");
                         renewals.stop();
                         self.stop(&stop, self.spec.stop.grace_ns).await;
                     }
                 }
-                order = next_order(&mut orders, last_order), if last_order < TaskCommand::Kill => {
+                order = next_order(&mut commands, last_command), if last_command < TaskCommand::Kill => {
                     renewals.stop();
                     if order == TaskCommand::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
                     // Do not signal again, because many programs treat a second signal as a request
                     // to abort.
-                    if (std::mem::replace(&mut last_order, order), order) != (TaskCommand::Stop, TaskCommand::Revoke) {
+                    if (std::mem::replace(&mut last_command, order), order) != (TaskCommand::Stop, TaskCommand::Revoke) {
                         self.stop(&stop, order.grace_ns(self.spec.stop)).await;
                     }
                 }
@@ -254,7 +254,7 @@ impl Job {
         self.leave_volumes();
         self.report_end(
             &exit,
-            last_order > TaskCommand::Run,
+            last_command > TaskCommand::Run,
             versions.unhealthy,
             task_fds.is_some(),
         )
@@ -294,13 +294,13 @@ impl Job {
         versions: &mut TaskVersions,
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
-        orders: &mut watch::Receiver<TaskCommand>,
+        commands: &mut watch::Receiver<TaskCommand>,
     ) -> Option<StartedTask> {
         let id = self.task;
         let started = match origin {
             TaskOrigin::New(work) => {
                 let Some(started) =
-                    self.start_unless_stopped(work, versions, renewer, works, orders).await
+                    self.start_unless_stopped(work, versions, renewer, works, commands).await
                 else {
                     self.reports.report_ended(id, TaskState::Shutdown, "", None);
                     return None;
@@ -318,7 +318,7 @@ impl Job {
                     Some(files) => Some(files),
                     None => self.resume_files(versions).await,
                 };
-                if let Some(files) = files.filter(|_| *orders.borrow() == TaskCommand::Run) {
+                if let Some(files) = files.filter(|_| *commands.borrow() == TaskCommand::Run) {
                     self.publish_to_volumes(files, versions);
                 }
                 return Some(started);
@@ -343,7 +343,7 @@ impl Job {
         versions: &mut TaskVersions,
         renewer: &mut Renewer,
         works: &watch::Receiver<Arc<Work>>,
-        orders: &mut watch::Receiver<TaskCommand>,
+        commands: &mut watch::Receiver<TaskCommand>,
     ) -> Option<Result<StartedTask, RunError>> {
         let preparing = async {
             let work = match self.fetch_certificates(work, versions, renewer, works.clone()).await {
@@ -355,7 +355,7 @@ impl Job {
         };
         let (permit, prepared) = tokio::select! {
             biased;
-            _ = next_order(orders, TaskCommand::Run) => return None,
+            _ = next_order(commands, TaskCommand::Run) => return None,
             prepared = preparing => prepared,
         };
         let starting = async { self.start(prepared?, versions, works).await };
@@ -367,7 +367,7 @@ impl Job {
         self.reports.report_preparing(self.task);
         tokio::select! {
             result = starting => Some(result),
-            _ = next_order(orders, TaskCommand::Run) => None,
+            _ = next_order(commands, TaskCommand::Run) => None,
         }
     }
 
@@ -529,15 +529,15 @@ async fn next_condition(
     }
 }
 
-/// Waits for an instruction that takes precedence over `last_order`. Returns `TaskCommand::End` if
+/// Waits for an instruction that takes precedence over `last_command`. Returns `TaskCommand::End` if
 /// the agent is gone.
 async fn next_order(
-    orders: &mut watch::Receiver<TaskCommand>,
-    last_order: TaskCommand,
+    commands: &mut watch::Receiver<TaskCommand>,
+    last_command: TaskCommand,
 ) -> TaskCommand {
-    match orders.wait_for(|order| *order > last_order).await.map(|order| *order) {
-        Ok(order) => order,
-        Err(_) if last_order < TaskCommand::End => TaskCommand::End,
+    match commands.wait_for(|command| *command > last_command).await.map(|command| *command) {
+        Ok(command) => command,
+        Err(_) if last_command < TaskCommand::End => TaskCommand::End,
         Err(_) => std::future::pending().await,
     }
 }
@@ -603,13 +603,13 @@ mod tests {
     #[test]
     fn daemon_shutdown_caps_grace_periods_at_30_seconds() {
         let week = 7 * 86_400;
-        for (order, requested, expected) in [
+        for (command, requested, expected) in [
             (TaskCommand::Stop, week, week),
             (TaskCommand::End, week, 30),
             (TaskCommand::End, 10, 10),
         ] {
             let stop = Stop { grace_ns: requested * 1_000_000_000, ..Stop::default() };
-            assert_eq!(order.grace_ns(stop), expected * 1_000_000_000, "{order:?} {requested}");
+            assert_eq!(command.grace_ns(stop), expected * 1_000_000_000, "{command:?} {requested}");
         }
     }
 }

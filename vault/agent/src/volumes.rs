@@ -378,10 +378,10 @@ impl Volumes {
 
     /// Returns the audit record for an opened volume file. If the file cannot be identified,
     /// records an audit gap instead.
-    fn identify(&self, file: &Stat) -> Option<OpenDetails> {
+    fn find_open_details(&self, file: &Stat) -> Option<OpenDetails> {
         let inner = self.inner.lock();
         let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
-        let details = volume.identify(file).cloned();
+        let details = volume.find_open_details(file).cloned();
         if details.is_none() {
             let reason = "a file of an earlier revision was opened through a descriptor";
             inner.source(name)?.record_audit_gap(&self.opens, reason);

@@ -1,5 +1,5 @@
 //! Access control (see `docs/how-to/access.md`). A binding grants a role on all objects whose names
-//! match a pattern, and `Rights` makes every access decision. `state/needs` defines the rights that
+//! match a pattern, and `Rights` makes every access decision. `state/access/required_rights` defines the rights that
 //! each command requires, and `calls` defines those that each API call requires.
 
 mod approval;

@@ -10,7 +10,7 @@ pub mod membership;
 pub mod peer_set;
 pub mod presence;
 pub mod probe;
-pub mod seat;
+pub mod raft_peer;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ use crate::id::{NodeId, TokenId};
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{HOST_BYTES_MAX, MACHINE_LABEL_BYTES_MAX};
 pub use crate::node::key_pin::KeyPin;
-use crate::node::seat::Seat;
+use crate::node::raft_peer::RaftPeer;
 use crate::secret::Meta;
 use crate::time::Timestamp;
 
@@ -200,7 +200,7 @@ pub struct Node {
     pub status: NodeStatus,
     /// The node's Raft ID while it is a manager. IDs are never reused, even by the same node.
     pub raft_id: Option<u64>,
-    pub seat: Seat,
+    pub raft_peer: RaftPeer,
     /// The keys that authenticate the node: the key that it last used and, if it has been issued a
     /// new certificate, the key in that certificate.
     pub pins: Vec<KeyPin>,
@@ -228,7 +228,7 @@ impl Node {
 
     /// Returns the role that an operator last requested.
     pub fn desired_role(&self) -> Role {
-        if self.seat.demotion.is_some() { Role::Worker } else { self.role }
+        if self.raft_peer.demotion.is_some() { Role::Worker } else { self.role }
     }
 
     /// Returns the placement attributes that the node currently reports.

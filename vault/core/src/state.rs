@@ -1,5 +1,8 @@
 //! The replicated cluster state. It changes only through `State::apply`.
 //!
+//! The submodules follow the crate's domains. A rule that needs only one object is in its domain
+//! (`secret`), and a rule that reads or changes the rest of the state is here (`state::secret`).
+//!
 //! Clones share their structure, so taking a view for a reader or a snapshot is cheap and does not
 //! block writes.
 

@@ -2,7 +2,7 @@
 //! what it has signed.
 //!
 //! Any manager may sign, but a certificate is released only after its record is committed.
-//! [`Profile::allow`] checks the names before signing, and again when the record is applied.
+//! [`Profile::check_request`] checks the names before signing, and again when the record is applied.
 
 mod authority;
 mod holding;

@@ -213,12 +213,12 @@ pub struct Daemon {
     /// the first, and is then rejected.
     role_change: Mutex<()>,
     /// Limits the cryptographic work that nodes trigger: handshakes and certificate issuance.
-    pub(crate) turns: Arc<PollLimiter>,
+    pub(crate) poll_limiter: Arc<PollLimiter>,
     /// Serves node connections when there are many of them.
     pub(crate) node_runtime: SideRuntime,
     /// Serves all callers except root.
     pub(crate) callers: SideRuntime,
-    pub(crate) paces: CpuShares,
+    pub(crate) cpu_shares: CpuShares,
     /// The runtime for the agent. It has normal priority, because tasks inherit the agent's
     /// priority.
     tasks: SideRuntime,
@@ -290,10 +290,10 @@ impl Daemon {
             agent: parking_lot::Mutex::new(None),
             locked: locked::LockedNode::new(is_locked),
             role_change: Mutex::new(()),
-            turns: Arc::new(PollLimiter::for_available_cores()),
+            poll_limiter: Arc::new(PollLimiter::for_available_cores()),
             node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
-            paces: CpuShares::new(SideRuntime::threads()),
+            cpu_shares: CpuShares::new(SideRuntime::threads()),
             tasks: SideRuntime::start("cofferd-tasks", 0),
             completions: Completions::default(),
             broker: Arc::default(),

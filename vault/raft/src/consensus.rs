@@ -568,7 +568,7 @@ impl Consensus {
 
     fn candidates(&self) -> Vec<Candidate> {
         let managers = self.with_state(State::recorded_managers);
-        let demoted = managers.iter().filter(|manager| manager.seat.demotion.is_some());
+        let demoted = managers.iter().filter(|manager| manager.raft_peer.demotion.is_some());
         let demoted: Vec<_> = demoted.map(|manager| manager.raft_id).collect();
         leadership::candidates(&self.raft, &self.peers.followers, &demoted)
     }

@@ -9,7 +9,7 @@ use coffer_audit::Audit;
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::seat::SeatChange;
+use coffer_core::node::raft_peer::RaftPeerChange;
 use coffer_core::state::command::{Action, ClusterAction, Command, NodeAction, Outcome};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
@@ -94,10 +94,10 @@ impl SalvagedState {
     /// are part of the snapshot, so that a crash cannot leave the old cluster's manager records in
     /// the new cluster.
     fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
-        let admit = Action::Node(NodeAction::ChangeSeat(
+        let admit = Action::Node(NodeAction::ChangeRaftPeer(
             id,
             raft_id,
-            SeatChange::Admit { replaces: None, key },
+            RaftPeerChange::Admit { replaces: None, key },
         ));
         for action in [Action::Cluster(ClusterAction::ForceNewCluster(id)), admit] {
             let command = Command {

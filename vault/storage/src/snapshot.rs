@@ -18,7 +18,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 
 use super::dir::{Dir, StoredFile};
 use super::keyring::Keyring;
-use super::pace::RateLimiter;
+use super::rate_limiter::RateLimiter;
 use super::seal::array;
 
 const MAGIC: &[u8; 8] = b"COFFSNP1";

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{format_help, parse_lifetime};
+use super::{format_help, parse_lifetime_secs};
 use crate::args::{JsonArgs, ListArgs};
 
 #[derive(Debug, Subcommand)]
@@ -52,7 +52,7 @@ pub(crate) struct CreateAcmeKeyArgs {
     #[arg(long, value_name = "N", default_value = "1")]
     pub(crate) uses: u32,
     /// How long the key accepts new accounts
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime_secs)]
     pub(crate) ttl: u64,
     #[command(flatten)]
     pub(crate) format: JsonArgs,

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{USAGES, format_help, parse_lifetime};
+use super::{USAGES, format_help, parse_lifetime_secs};
 use crate::args::ListArgs;
 
 #[derive(Debug, Subcommand)]
@@ -95,10 +95,10 @@ pub(crate) struct ProfileSettings {
     #[arg(long = "use", value_name = "USE", value_parser = USAGES)]
     pub(crate) usage: Option<String>,
     /// Lifetime of a certificate, unless another is requested
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime_secs)]
     pub(crate) ttl: Option<u64>,
     /// Longest lifetime that may be requested
-    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_lifetime_secs)]
     pub(crate) max_ttl: Option<u64>,
     /// Common name, for servers that map it to a user: 'first-dns', 'service' or a fixed string
     #[arg(long = "cn", alias = "common-name", value_name = "TEXT")]

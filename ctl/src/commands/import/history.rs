@@ -15,7 +15,7 @@ use super::vault::{PathError, Source};
 use crate::client::{CallError, Client};
 
 /// One secret that is being imported.
-pub(super) struct History<'a> {
+pub(super) struct SecretImport<'a> {
     pub(super) source: &'a Source,
     /// The path at the source, relative to the mount.
     pub(super) path: &'a str,
@@ -24,7 +24,7 @@ pub(super) struct History<'a> {
     pub(super) metadata: KvMetadata,
 }
 
-impl History<'_> {
+impl SecretImport<'_> {
     /// Imports the secret, and returns the outcome and details for the report.
     pub(super) async fn import(
         mut self,

@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use zeroize::Zeroizing;
 
-use super::history::History;
+use super::history::SecretImport;
 use super::kv::{self, KvError, Mount, SourceSecret};
 use super::metadata::{self, Settings};
 use super::report::Line;
@@ -146,7 +146,7 @@ impl Source {
             status => return Err(response_error(status, response.text())),
         };
         let name = format!("{}{}/{path}", target.prefix, self.mount.path);
-        let history = History { source: self, path, name: &name, metadata };
+        let history = SecretImport { source: self, path, name: &name, metadata };
         let (outcome, detail) = Box::pin(history.import(target)).await?;
         let class = Class::Secret;
         let source = path.to_owned();

@@ -177,7 +177,7 @@ fn cluster() -> Action {
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
-        seat: coffer_core::node::seat::Seat::default(),
+        raft_peer: coffer_core::node::raft_peer::RaftPeer::default(),
         pins: Vec::new(),
         certificate: String::new(),
         certificate_expiry_secs: 0,

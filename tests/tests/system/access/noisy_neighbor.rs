@@ -45,15 +45,19 @@ impl Attacker {
         self.run("secret create shop-pw -", &[], b"value").assert_success();
         let grants: Vec<_> =
             (0..1_000).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
-        for service in [
+        for name_and_args in [
             format!("shop-wide --replicas 3 {} -- sleep 100000", grants.join(" ")),
             "shop-big --mode global --isolation memory --config shop-big -- sleep 100000"
                 .to_owned(),
             "shop-bomb --replicas 30 --config shop-bomb -- true".to_owned(),
             "shop-loop --replicas 5000 -- false".to_owned(),
         ] {
-            self.run(&format!("service create -d --restart-delay 0s --name {service}"), &[], b"")
-                .assert_success();
+            self.run(
+                &format!("service create -d --restart-delay 0s --name {name_and_args}"),
+                &[],
+                b"",
+            )
+            .assert_success();
         }
     }
 

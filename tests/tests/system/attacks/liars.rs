@@ -155,13 +155,13 @@ fn follower_cannot_change_another_managers_peer_keys() {
     let old = peer_keys(victim).unwrap().current.pin().0;
     let new = [7; 32];
     let keys = [field(1, &old), field(2, &new)].concat();
-    let seat =
+    let raft_peer =
         [field(1, id(victim).as_bytes()), varint_field(2, membership(victim).raft_id)].concat();
     let admit = field(3, &keys);
     let add_key = field(4, &keys);
     let confirm_key = field(5, &new);
     for change in [admit, add_key, confirm_key] {
-        let request = field(1, &field(130, &[seat.clone(), change].concat()));
+        let request = field(1, &field(130, &[raft_peer.clone(), change].concat()));
         let response =
             impostor.send(&nodes[leader_index], "/coffer.v1.Raft/Propose", vec![request]);
         assert_eq!(response.unwrap_err().code(), Code::PermissionDenied);

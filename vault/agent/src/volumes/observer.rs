@@ -96,7 +96,8 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
-    let Some(details) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat))
+    let Some(details) =
+        rustix::fs::fstat(file).ok().and_then(|stat| volumes.find_open_details(&stat))
     else {
         return;
     };

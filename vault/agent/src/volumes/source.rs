@@ -132,11 +132,11 @@ impl Volume {
         if self.is_observed == Some(false) {
             source.record_audit_gap(opens, "this node cannot watch its volumes with fanotify");
         }
-        let identify = |file: &File| {
+        let find_open_details = |file: &File| {
             let stat = rustix::fs::statat(self.files.root(), file.name.as_str(), AtFlags::empty());
             Some((key_of(&stat.ok()?), source.open_details(file)?))
         };
-        let revision = source.files.iter().filter_map(identify).collect();
+        let revision = source.files.iter().filter_map(find_open_details).collect();
         self.revisions.push_front(revision);
         self.revisions.truncate(REVISIONS_KNOWN);
         Ok(())
@@ -147,7 +147,7 @@ impl Volume {
     }
 
     /// Returns the audit record for an open of a file, if it belongs to a recent revision.
-    pub(super) fn identify(&self, file: &Stat) -> Option<&OpenDetails> {
+    pub(super) fn find_open_details(&self, file: &Stat) -> Option<&OpenDetails> {
         self.revisions.iter().find_map(|revision| revision.get(&key_of(file)))
     }
 }

@@ -66,7 +66,8 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let (version, path) = split_version_prefix(&segments)?;
     let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
     let names = names.ok_or_else(|| HttpError::bad_request("invalid path"))?;
-    let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
+    let path = names.clone();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let method = request.method().clone();
     let is_served_here = match names.as_slice() {
         [first, ..] => !ENGINE_PATHS.contains(first),

@@ -1,6 +1,6 @@
 //! The parser for policy files (see `docs/how-to/access.md`). Each line either declares a fact,
 //! such as an identity or a grant, or is a `can` or `cannot` test. This module does not use the
-//! cluster state; `state/policy_file` compares a file with a cluster's policy.
+//! cluster state; `state/access/policy_file` compares a file with a cluster's policy.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

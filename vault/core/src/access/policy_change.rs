@@ -226,7 +226,7 @@ impl Policy {
             PolicyChange::Request(step) => next.change_request(step, now)?,
             PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
             PolicyChange::Login { session, by: fingerprint, code } => {
-                next.log_in(*session, *fingerprint, *code, now)?
+                next.log_in(*session, *fingerprint, *code, now)?;
             }
             PolicyChange::Session(change) => next.change_session(*change, now)?,
             PolicyChange::Logout(key) => next.log_out(key, now)?,

@@ -171,7 +171,7 @@ impl Backups {
                 self.completed = Some(CompletedBackup { node, at: now, index, bytes });
             }
             BackupChange::Report(pending, Err(reason)) => {
-                self.record_failure(pending.node, now, reason)
+                self.record_failure(pending.node, now, reason);
             }
         }
         true

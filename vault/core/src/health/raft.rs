@@ -138,7 +138,7 @@ pub(super) fn warn_about_membership(membership_view: &MembershipView, warnings: 
         let name = &record.name;
         let id = record.id;
         if let Some(blocker) = membership_view.role_blocker(record) {
-            let (change, undo) = match record.seat.demotion {
+            let (change, undo) = match record.raft_peer.demotion {
                 Some(_) => ("demotion", "promote"),
                 None => ("promotion", "demote"),
             };

@@ -31,8 +31,9 @@ impl ListedManager {
     /// Builds an entry from a manager's record. A promoted node is not listed until it is admitted,
     /// because it replaces its key before that and workers could not follow the change.
     pub fn of(node: &Node) -> Option<Self> {
-        let raft_id =
-            node.raft_id.filter(|_| node.role == Role::Manager && node.seat.peer_key.is_some())?;
+        let raft_id = node
+            .raft_id
+            .filter(|_| node.role == Role::Manager && node.raft_peer.peer_key.is_some())?;
         Some(Self { id: node.id, raft_id, addr: node.addr.clone(), keys: node.pins.clone() })
     }
 }

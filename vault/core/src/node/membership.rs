@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use crate::id::NodeId;
 use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::node::KeyPin;
-use crate::node::seat::{Demotion, Seat, SeatChange};
+use crate::node::raft_peer::{Demotion, RaftPeer, RaftPeerChange};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 
@@ -21,7 +21,7 @@ pub struct RecordedManager {
     /// The name shown to operators.
     pub name: String,
     pub addr: String,
-    pub seat: Seat,
+    pub raft_peer: RaftPeer,
 }
 
 /// A manager's actual state in Raft's membership.
@@ -62,7 +62,7 @@ pub enum MembershipStep {
     /// Updates a Raft member's address and peer keys to match the manager's record.
     UpdateMember(RecordedManager),
     RemoveLearner(u64),
-    ChangeSeat(NodeId, u64, SeatChange),
+    ChangeRaftPeer(NodeId, u64, RaftPeerChange),
 }
 
 /// The reason that a role change or peer key change has not finished.
@@ -92,7 +92,7 @@ impl MembershipView {
             return vec![MembershipStep::SetVoters(voters.clone())];
         }
         let (leaving, staying): (Vec<_>, Vec<_>) =
-            self.records.iter().partition(|record| record.seat.demotion.is_some());
+            self.records.iter().partition(|record| record.raft_peer.demotion.is_some());
         // Promotions come first, so that a new manager becomes a voter before the one it replaces
         // is removed.
         let promotions = staying.iter().filter_map(|record| self.promotion_step(record));
@@ -106,12 +106,12 @@ impl MembershipView {
 
     /// Returns why a manager does not have its desired role yet, or `None` if it does.
     pub fn role_blocker(&self, record: &RecordedManager) -> Option<Blocker> {
-        let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
-        let blocker = match (self.member(record.raft_id), record.seat.demotion) {
+        let is_settled = self.next_voters.is_none() && record.raft_peer.demotion.is_none();
+        let blocker = match (self.member(record.raft_id), record.raft_peer.demotion) {
             (Some(member), _) if member.is_voter && is_settled => return None,
             (Some(member), Some(_)) if member.is_voter => self.removal_blocker(member),
             (Some(member), None) if !member.is_voter => self.vote_blocker(member),
-            (None, None) if record.seat.peer_key.is_none() => Some(Blocker::NotAdmitted),
+            (None, None) if record.raft_peer.peer_key.is_none() => Some(Blocker::NotAdmitted),
             (None, None) => Some(Blocker::Unreachable(record.addr.clone())),
             (Some(_) | None, _) => None,
         };
@@ -120,7 +120,7 @@ impl MembershipView {
 
     /// Returns the unresponsive voters that keep a manager from using its next peer key.
     pub fn key_blocker(&self, record: &RecordedManager) -> Option<Blocker> {
-        let is_waiting = record.seat.next_key.is_some() && !record.seat.is_next_key_known;
+        let is_waiting = record.raft_peer.next_key.is_some() && !record.raft_peer.is_next_key_known;
         let blocking =
             self.voters().filter(|voter| !voter.is_responsive && !self.is_current(voter));
         self.blocked_by(blocking).filter(|_| is_waiting)
@@ -129,12 +129,12 @@ impl MembershipView {
     /// Returns whether a manager is down and would still accept a peer that has since been removed.
     pub fn has_missed_removal(&self, record: &RecordedManager) -> bool {
         let is_down = self.member(record.raft_id).is_some_and(|member| !member.is_responsive);
-        is_down && record.seat.unseen_removal.is_some()
+        is_down && record.raft_peer.unseen_removal.is_some()
     }
 
     fn promotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let Some(member) = self.member(record.raft_id) else {
-            return record.seat.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
+            return record.raft_peer.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
         };
         let is_ready = !member.is_voter && self.vote_blocker(member).is_none();
         let voters = self.voters().chain([member]).map(|voter| voter.raft_id);
@@ -142,41 +142,41 @@ impl MembershipView {
     }
 
     fn demotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
-        let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
+        let change = |change| MembershipStep::ChangeRaftPeer(record.id, record.raft_id, change);
         let member = self.member(record.raft_id);
         if member.is_some_and(|member| member.is_voter && self.removal_blocker(member).is_some()) {
             return None;
         }
         Some(match member {
             _ if record.raft_id == self.leader => MembershipStep::HandOver,
-            _ if record.seat.demotion == Some(Demotion::Requested) => {
-                change(SeatChange::StartDemotion)
+            _ if record.raft_peer.demotion == Some(Demotion::Requested) => {
+                change(RaftPeerChange::StartDemotion)
             }
             Some(member) if member.is_voter => {
                 MembershipStep::SetVoters(self.others(member).map(|voter| voter.raft_id).collect())
             }
             Some(_) => MembershipStep::RemoveLearner(record.raft_id),
-            None => change(SeatChange::FinishDemotion),
+            None => change(RaftPeerChange::FinishDemotion),
         })
     }
 
     fn maintenance_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
-        let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
+        let change = |change| MembershipStep::ChangeRaftPeer(record.id, record.raft_id, change);
         let member = self.member(record.raft_id)?;
-        let seat = &record.seat;
-        if member.addr != record.addr || member.keys != seat.keys() {
+        let raft_peer = &record.raft_peer;
+        if member.addr != record.addr || member.keys != raft_peer.keys() {
             return Some(MembershipStep::UpdateMember(record.clone()));
         }
-        let next = seat.next_key.filter(|_| !seat.is_next_key_known);
+        let next = raft_peer.next_key.filter(|_| !raft_peer.is_next_key_known);
         #[cfg(debug_assertions)]
         if let Some(key) = next.filter(|_| planted::on(Bug::PeerKeyUsedTooEarly)) {
-            return Some(change(SeatChange::ConfirmKey(key)));
+            return Some(change(RaftPeerChange::ConfirmKey(key)));
         }
         if let Some(key) = next.filter(|_| self.voters().all(|voter| self.is_current(voter))) {
-            return Some(change(SeatChange::ConfirmKey(key)));
+            return Some(change(RaftPeerChange::ConfirmKey(key)));
         }
-        let removal_index = seat.unseen_removal.filter(|index| member.matched >= Some(*index));
-        removal_index.map(|index| change(SeatChange::SeeRemoval(index)))
+        let removal_index = raft_peer.unseen_removal.filter(|index| member.matched >= Some(*index));
+        removal_index.map(|index| change(RaftPeerChange::SeeRemoval(index)))
     }
 
     fn vote_blocker(&self, learner: &Member) -> Option<Blocker> {
@@ -198,7 +198,7 @@ impl MembershipView {
     fn removal_blocker(&self, voter: &Member) -> Option<Blocker> {
         let others: Vec<_> = self.others(voter).collect();
         let is_staying = |member: &&Member| {
-            self.record(member.raft_id).is_some_and(|record| record.seat.demotion.is_none())
+            self.record(member.raft_id).is_some_and(|record| record.raft_peer.demotion.is_none())
         };
         // The leader needs a successor that is not being demoted. Otherwise, two demoted managers
         // would pass leadership back and forth.

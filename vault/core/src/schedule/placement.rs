@@ -42,7 +42,7 @@ pub(super) enum NodeEligibility {
 pub(super) fn grace_deadline(node: &Node) -> Option<Timestamp> {
     const GRACE_NS: u64 = 14_000_000_000;
     let is_expected_back = node.role == Role::Manager
-        && node.seat.demotion.is_none()
+        && node.raft_peer.demotion.is_none()
         && node.availability != Availability::Drain;
     let down_secs = node.trust.last_seen_secs;
     (node.status == NodeStatus::Down && is_expected_back && down_secs > 0)

@@ -210,7 +210,7 @@ impl Trial<'_> {
         } else if state < TaskState::Running {
             Some(Verdict::Wait)
         } else if task.held.binary_search(&held).is_ok() {
-            Some(self.judge_consumers(service, task, held))
+            Some(self.evaluate_consumers(service, task, held))
         } else if task.seen >= self.object.meta.version_index {
             Some(self.task_failed(service, task, "it could not load the new version"))
         } else {
@@ -219,7 +219,7 @@ impl Trial<'_> {
     }
 
     /// Judges the containers and units that use the task's volume and have opted in to restarts.
-    fn judge_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
+    fn evaluate_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
         let name = service.spec.name.as_str();
         let report = self.state.volume_report(task.node);
         let Some(volume) = report.and_then(|report| report.volume(name)) else {

@@ -109,7 +109,8 @@ pub enum ExpiryTime {
 impl ExpiryTime {
     /// Parses `90d`, `2030-01-31` or `2030-01-31T12:00:00Z`.
     pub fn parse(text: &str) -> Option<Self> {
-        match parse_duration_secs(text) {
+        // A bare 0 would expire the value at once, although it often means "never".
+        match parse_duration_secs(text).filter(|_| text != "0") {
             Some(secs) => secs.try_into().ok().map(Self::In),
             None => Timestamp::parse(text).filter(|time| time.nanos() > 0).map(Self::At),
         }
@@ -209,4 +210,15 @@ impl Secret {
 
 fn nanos(secs: u32) -> u64 {
     u64::from(secs).saturating_mul(NS_PER_SEC)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_zero_is_not_an_expiry() {
+        assert!(ExpiryTime::parse("0").is_none());
+        assert!(matches!(ExpiryTime::parse("1h30m"), Some(ExpiryTime::In(5_400))));
+    }
 }

@@ -1,4 +1,4 @@
-//! Rotation schedules, and the progress of their rounds. `state::rotation` moves a round forward.
+//! Rotation schedules, and the progress of their rounds. `state::secret::rotation` moves a round forward.
 
 use std::fmt;
 use std::ops::RangeInclusive;

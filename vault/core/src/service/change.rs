@@ -96,8 +96,8 @@ mod tests {
     use crate::time::Timestamp;
 
     fn service(spec: &ServiceSpec, previous: Option<&ServiceSpec>) -> Service {
-        let at = Timestamp::default();
-        let meta = Meta { version_index: 1, created_at: at, updated_at: at };
+        let timestamp = Timestamp::default();
+        let meta = Meta { version_index: 1, created_at: timestamp, updated_at: timestamp };
         let first = Service::first(ServiceId::from_entropy([1; 17]), meta, spec.clone());
         Service { previous: previous.cloned().map(Arc::new), ..first }
     }

@@ -85,8 +85,8 @@ impl State {
             }
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
-            NodeAction::ChangeSeat(id, raft_id, change) => {
-                self.change_seat(stamp, id, raft_id, change)
+            NodeAction::ChangeRaftPeer(id, raft_id, change) => {
+                self.change_raft_peer(stamp, id, raft_id, change)
             }
             NodeAction::Update(update) => self.update_node(stamp, update),
             NodeAction::Confirm(id, attributes) => self.confirm_node(stamp, id, attributes),

@@ -1,6 +1,6 @@
 //! Applies node actions: joins, certificate renewals, role changes and removals.
 
-pub(super) mod seats;
+pub(super) mod raft_peers;
 pub(super) mod table;
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
 use crate::keys::seal::Sealed;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
-use crate::node::seat::Seat;
+use crate::node::raft_peer::RaftPeer;
 use crate::node::{
     ConfirmedAttributes, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
     WorkerDescription,
@@ -196,8 +196,10 @@ impl State {
         self.record_issued(stamp.at, &certificate);
         let engine = node.engine.as_ref().map(|_| Engine { request });
         let trust = NodeTrust { issuer, renewal_requested_secs: None, ..node.trust };
-        let seat = Seat { is_key_due: node.seat.peer_key.is_some(), ..node.seat };
-        let node = Node { seat, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
+        let raft_peer =
+            RaftPeer { is_key_due: node.raft_peer.peer_key.is_some(), ..node.raft_peer };
+        let node =
+            Node { raft_peer, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
         self.change_node(stamp, node);
         Ok(Outcome::Done)
     }
@@ -354,7 +356,7 @@ impl State {
             let fenced = Node {
                 role: Role::Worker,
                 raft_id: None,
-                seat: Seat::default(),
+                raft_peer: RaftPeer::default(),
                 status: NodeStatus::Down,
                 pins: Vec::new(),
                 ..Node::clone(&other)
@@ -364,7 +366,7 @@ impl State {
         if let Ok(survivor) = self.require_node(survivor_id) {
             // Reset the node's Raft membership state, which cancels any pending demotion. The
             // caller then registers a new peer key.
-            self.nodes.insert(Node { seat: Seat::default(), ..survivor });
+            self.nodes.insert(Node { raft_peer: RaftPeer::default(), ..survivor });
         }
         self.handle_manager_loss(stamp.index);
         self.tokens.revoke_all(stamp.at, Some(Role::Manager));

@@ -30,7 +30,7 @@ pub(super) mod nodes;
 mod reenrollment;
 mod renewals;
 mod reseal;
-mod rights;
+mod root_only;
 mod roots;
 mod services;
 mod spread;
@@ -109,7 +109,7 @@ pub(crate) fn create_cluster() -> Action {
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(1),
-        seat: crate::node::seat::Seat::default(),
+        raft_peer: crate::node::raft_peer::RaftPeer::default(),
         pins: vec![KeyPin([1; 32])],
         certificate: "pem".into(),
         certificate_expiry_secs: 2_000_000_000,

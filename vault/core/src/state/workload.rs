@@ -111,7 +111,7 @@ impl State {
             CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
             CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
             CertAction::PutProfile(profile, expected) => {
-                self.put_profile(stamp, *profile, expected)?
+                self.put_profile(stamp, *profile, expected)?;
             }
             CertAction::RemoveProfile(name) => self.remove_profile(stamp, &name)?,
             CertAction::Replace(new) => self.replace_signer(stamp, *new)?,

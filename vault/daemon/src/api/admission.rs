@@ -233,7 +233,7 @@ impl Daemon {
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         match payer {
-            Some(key) => self.callers.spawn(self.paces.for_caller(key).run(work)),
+            Some(key) => self.callers.spawn(self.cpu_shares.for_caller(key).run(work)),
             None => tokio::spawn(work),
         };
     }

@@ -116,7 +116,8 @@ where
         let mut inner = std::mem::replace(&mut self.inner, clone);
         let gate = self.gate.clone();
         let mut audit = CallAudit::from_request(&gate.daemon, &request);
-        let paces = audit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.for_caller(key)));
+        let cpu_shares =
+            audit.key.map(|key| [(); 2].map(|()| gate.daemon.cpu_shares.for_caller(key)));
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
         let changes_role = audit
             .call
@@ -150,14 +151,16 @@ where
                 None => future.await,
             }
         });
-        let Some([call_pace, body_pace]) = paces else { return future };
+        let Some([call_share, body_share]) = cpu_shares else { return future };
         if let Some(runtime) = main_runtime {
             let on_canceled = |_| Ok(Status::internal("the call was canceled").into_http());
             return Box::pin(async move {
-                runtime.spawn(call_pace.run(future)).await.unwrap_or_else(on_canceled)
+                runtime.spawn(call_share.run(future)).await.unwrap_or_else(on_canceled)
             });
         }
-        Box::pin(async move { Ok(quota::pace_response(call_pace.run(future).await?, body_pace)) })
+        Box::pin(
+            async move { Ok(quota::charge_response(call_share.run(future).await?, body_share)) },
+        )
     }
 }
 

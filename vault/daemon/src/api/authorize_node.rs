@@ -248,7 +248,7 @@ mod tests {
             labels: Labels::default(),
             status: NodeStatus::Ready,
             raft_id: (role == Role::Manager).then_some(n.into()),
-            seat: coffer_core::node::seat::Seat::default(),
+            raft_peer: coffer_core::node::raft_peer::RaftPeer::default(),
             pins: pins.iter().map(|pin| KeyPin([*pin; 32])).collect(),
             certificate: String::new(),
             certificate_expiry_secs: 0,

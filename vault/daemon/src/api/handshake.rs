@@ -49,7 +49,7 @@ pub(super) struct Handshaker {
     pub(super) daemon: Weak<Daemon>,
     pub(super) open_connections: OpenConnections,
     pub(super) slots: NodePortSlots,
-    pub(super) turns: Arc<PollLimiter>,
+    pub(super) poll_limiter: Arc<PollLimiter>,
     pub(super) rejections: RejectionLog,
 }
 
@@ -116,7 +116,7 @@ impl Handshaker {
         }
         // Allocate the large future only now, because many connections may never send anything.
         let routing = route_connection(connection, origin.address, &self.tls, &self.daemon);
-        let routing = Box::pin(self.turns.run(routing));
+        let routing = Box::pin(self.poll_limiter.run(routing));
         let routed = slot.run_while_held(timeout_at(deadline, routing)).await???;
         drop((slot, task));
         match routed {

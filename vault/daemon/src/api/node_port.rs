@@ -107,7 +107,7 @@ async fn serve(
         ConnectionQueues { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
     let open_connections = OpenConnections::default();
     let slots = NodePortSlots::default();
-    let limiter = Arc::clone(&daemon.turns);
+    let limiter = Arc::clone(&daemon.poll_limiter);
     let rejections = RejectionLog::default();
     let weak_daemon = Arc::downgrade(&daemon);
     let handshaker = Handshaker {
@@ -115,7 +115,7 @@ async fn serve(
         daemon: weak_daemon,
         open_connections,
         slots,
-        turns: limiter,
+        poll_limiter: limiter,
         rejections,
     };
     let handshaker = Arc::new(handshaker);

@@ -123,7 +123,7 @@ impl PublicServer {
         let serving = payer.run(serving, |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.acquire(key), self.daemon.paces.for_caller(key))
+            (slots.acquire(key), self.daemon.cpu_shares.for_caller(key))
         });
         if let Ok(Some(Err(error))) = timeout(LIFETIME, serving).await {
             tracing::debug!(%address, %error, "a connection without a certificate failed");

@@ -264,13 +264,13 @@ impl hyper::body::Body for MeteredResponse {
 }
 
 /// Charges the caller for the CPU time spent on the response body, such as a stream.
-pub(super) fn pace_response(response: Response<Body>, pace: CpuShare) -> Response<Body> {
-    response.map(|body| Body::new(PacedBody(body, pace)))
+pub(super) fn charge_response(response: Response<Body>, cpu_share: CpuShare) -> Response<Body> {
+    response.map(|body| Body::new(ChargedBody(body, cpu_share)))
 }
 
-struct PacedBody(Body, CpuShare);
+struct ChargedBody(Body, CpuShare);
 
-impl hyper::body::Body for PacedBody {
+impl hyper::body::Body for ChargedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -278,8 +278,8 @@ impl hyper::body::Body for PacedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self(body, pace) = &mut *self;
-        pace.poll(context, |context| Pin::new(body).poll_frame(context))
+        let Self(body, cpu_share) = &mut *self;
+        cpu_share.poll(context, |context| Pin::new(body).poll_frame(context))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -40,7 +40,7 @@ use caller::RemoteCaller;
 use certificate::Certificates;
 use client::RECHECK_INTERVAL;
 use consul::ConsulServer;
-use files::{ClientTrust, Files, LoadedFiles};
+use files::{ClientTrust, LoadedFiles, TlsReloader};
 use port::{Port, Socket};
 
 pub(crate) use files::TlsFiles;
@@ -94,7 +94,7 @@ pub(crate) enum RemoteError {
 pub(crate) struct Remote {
     port: Port,
     dns: DnsPort,
-    files: Option<Files>,
+    files: Option<TlsReloader>,
     /// The contents of the files, until they have been applied.
     loaded: Option<LoadedFiles>,
 }
@@ -133,7 +133,7 @@ impl Drop for RemoteServerGuard {
 impl Remote {
     /// Applies the daemon's own flags, so that problems with them are reported at startup.
     pub(crate) async fn open(host: HostOverride) -> Result<Self, RemoteError> {
-        let files = host.files.map(|files| Files::open(files, clock::now().secs()));
+        let files = host.files.map(|files| TlsReloader::open(files, clock::now().secs()));
         let (files, loaded) = files.transpose()?.unzip();
         let port = Port::new(host.addr, host.names).await?;
         Ok(Self { port, dns: DnsPort::default(), files, loaded })
@@ -173,7 +173,7 @@ impl Remote {
         status.dns_problem = self.dns.refresh(&server.daemon, self.port.dns_addr).await;
         server
             .certificates
-            .set_custom(self.files.as_ref().map(Files::pair).or_else(|| self.port.pair()));
+            .set_custom(self.files.as_ref().map(TlsReloader::pair).or_else(|| self.port.pair()));
         server.daemon.metrics().clients.set_port_status(status);
     }
 

@@ -1,7 +1,7 @@
 //! Operator actions on nodes.
 
 use coffer_core::labels::Labels;
-use coffer_core::node::seat::Demotion;
+use coffer_core::node::raft_peer::Demotion;
 use coffer_core::node::{Availability, Node, Role};
 use coffer_core::state::command::{Action, NodeAction, NodeUpdate, Refusal};
 use coffer_manager::{Changed, RequestContext};
@@ -41,7 +41,7 @@ impl Daemon {
             let may_retry =
                 change.expected.is_none() && context.request.is_none() && tries_left > 0;
             manager.check_permission(&context, &update).await?;
-            match (change.role, node.seat.demotion) {
+            match (change.role, node.raft_peer.demotion) {
                 (Some(Role::Worker), None) => {
                     let quorum_check = manager.require_quorum_without(id).await;
                     quorum_check.map_err(coffer_manager::CallError::from)?;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::node::seat::{Seat, SeatChange};
+use coffer_core::node::raft_peer::{RaftPeer, RaftPeerChange};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_raft::View;
@@ -43,42 +43,50 @@ impl Controller for PeerKeyRotation {
         view: &View,
         _is_leader: bool,
     ) -> Result<Next, RotationError> {
-        if !own_seat(manager, &view.state).is_changing_key() {
+        if !local_raft_peer(manager, &view.state).is_changing_key() {
             return Ok(Next::Change);
         }
         // Check again with an up-to-date view. While a manager replays its log, it passes through
         // key changes that finished long ago.
-        let seat = own_seat(manager, &manager.read().await?.state);
-        let Some(change) = advance(manager, seat).await? else { return Ok(Next::Change) };
+        let raft_peer = local_raft_peer(manager, &manager.read().await?.state);
+        let Some(change) = advance(manager, raft_peer).await? else { return Ok(Next::Change) };
         let membership = manager.membership();
         manager
-            .act(Action::Node(NodeAction::ChangeSeat(membership.node, membership.raft_id, change)))
+            .act(Action::Node(NodeAction::ChangeRaftPeer(
+                membership.node,
+                membership.raft_id,
+                change,
+            )))
             .await?;
         Ok(Next::Change)
     }
 }
 
-fn own_seat(manager: &Manager, state: &State) -> Seat {
+fn local_raft_peer(manager: &Manager, state: &State) -> RaftPeer {
     let membership = manager.membership();
     let node = state.node(membership.node).filter(|node| node.raft_id == Some(membership.raft_id));
-    node.map(|node| node.seat).unwrap_or_default()
+    node.map(|node| node.raft_peer).unwrap_or_default()
 }
 
 /// Performs this manager's next step in the key rotation, and returns the change that records the
 /// step in the cluster state.
-async fn advance(manager: &Arc<Manager>, seat: Seat) -> Result<Option<SeatChange>, PeerKeyError> {
-    if !seat.is_changing_key() {
+async fn advance(
+    manager: &Arc<Manager>,
+    raft_peer: RaftPeer,
+) -> Result<Option<RaftPeerChange>, PeerKeyError> {
+    if !raft_peer.is_changing_key() {
         return Ok(None);
     }
     let (current, next) = manager.peer_keys(false).await?;
-    if let Some(announced) = seat.next_key.filter(|key| *key == current || Some(*key) == next) {
-        if !seat.is_next_key_known {
+    if let Some(announced) = raft_peer.next_key.filter(|key| *key == current || Some(*key) == next)
+    {
+        if !raft_peer.is_next_key_known {
             return Ok(None);
         }
         manager.use_peer_key(announced).await?;
         tracing::info!("this manager has a new peer key");
-        return Ok(Some(SeatChange::UseKey(announced)));
+        return Ok(Some(RaftPeerChange::UseKey(announced)));
     }
     let (current, next) = manager.peer_keys(true).await?;
-    Ok(next.map(|next| SeatChange::AddKey { current, next }))
+    Ok(next.map(|next| RaftPeerChange::AddKey { current, next }))
 }

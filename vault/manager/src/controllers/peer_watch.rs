@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
 use coffer_core::node::peer_set::{Exclusion, ProbeReply, is_removal_certain};
-use coffer_core::node::seat::Demotion;
+use coffer_core::node::raft_peer::Demotion;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::manager::Manager;
@@ -95,7 +95,7 @@ async fn wait_for_all_peers(manager: &Manager) {
 
 fn demotion(manager: &Manager) -> Option<Demotion> {
     let local_id = manager.node_id();
-    manager.consensus().with_state(|state| state.node(local_id)?.seat.demotion)
+    manager.consensus().with_state(|state| state.node(local_id)?.raft_peer.demotion)
 }
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {

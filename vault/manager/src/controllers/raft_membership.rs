@@ -9,7 +9,7 @@ use std::time::Duration;
 use coffer_core::limits::MANAGER_SILENT_MS;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::membership::{MembershipStep, MembershipView, RecordedManager};
-use coffer_core::node::seat::SeatChange;
+use coffer_core::node::raft_peer::RaftPeerChange;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, NodeAction};
@@ -70,7 +70,7 @@ impl Controller for RaftMembership {
             return Ok(Next::Now);
         }
         let is_pending = |record: &RecordedManager| {
-            members.role_blocker(record).is_some() || record.seat.next_key.is_some()
+            members.role_blocker(record).is_some() || record.raft_peer.next_key.is_some()
         };
         let is_busy = members.records.iter().any(is_pending);
         Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
@@ -131,7 +131,7 @@ fn changes_voters(step: &MembershipStep) -> bool {
         step,
         MembershipStep::SetVoters(_)
             | MembershipStep::HandOver
-            | MembershipStep::ChangeSeat(_, _, SeatChange::StartDemotion)
+            | MembershipStep::ChangeRaftPeer(_, _, RaftPeerChange::StartDemotion)
     )
 }
 
@@ -144,7 +144,7 @@ async fn apply_step(
         id: record.id,
         raft_id: record.raft_id,
         addr: record.addr,
-        keys: record.seat.keys(),
+        keys: record.raft_peer.keys(),
     };
     let change = match step {
         MembershipStep::SetVoters(voters) => {
@@ -157,7 +157,7 @@ async fn apply_step(
             // could restart with a different key and an empty disk.
             let addr = manager.dialer().verified_address(record.raft_id);
             let addr = addr.unwrap_or_else(|| record.addr.clone());
-            if manager.key_at(&addr).await != record.seat.peer_key {
+            if manager.key_at(&addr).await != record.raft_peer.peer_key {
                 return Err(StepError::Unreachable { name: record.name, addr });
             }
             tracing::info!(node = %record.id, addr, "adding a non-voting manager");
@@ -169,16 +169,16 @@ async fn apply_step(
             let is_done = manager.consensus().hand_over().await;
             return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
         }
-        MembershipStep::ChangeSeat(id, raft_id, change) => {
+        MembershipStep::ChangeRaftPeer(id, raft_id, change) => {
             let mut members = membership_view.members.iter();
             let is_silent =
                 members.any(|member| member.raft_id == raft_id && !member.is_responsive);
-            if change == SeatChange::StartDemotion && is_silent {
+            if change == RaftPeerChange::StartDemotion && is_silent {
                 // Mark the unresponsive manager as down now. It gets no more heartbeats once the
                 // demotion starts, and `node rm` needs to know that it is down.
                 manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)]))).await?;
             }
-            manager.act(Action::Node(NodeAction::ChangeSeat(id, raft_id, change))).await?;
+            manager.act(Action::Node(NodeAction::ChangeRaftPeer(id, raft_id, change))).await?;
             return Ok(());
         }
     };
@@ -227,7 +227,7 @@ impl RaftMembership {
         }
         // Report a member as ready only once it has responded to this leader. Skip a manager that
         // is being demoted, because it reports itself as down when it leaves.
-        (member.matched.is_some() && node.seat.demotion.is_none()).then_some(NodeStatus::Ready)
+        (member.matched.is_some() && node.raft_peer.demotion.is_none()).then_some(NodeStatus::Ready)
     }
 }
 
@@ -239,7 +239,7 @@ mod tests {
     use coffer_core::id::NodeId;
     use coffer_core::node::KeyPin;
     use coffer_core::node::membership::Member;
-    use coffer_core::node::seat::{Demotion, Seat};
+    use coffer_core::node::raft_peer::{Demotion, RaftPeer};
 
     use super::*;
 
@@ -250,16 +250,16 @@ mod tests {
             id: NodeId::from_entropy([n; 17]),
             name: format!("m{n}"),
             addr: format!("a{n}"),
-            seat: Seat {
+            raft_peer: RaftPeer {
                 demotion: demoted.contains(&n).then_some(Demotion::Started),
-                ..Seat::with_key(KeyPin([n; 32]))
+                ..RaftPeer::with_key(KeyPin([n; 32]))
             },
         };
         let records: Vec<_> = (1..=count).map(record).collect();
         let member = |record: &RecordedManager| Member {
             raft_id: record.raft_id,
             addr: record.addr.clone(),
-            keys: record.seat.keys(),
+            keys: record.raft_peer.keys(),
             is_voter: true,
             is_responsive: true,
             matched: Some(0),

@@ -12,7 +12,7 @@ use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::labels::Labels;
-use coffer_core::node::seat::Seat;
+use coffer_core::node::raft_peer::RaftPeer;
 use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
 use coffer_core::secret::Meta;
 use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, ObjectKind, Refusal};
@@ -238,7 +238,7 @@ impl Manager {
             labels: Labels::default(),
             status: NodeStatus::Unknown,
             raft_id: None,
-            seat: Seat::default(),
+            raft_peer: RaftPeer::default(),
             pins: vec![issued.pin],
             certificate: issued.certificate,
             certificate_expiry_secs: issued.expiry_secs,

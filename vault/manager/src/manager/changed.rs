@@ -26,7 +26,7 @@ impl Changed {
             Outcome::Done => {}
             Outcome::Created(objects) => changed.objects = objects,
             Outcome::Rotated(versions) => {
-                (changed.objects, changed.numbers) = versions.into_iter().unzip()
+                (changed.objects, changed.numbers) = versions.into_iter().unzip();
             }
             Outcome::RolledBack(steps) => changed.rolled_back = steps,
             Outcome::Refused(refusal) => return Err(refusal.into()),

@@ -142,12 +142,9 @@ impl Clients {
     pub fn record_peer_keys(&self, served: &[Vec<u8>]) {
         let mut state = self.0.lock();
         for key in served.iter().take(SERVER_KEYS_MAX) {
-            if let Ok(key) = <[u8; KEY_DIGEST_BYTES]>::try_from(key.as_slice()) {
-                let key = KeyDigest::from_bytes(key);
-                push_bounded(&mut state.peer_keys, key, SERVER_KEYS_MAX, |existing| {
-                    *existing == key
-                });
-            }
+            let Ok(key) = <[u8; KEY_DIGEST_BYTES]>::try_from(key.as_slice()) else { continue };
+            let key = KeyDigest::from_bytes(key);
+            push_bounded(&mut state.peer_keys, key, SERVER_KEYS_MAX, |existing| *existing == key);
         }
     }
 

@@ -17,7 +17,7 @@ use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::Labels;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::seat::Seat;
+use coffer_core::node::raft_peer::RaftPeer;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
 use coffer_core::secret::Meta;
 use coffer_core::state::command::{Action, ClusterAction, CreateCluster, Issued};
@@ -255,7 +255,7 @@ fn placeholder_meta() -> Meta {
 /// Returns the entry in Raft's membership that matches this node's record.
 pub(crate) fn local_member(membership: Membership, node: &Node) -> ListedManager {
     let addr = node.addr.clone();
-    let keys = node.seat.keys();
+    let keys = node.raft_peer.keys();
     ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
 }
 
@@ -278,7 +278,7 @@ pub(crate) fn local_node(
         labels: Labels::default(),
         status: NodeStatus::Ready,
         raft_id: Some(membership.raft_id),
-        seat: Seat::with_key(peer_key),
+        raft_peer: RaftPeer::with_key(peer_key),
         pins: vec![issued.pin],
         certificate: issued.certificate,
         certificate_expiry_secs: issued.expiry_secs,

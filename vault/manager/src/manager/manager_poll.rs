@@ -76,7 +76,7 @@ impl ManagerPoller<'_> {
                     Some(statement)
                         if statements.iter().all(|other| other.from != statement.from) =>
                     {
-                        statements.push(statement)
+                        statements.push(statement);
                     }
                     Some(_) => {}
                     None => tracing::warn!(addr, "a manager responded with an unknown key"),

@@ -91,7 +91,7 @@ impl Manager {
         }
         let state = self.consensus.view().state;
         let is_staying =
-            |id: &NodeId| state.node(*id).is_some_and(|node| node.seat.demotion.is_none());
+            |id: &NodeId| state.node(*id).is_some_and(|node| node.raft_peer.demotion.is_none());
         voters.retain(|voter| *voter != id && is_staying(voter));
         if voters.is_empty() {
             return Err(Refusal::LastManager);

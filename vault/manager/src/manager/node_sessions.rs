@@ -250,7 +250,7 @@ impl Sessions {
 
     /// Returns the number of nodes with a session.
     pub fn count(&self) -> usize {
-        self.leading.lock().as_ref().map_or(0, |leader| leader.live.len())
+        self.leading.lock().as_ref().map_or(0, |sessions| sessions.live.len())
     }
 
     /// Closes all sessions.
@@ -293,7 +293,7 @@ impl Sessions {
         let is_enrolling = |node: &&Arc<Node>| {
             has_autolock
                 && node.status == NodeStatus::Ready
-                && node.seat.peer_key.is_some()
+                && node.raft_peer.peer_key.is_some()
                 && leader.presence.was_heard_within(node.id, ENROLLMENT_SILENCE, now)
         };
         let watched = others.into_iter().filter(|node| !is_enrolling(node));
@@ -304,7 +304,7 @@ impl Sessions {
 /// Returns the managers that nodes can connect to.
 pub fn peers(state: &State) -> Arc<[Peer]> {
     let managers =
-        state.managers().filter(|node| !node.addr.is_empty() && node.seat.peer_key.is_some());
+        state.managers().filter(|node| !node.addr.is_empty() && node.raft_peer.peer_key.is_some());
     let peer = |node: &Arc<Node>| Peer { node_id: node.id.to_string(), addr: node.addr.clone() };
     managers.take(MANAGERS_LISTED_MAX).map(peer).collect()
 }

@@ -130,7 +130,7 @@ struct NewRoot {
 
 impl Manager {
     /// Asks a node to rotate its key and certificate. Returns once the request is committed; the
-    /// node has a new certificate when `State::is_to_renew` is false for it again.
+    /// node has a new certificate when `State::should_renew` is false for it again.
     pub async fn request_renewal(
         &self,
         context: RequestContext,

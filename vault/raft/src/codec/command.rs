@@ -35,8 +35,8 @@ use super::node::{self, decode_node, encode_node, required_node};
 use super::object::{decode_cluster, decode_unlock_key, encode_cluster, encode_unlock_key};
 use super::{
     CodecError, access, acme, audit, backup, consul_kv, decode_digest, decode_level, delivery,
-    encode_digest, encode_level, kv, registration, required, root, rotation, seat, service, token,
-    trash, webhook, workload,
+    encode_digest, encode_level, kv, raft_peer, registration, required, root, rotation, service,
+    token, trash, webhook, workload,
 };
 
 pub(crate) fn to_stored(command: &Command) -> stored::Command {
@@ -199,8 +199,8 @@ fn encode_node_action(action: &NodeAction) -> Stored {
         NodeAction::Reenroll(id, until_secs) => {
             Stored::Reenroll(node::encode_reenroll(*id, *until_secs))
         }
-        NodeAction::ChangeSeat(id, raft_id, step) => {
-            Stored::ChangeSeat(seat::encode_change(*id, *raft_id, *step))
+        NodeAction::ChangeRaftPeer(id, raft_id, step) => {
+            Stored::ChangeRaftPeer(raft_peer::encode_change(*id, *raft_id, *step))
         }
         NodeAction::Update(update) => Stored::UpdateNode(node::encode_update(update)),
         NodeAction::Confirm(id, attributes) => {
@@ -423,7 +423,7 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             NodeId::parse(&reenrollment.id)?,
             reenrollment.until_secs,
         )),
-        Stored::ChangeSeat(change) => seat::decode_change(change)?,
+        Stored::ChangeRaftPeer(change) => raft_peer::decode_change(change)?,
         Stored::UpdateNode(update) => {
             Action::Node(NodeAction::Update(node::decode_update(update)?))
         }

@@ -16,7 +16,7 @@ use coffer_proto::stored::command::Action as Stored;
 use super::common::{
     decode_meta, decode_pin, decode_role, encode_meta, encode_role, encode_sealed,
 };
-use super::{CodecError, encode_level, required, root, seat};
+use super::{CodecError, encode_level, raft_peer, required, root};
 
 fn encode_availability(availability: Availability) -> u32 {
     match availability {
@@ -148,7 +148,7 @@ pub(super) fn encode_node(node: &Node) -> stored::Node {
         labels: node.labels.as_map().clone(),
         status: encode_status(node.status),
         raft_id: node.raft_id.unwrap_or(0),
-        seat: seat::encode_seat(node.seat),
+        raft_peer: raft_peer::encode_raft_peer(node.raft_peer),
         pins: node.pins.iter().map(|pin| pin.0.to_vec()).collect(),
         certificate: node.certificate.clone(),
         certificate_expiry_secs: node.certificate_expiry_secs,
@@ -178,7 +178,7 @@ pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
         labels: Labels::parse(node.labels)?,
         status: decode_status(node.status)?,
         raft_id: (node.raft_id != 0).then_some(node.raft_id),
-        seat: seat::decode_seat(node.seat)?,
+        raft_peer: raft_peer::decode_raft_peer(node.raft_peer)?,
         pins: pins.collect::<Result<_, _>>()?,
         certificate: node.certificate,
         certificate_expiry_secs: node.certificate_expiry_secs,

@@ -169,7 +169,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         }
         Record::Service(service) => state.service(decode_service(service)?),
         Record::Registration(registration) => {
-            state.registration(registration::decode_record(registration)?)
+            state.registration(registration::decode_record(registration)?);
         }
         Record::Task(task) => state.task(decode_task(task)?),
         Record::Request(request) => {
@@ -182,13 +182,13 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Mount(mount) => kv::restore_mount(mount, state)?,
         Record::Group(name) => state.policy().put_group(access::decode_subject(&name)?),
         Record::Identity(identity) => {
-            state.policy().put_identity(access::decode_identity(identity)?)
+            state.policy().put_identity(access::decode_identity(identity)?);
         }
         Record::Binding(binding) => state.policy().put_binding(access::decode_binding(binding)?),
         Record::Issuer(issuer) => state.policy().put_issuer(access::decode_issuer(issuer)?),
         Record::ProgramSession(session) => access::restore_session(state.policy(), session)?,
         Record::AccessRequest(request) => {
-            state.policy().put_request(access::request_from(request)?)
+            state.policy().put_request(access::request_from(request)?);
         }
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::Gap(gap) => state.time_history().gaps.push(Gap {

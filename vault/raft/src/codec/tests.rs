@@ -33,7 +33,7 @@ use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId, TokenId};
 use coffer_core::keys::seal::{Epoch, Kind, Sealed};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName};
-use coffer_core::node::seat::Seat;
+use coffer_core::node::raft_peer::RaftPeer;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
@@ -109,7 +109,7 @@ pub(crate) fn create_cluster() -> CreateCluster {
             labels: Labels::default(),
             status: NodeStatus::Unknown,
             raft_id: None,
-            seat: Seat::default(),
+            raft_peer: RaftPeer::default(),
             pins: Vec::new(),
             certificate: String::new(),
             certificate_expiry_secs: 0,

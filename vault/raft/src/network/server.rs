@@ -107,7 +107,7 @@ impl RpcHandler {
                         .borrow()
                         .state
                         .node(id)
-                        .is_some_and(|node| node.seat.demotion.is_some()) =>
+                        .is_some_and(|node| node.raft_peer.demotion.is_some()) =>
             {
                 Err(Status::permission_denied("the caller was demoted"))
             }

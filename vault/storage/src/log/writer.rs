@@ -26,7 +26,7 @@ use super::record::{OpeningRecord, Position, Record, encode};
 use super::recover::Tail;
 use super::{LogKey, Options};
 use crate::dir::{Dir, StoredFile};
-use crate::pace::RateLimiter;
+use crate::rate_limiter::RateLimiter;
 use crate::watch::DiskActivity;
 
 /// How long the log must be idle before a seal record is written after the last batch.

@@ -1,7 +1,7 @@
 //! Tests of the steps and obstacles at each stage of a promotion, demotion and key change.
 
 use super::MembershipStep::{
-    AddLearner, ChangeSeat, HandOver, RemoveLearner, SetVoters, UpdateMember,
+    AddLearner, ChangeRaftPeer, HandOver, RemoveLearner, SetVoters, UpdateMember,
 };
 use super::*;
 
@@ -14,13 +14,13 @@ fn view(voters: u8) -> MembershipView {
         id: NodeId::from_entropy([n; 17]),
         name: format!("m{n}"),
         addr: format!("a{n}"),
-        seat: Seat::with_key(KeyPin([n; 32])),
+        raft_peer: RaftPeer::with_key(KeyPin([n; 32])),
     };
     let records: Vec<_> = (1..=voters).map(record).collect();
     let member = |record: &RecordedManager| Member {
         raft_id: record.raft_id,
         addr: record.addr.clone(),
-        keys: record.seat.keys(),
+        keys: record.raft_peer.keys(),
         is_voter: true,
         is_responsive: true,
         matched: Some(LAST),
@@ -45,8 +45,8 @@ fn waiting_for(name: &str) -> Blocker {
     Blocker::Voters(vec![name.to_owned()])
 }
 
-fn change(view: &MembershipView, index: usize, change: SeatChange) -> MembershipStep {
-    ChangeSeat(view.records[index].id, view.records[index].raft_id, change)
+fn change(view: &MembershipView, index: usize, change: RaftPeerChange) -> MembershipStep {
+    ChangeRaftPeer(view.records[index].id, view.records[index].raft_id, change)
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn new_manager_catches_up_before_voting() {
 fn a_node_without_a_peer_key_is_not_added() {
     let mut view = view(2);
     view.members.pop();
-    view.records[1].seat = Seat::default();
+    view.records[1].raft_peer = RaftPeer::default();
     assert_eq!(view.steps(), []);
     assert_eq!(view.role_blocker(&view.records[1]), Some(Blocker::NotAdmitted));
 }
@@ -84,27 +84,27 @@ fn only_promotion_waits_for_every_voter() {
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
     assert_eq!(view.role_blocker(&view.records[3]), Some(waiting_for("m3")));
-    view.records[2].seat.demotion = Some(Demotion::Started);
+    view.records[2].raft_peer.demotion = Some(Demotion::Started);
     assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
 
 #[test]
 fn a_demotion_finishes_only_after_leaving_the_membership() {
     let mut view = view(2);
-    view.records[1].seat.demotion = Some(Demotion::Requested);
-    assert_eq!(view.steps(), [change(&view, 1, SeatChange::StartDemotion)]);
-    view.records[1].seat.demotion = Some(Demotion::Started);
+    view.records[1].raft_peer.demotion = Some(Demotion::Requested);
+    assert_eq!(view.steps(), [change(&view, 1, RaftPeerChange::StartDemotion)]);
+    view.records[1].raft_peer.demotion = Some(Demotion::Started);
     assert_eq!(view.steps(), [SetVoters([1].into())]);
     view.members[1].is_voter = false;
     assert_eq!(view.steps(), [RemoveLearner(2)]);
     view.members.pop();
-    assert_eq!(view.steps(), [change(&view, 1, SeatChange::FinishDemotion)]);
+    assert_eq!(view.steps(), [change(&view, 1, RaftPeerChange::FinishDemotion)]);
 }
 
 #[test]
 fn demotion_waits_until_remaining_voters_have_a_majority() {
     let mut view = view(3);
-    view.records[1].seat.demotion = Some(Demotion::Requested);
+    view.records[1].raft_peer.demotion = Some(Demotion::Requested);
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
     assert_eq!(view.role_blocker(&view.records[1]), Some(waiting_for("m3")));
@@ -113,7 +113,7 @@ fn demotion_waits_until_remaining_voters_have_a_majority() {
 #[test]
 fn leader_hands_over_only_to_a_remaining_voter() {
     let mut view = view(2);
-    view.records[0].seat.demotion = Some(Demotion::Requested);
+    view.records[0].raft_peer.demotion = Some(Demotion::Requested);
     assert_eq!(view.steps(), [HandOver]);
     view.members[1].is_voter = false;
     stop(&mut view.members[1]);
@@ -125,7 +125,7 @@ fn leader_hands_over_only_to_a_remaining_voter() {
 fn a_joint_membership_is_completed_first() {
     let mut view = view(3);
     view.next_voters = Some([1, 2].into());
-    view.records[1].seat.demotion = Some(Demotion::Requested);
+    view.records[1].raft_peer.demotion = Some(Demotion::Requested);
     assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
 }
 
@@ -133,10 +133,10 @@ fn a_joint_membership_is_completed_first() {
 fn new_key_is_confirmed_after_all_voters_flush() {
     let mut view = view(3);
     let next = KeyPin([9; 32]);
-    view.records[1].seat.next_key = Some(next);
+    view.records[1].raft_peer.next_key = Some(next);
     assert_eq!(view.steps(), [UpdateMember(view.records[1].clone())]);
     view.members[1].keys.push(next);
-    assert_eq!(view.steps(), [change(&view, 1, SeatChange::ConfirmKey(next))]);
+    assert_eq!(view.steps(), [change(&view, 1, RaftPeerChange::ConfirmKey(next))]);
     stop(&mut view.members[2]);
     assert_eq!(view.steps(), []);
     assert_eq!(view.key_blocker(&view.records[1]), Some(waiting_for("m3")));
@@ -145,8 +145,8 @@ fn new_key_is_confirmed_after_all_voters_flush() {
 #[test]
 fn removal_is_acknowledged_once_the_member_flushes_it() {
     let mut view = view(2);
-    view.records[1].seat.unseen_removal = Some(LAST);
-    assert_eq!(view.steps(), [change(&view, 1, SeatChange::SeeRemoval(LAST))]);
+    view.records[1].raft_peer.unseen_removal = Some(LAST);
+    assert_eq!(view.steps(), [change(&view, 1, RaftPeerChange::SeeRemoval(LAST))]);
     stop(&mut view.members[1]);
     assert_eq!(view.steps(), []);
 }

@@ -329,7 +329,7 @@ impl State {
             // manager is down, because peer keys cannot be rotated until it is back.
             let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
             let has_old_key = |node: &&Arc<Node>| {
-                (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())
+                (node.pins.len() > 1 || are_all_up && node.raft_peer.is_changing_key())
                     && (node.status == NodeStatus::Ready || Some(node.id) == leader)
             };
             let missing: Vec<_> =

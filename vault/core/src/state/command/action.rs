@@ -15,7 +15,7 @@ use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::keys::seal::{Epoch, Sealed};
 use crate::kv::KvAction;
 use crate::name::SecretName;
-use crate::node::seat::SeatChange;
+use crate::node::raft_peer::RaftPeerChange;
 use crate::node::{ConfirmedAttributes, KeyPin, Node, NodeStatus, Role, WorkerDescription};
 use crate::secret::canary::Decision;
 use crate::secret::rotation::RotationAction;
@@ -115,8 +115,8 @@ pub enum NodeAction {
     Reenroll(NodeId, u64),
     /// Asks a node to rotate its key and certificate, either now or when it next connects.
     RequestRenewal(NodeId),
-    /// Changes the Raft membership state (the `Seat`) of the manager with this Raft ID.
-    ChangeSeat(NodeId, u64, SeatChange),
+    /// Changes the Raft membership state (the `RaftPeer`) of the manager with this Raft ID.
+    ChangeRaftPeer(NodeId, u64, RaftPeerChange),
     Update(NodeUpdate),
     /// Records an operator's confirmation of a node's self-reported attributes.
     Confirm(NodeId, ConfirmedAttributes),
@@ -285,7 +285,7 @@ impl NodeAction {
             | Self::RetireOldKeys(id, _)
             | Self::Reenroll(id, _)
             | Self::RequestRenewal(id)
-            | Self::ChangeSeat(id, ..)
+            | Self::ChangeRaftPeer(id, ..)
             | Self::DescribeManager(id, _)
             | Self::Describe(id, _)
             | Self::Confirm(id, _)

@@ -2,7 +2,7 @@
 
 use super::Action;
 use crate::id::NodeId;
-use crate::node::seat::SeatChange;
+use crate::node::raft_peer::RaftPeerChange;
 use crate::state::command::{KeysAction, NodeAction};
 
 impl Action {
@@ -11,12 +11,14 @@ impl Action {
     /// before the log entry. The others are the steps of a role change, which rely on the leader's
     /// heartbeats.
     pub fn is_leader_only(&self) -> bool {
-        let Self::Node(NodeAction::ChangeSeat(_, _, change)) = self else {
+        let Self::Node(NodeAction::ChangeRaftPeer(_, _, change)) = self else {
             return matches!(self, Self::Keys(KeysAction::UseEpoch(_)));
         };
         !matches!(
             change,
-            SeatChange::Admit { .. } | SeatChange::AddKey { .. } | SeatChange::UseKey(_)
+            RaftPeerChange::Admit { .. }
+                | RaftPeerChange::AddKey { .. }
+                | RaftPeerChange::UseKey(_)
         )
     }
 
@@ -27,8 +29,8 @@ impl Action {
         if self.is_leader_only() {
             return false;
         }
-        let Self::Node(NodeAction::ChangeSeat(id, raft_id, change)) = self else { return true };
-        if matches!(change, SeatChange::Admit { .. }) {
+        let Self::Node(NodeAction::ChangeRaftPeer(id, raft_id, change)) = self else { return true };
+        if matches!(change, RaftPeerChange::Admit { .. }) {
             !is_member(*raft_id)
         } else {
             *id == follower

@@ -30,7 +30,7 @@ impl OutcomeCache {
         match self.outcomes.insert(id, outcome) {
             None => self.order.push_back(id),
             Some(before) => {
-                self.object_count = self.object_count.saturating_sub(count_objects(&before))
+                self.object_count = self.object_count.saturating_sub(count_objects(&before));
             }
         }
         while self.order.len() > REQUESTS_KEPT

@@ -10,7 +10,7 @@ use crate::cluster::root::NodeTrust;
 use crate::keys::seal::KeyDigest;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, REMOVED_KEPT_SECS};
 use crate::node::manager_list::ListedManager;
-use crate::node::seat::SeatChange;
+use crate::node::raft_peer::RaftPeerChange;
 use crate::node::{Engine, Machine, Node, NodeStatus, WorkerDescription};
 use crate::state::command::{
     ClusterAction, Issued, KeysAction, ManagerDescription, NodeAction, NodeUpdate, UseEpoch,
@@ -55,14 +55,14 @@ pub(super) fn change(n: u8, role: Role) -> NodeUpdate {
     }
 }
 
-fn seat_change(state: &State, id: NodeId, change: SeatChange) -> Action {
-    Action::Node(NodeAction::ChangeSeat(id, state.node(id).unwrap().raft_id.unwrap(), change))
+fn raft_peer_change(state: &State, id: NodeId, change: RaftPeerChange) -> Action {
+    Action::Node(NodeAction::ChangeRaftPeer(id, state.node(id).unwrap().raft_id.unwrap(), change))
 }
 
 /// Applies all three commands of a demotion, using the same log index for each.
 pub(in crate::state) fn demote(state: &mut State, index: u64, id: NodeId) {
-    let steps = [SeatChange::StartDemotion, SeatChange::FinishDemotion];
-    let steps = steps.map(|step| seat_change(state, id, step));
+    let steps = [RaftPeerChange::StartDemotion, RaftPeerChange::FinishDemotion];
+    let steps = steps.map(|step| raft_peer_change(state, id, step));
     let request = Action::Node(NodeAction::Update(NodeUpdate { id, ..change(0, Role::Worker) }));
     for action in [request].into_iter().chain(steps) {
         assert_eq!(state.run(index, at(30, action)), Outcome::Done);
@@ -120,8 +120,8 @@ fn manager_is_listed_to_workers_only_once_admitted() {
     let mut state = managers(2);
     let listed = |state: &State| ListedManager::of(state.node(node_id(3)).unwrap());
     assert_eq!(listed(&state), None);
-    let admit = SeatChange::Admit { replaces: None, key: KeyPin([1; 32]) };
-    state.run(60, at(30, seat_change(&state, node_id(3), admit)));
+    let admit = RaftPeerChange::Admit { replaces: None, key: KeyPin([1; 32]) };
+    state.run(60, at(30, raft_peer_change(&state, node_id(3), admit)));
     assert!(listed(&state).is_some());
 }
 
@@ -139,8 +139,8 @@ fn node_stays_a_manager_until_demotion_finishes() {
     let mut state = managers(3);
     let id = node_id(3);
     let role = |role| at(30, Action::Node(NodeAction::Update(change(3, role))));
-    let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
-        .map(|step| at(30, seat_change(&state, id, step)));
+    let [start, finish] = [RaftPeerChange::StartDemotion, RaftPeerChange::FinishDemotion]
+        .map(|step| at(30, raft_peer_change(&state, id, step)));
     state.run(60, role(Role::Worker));
     assert_eq!(
         state.run(61, role(Role::Manager)),

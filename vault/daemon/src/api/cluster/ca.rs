@@ -57,7 +57,7 @@ impl NodeCa for Daemon {
         // Limit concurrency, because all calls that are waiting for the same response from the
         // leader resume at once.
         let issuance = Box::pin(issue_to(&manager, identity, &request, availability));
-        let id = self.turns.run(issuance).await?;
+        let id = self.poll_limiter.run(issuance).await?;
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             node_membership: node_spec::Membership::Accepted.into(),

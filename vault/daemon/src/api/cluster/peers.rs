@@ -6,7 +6,7 @@ use coffer_core::id::{ObjectId, ServiceId};
 use coffer_core::limits::HOST_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::seat::SeatChange;
+use coffer_core::node::raft_peer::RaftPeerChange;
 use coffer_core::node::{KeyPin, Node, is_one_word};
 use coffer_core::state::command::{Action, ManagerDescription, NodeAction};
 use coffer_manager::Manager;
@@ -37,8 +37,8 @@ impl Managers for Daemon {
         if !description.is_recorded_in(node) {
             manager.act(Action::Node(NodeAction::DescribeManager(node.id, description))).await?;
         }
-        let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
-        manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
+        let admit = RaftPeerChange::Admit { replaces: node.raft_peer.peer_key, key };
+        manager.act(Action::Node(NodeAction::ChangeRaftPeer(node.id, raft_id, admit))).await?;
         // Read the keys before checking the state for a demotion, so that a demoted node cannot get
         // a key that was created after its demotion.
         let keys = manager.keys().export();
@@ -216,7 +216,7 @@ async fn require_admissible(
     description: &ManagerDescription,
 ) -> Result<u64, Status> {
     let raft_id =
-        node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(demotion_error)?;
+        node.raft_id.filter(|_| node.raft_peer.demotion.is_none()).ok_or_else(demotion_error)?;
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
         // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
         // entries.
@@ -235,11 +235,11 @@ async fn require_admissible(
     }
     let other = view.state.manager_at(node.id, &description.addr);
     if let Some(other) = other.and_then(|id| view.state.node(id))
-        && other.seat.peer_key.is_some()
+        && other.raft_peer.peer_key.is_some()
         && manager
             .key_at(&description.addr)
             .await
-            .is_some_and(|key| other.seat.keys().contains(&key))
+            .is_some_and(|key| other.raft_peer.keys().contains(&key))
     {
         return Err(Status::failed_precondition(format!(
             "{} is the address of manager {}. Give each manager its own --advertise-addr",

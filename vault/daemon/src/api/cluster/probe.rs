@@ -40,7 +40,7 @@ impl Peers for Daemon {
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
         let is_admitted = |(id, raft_id): &(NodeId, u64)| {
             let node = view.state.node(*id).filter(|node| node.raft_id == Some(*raft_id));
-            node.is_some_and(|node| node.seat.peer_key == Some(key))
+            node.is_some_and(|node| node.raft_peer.peer_key == Some(key))
         };
         let member = manager.dialer().peer_by_key(key);
         // If this manager is not a voter, it may have missed both the caller's new key and its new

@@ -72,20 +72,20 @@ async fn roots(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadEr
 }
 
 async fn all_crls(State(daemon): State<Arc<Daemon>>) -> Result<Response, DownloadError> {
-    let lists = crls(&daemon).await?;
+    let crls = crls(&daemon).await?;
     let to_pem =
-        |index| SharedCrl { lists: Arc::clone(&lists), index, encoding: |crl| crl.pem.as_bytes() };
-    Ok(download(PEM, (0..lists.len()).map(to_pem).map(Bytes::from_owner).collect()))
+        |index| SharedCrl { lists: Arc::clone(&crls), index, encoding: |crl| crl.pem.as_bytes() };
+    Ok(download(PEM, (0..crls.len()).map(to_pem).map(Bytes::from_owner).collect()))
 }
 
 async fn one_crl(
     State(daemon): State<Arc<Daemon>>,
     Path(file): Path<String>,
 ) -> Result<Response, DownloadError> {
-    let lists = crls(&daemon).await?;
-    let index = lists.iter().position(|(id, _)| file == format!("{id}.der"));
+    let crls = crls(&daemon).await?;
+    let index = crls.iter().position(|(id, _)| file == format!("{id}.der"));
     let der = SharedCrl {
-        lists,
+        lists: crls,
         index: index.ok_or(DownloadError::UnknownCa)?,
         encoding: |crl| &crl.der,
     };

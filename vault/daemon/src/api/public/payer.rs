@@ -36,16 +36,16 @@ impl Payer {
     ) -> Option<T> {
         let mut serving = pin!(serving);
         let mut current_key = *self.0.lock();
-        let (mut slot, mut pace) = resources_of(current_key);
+        let (mut slot, mut cpu_share) = resources_of(current_key);
         poll_fn(|context| {
             let key = *self.0.lock();
             if key != current_key {
-                (current_key, (slot, pace)) = (key, resources_of(key));
+                (current_key, (slot, cpu_share)) = (key, resources_of(key));
             }
             if slot.poll(context).is_err() {
                 return Poll::Ready(None);
             }
-            pace.poll(context, |context| serving.as_mut().poll(context)).map(Some)
+            cpu_share.poll(context, |context| serving.as_mut().poll(context)).map(Some)
         })
         .await
     }

@@ -70,7 +70,7 @@ impl RemoteCaller {
             }
             // Every login starts with an unknown key, so this is normal.
             Err(rejection) => {
-                tracing::debug!(%from, reason = chain(&rejection), "unknown client key")
+                tracing::debug!(%from, reason = chain(&rejection), "unknown client key");
             }
         }
         Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))

@@ -97,7 +97,7 @@ impl ConsulServer {
         let serving = payer.run(serving.boxed(), |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };
-            (slots.acquire(key), self.daemon.paces.for_caller(key))
+            (slots.acquire(key), self.daemon.cpu_shares.for_caller(key))
         });
         if let Some(Err(error)) = serving.await {
             tracing::debug!(%from, %error, "a connection to Consul's API failed");

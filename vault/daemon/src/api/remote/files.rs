@@ -47,7 +47,7 @@ pub(super) struct ClientTrust {
 }
 
 /// The TLS files as last read.
-pub(super) struct Files {
+pub(super) struct TlsReloader {
     paths: TlsFiles,
     stamps: [Stamp; 3],
     read_again_at: Option<Instant>,
@@ -122,7 +122,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, RemoteError
     if certs.is_empty() { Err(invalid_file()) } else { Ok(certs) }
 }
 
-impl Files {
+impl TlsReloader {
     /// Reads the files for the first time, so that problems are reported at startup. An expired CA
     /// does not prevent startup.
     pub(super) fn open(paths: TlsFiles, now_secs: u64) -> Result<(Self, LoadedFiles), RemoteError> {

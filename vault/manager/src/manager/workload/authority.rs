@@ -11,8 +11,8 @@ use coffer_os::entropy;
 use coffer_os::simulation::blocking_or_never;
 use coffer_pki::key::KeyDocument;
 use coffer_pki::workload::{
-    CaPlan, Crl, ImportedChain, KeyType, NewKey, Revocation, Serial, Summary, create_root, import,
-    request_ca,
+    CaPlan, Crl, ImportedChain, KeyType, NewKey, Revocation, Serial, Signer, Summary, create_root,
+    import, request_ca,
 };
 use coffer_raft::Freshness;
 
@@ -224,28 +224,24 @@ impl Manager {
         let authority = require_authority(&state)?;
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
-        if let Some((_, lists)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
+        if let Some((_, crls)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
         {
-            return Ok(Arc::clone(lists));
+            return Ok(Arc::clone(crls));
         }
         let open_signer =
             |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
         let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca, now)).map(open_signer);
         let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
         blocking_or_never(move || {
-            let mut lists = Vec::new();
+            let mut crls = Vec::new();
             for (id, path, key) in signers {
                 let mut revoked: Vec<_> = state.workload().records.revoked_by(id).collect();
                 backdate(&mut revoked, now);
                 // The time serves as the CRL number, because it also increases across a restore.
-                lists.push((
-                    id,
-                    sign_with(&path, key.expose(), |ca| {
-                        ca.sign_crl(now.secs(), now.nanos(), &revoked)
-                    })?,
-                ));
+                let sign = |ca: &Signer<'_>| ca.sign_crl(now.secs(), now.nanos(), &revoked);
+                crls.push((id, sign_with(&path, key.expose(), sign)?));
             }
-            Ok(Arc::clone(&cached.insert((stamp, Arc::new(lists))).1))
+            Ok(Arc::clone(&cached.insert((stamp, Arc::new(crls))).1))
         })
         .await
     }

@@ -3,7 +3,7 @@
 
 use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames, ConsulAddr};
 use coffer_core::cluster::settings::SettingsChange;
-use coffer_core::node::seat::{Demotion, SeatChange};
+use coffer_core::node::raft_peer::{Demotion, RaftPeerChange};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
 use coffer_core::webhook::{self as hook, WebhookChange};
 
@@ -143,19 +143,19 @@ fn peer_key_and_demotion_changes_round_trip() {
     let old = KeyPin([1; 32]);
     let new = KeyPin([2; 32]);
     let changes = [
-        SeatChange::Admit { replaces: None, key: old },
-        SeatChange::Admit { replaces: Some(old), key: new },
-        SeatChange::AddKey { current: old, next: new },
-        SeatChange::ConfirmKey(new),
-        SeatChange::UseKey(new),
-        SeatChange::StartDemotion,
-        SeatChange::FinishDemotion,
-        SeatChange::SeeRemoval(9),
+        RaftPeerChange::Admit { replaces: None, key: old },
+        RaftPeerChange::Admit { replaces: Some(old), key: new },
+        RaftPeerChange::AddKey { current: old, next: new },
+        RaftPeerChange::ConfirmKey(new),
+        RaftPeerChange::UseKey(new),
+        RaftPeerChange::StartDemotion,
+        RaftPeerChange::FinishDemotion,
+        RaftPeerChange::SeeRemoval(9),
     ];
     let changes =
-        changes.map(|change| Action::Node(NodeAction::ChangeSeat(full_node().id, 7, change)));
+        changes.map(|change| Action::Node(NodeAction::ChangeRaftPeer(full_node().id, 7, change)));
     let admissions = [Demotion::Requested, Demotion::Started].map(|demotion| {
-        let seat = Seat {
+        let raft_peer = RaftPeer {
             peer_key: Some(old),
             next_key: Some(new),
             is_next_key_known: true,
@@ -163,7 +163,7 @@ fn peer_key_and_demotion_changes_round_trip() {
             demotion: Some(demotion),
             unseen_removal: Some(9),
         };
-        Action::Node(NodeAction::Admit(Box::new(Node { seat, ..full_node() })))
+        Action::Node(NodeAction::Admit(Box::new(Node { raft_peer, ..full_node() })))
     });
     for payload in changes.into_iter().chain(admissions).map(payload) {
         assert_eq!(decode_payload(&encode_payload(&payload)[..]).unwrap(), payload);

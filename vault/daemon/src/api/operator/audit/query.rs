@@ -52,7 +52,7 @@ impl Query {
     ) -> Result<Self, Status> {
         let lists = [&request.who, &request.objects, &request.calls, &request.logs];
         let is_long = |list: &&Vec<String>| {
-            list.len() > VALUES_MAX || list.iter().any(|text| text.len() > VALUE_BYTES_MAX)
+            list.len() > VALUES_MAX || list.iter().any(|value| value.len() > VALUE_BYTES_MAX)
         };
         if lists.iter().any(is_long) {
             let text = format!(
@@ -266,11 +266,8 @@ async fn parse_filter(
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
     for subject in request.who.iter().filter(|_| request.logs.iter().any(|log| log == OPENS)) {
-        let services = names
-            .find(nodes, subject)
-            .await
-            .into_iter()
-            .filter(|service| service.kind == "service");
+        let services =
+            names.find(nodes, subject).await.into_iter().filter(|object| object.kind == "service");
         filter.who.extend(services.map(|service| service.id));
     }
     for reference in &request.objects {

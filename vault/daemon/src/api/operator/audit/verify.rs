@@ -63,11 +63,11 @@ pub(super) async fn verify_managers(
     }
     for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
         let Finding { hostname, log, loss, at: found_at, .. } = finding;
-        let text = format!("the audit log '{}' of {hostname} {loss}", log.name());
+        let message = format!("the audit log '{}' of {hostname} {loss}", log.name());
         let is_recent = finding.is_recent(manager.now().secs());
-        response.problems.retain(|problem| !is_recent || *problem != text);
+        response.problems.retain(|problem| !is_recent || *problem != message);
         if is_recent { &mut response.problems } else { &mut response.past }
-            .push(format!("{text} (found {})", found_at.to_second()));
+            .push(format!("{message} (found {})", found_at.to_second()));
     }
     response.problems.sort();
     response.problems.dedup();

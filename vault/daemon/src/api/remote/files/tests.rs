@@ -36,7 +36,7 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
         replace_file(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
-    let (mut files, loaded) = Files::open(paths.clone(), now_secs).unwrap();
+    let (mut files, loaded) = TlsReloader::open(paths.clone(), now_secs).unwrap();
     assert!(loaded.trust.is_some() && loaded.problem.is_none());
     let mut reload = || {
         let loaded = files.reload_if_changed(now_secs).expect("a file has changed");
@@ -59,7 +59,7 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
     assert_eq!(reload(), (true, true, key_of(&new)));
     replace_file(&dir, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
     assert_eq!(reload(), (false, false, key_of(&new)));
-    assert!(Files::open(paths, now_secs).is_err(), "an invalid CA is an error at startup");
+    assert!(TlsReloader::open(paths, now_secs).is_err(), "an invalid CA is an error at startup");
 }
 
 #[test]
@@ -74,11 +74,11 @@ fn expired_ca_rejects_all_clients() {
         replace_file(&dir, name, text);
     }
     let paths = TlsFiles { ca, certificate, key };
-    let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();
+    let (mut files, _) = TlsReloader::open(paths.clone(), now_secs).unwrap();
     let expiry_secs = files.ca_expiry_secs;
     assert!(files.reload_if_changed(expiry_secs).is_none_or(|loaded| loaded.trust.is_some()));
     assert!(files.reload_if_changed(expiry_secs + 1).unwrap().trust.is_none());
     // The daemon still starts, because its tasks do not need the CA.
-    let (_, loaded) = Files::open(paths, expiry_secs + 1).unwrap();
+    let (_, loaded) = TlsReloader::open(paths, expiry_secs + 1).unwrap();
     assert!(loaded.trust.is_none());
 }

@@ -1,4 +1,4 @@
-//! A manager's seat: the part of its node record that describes its desired Raft membership.
+//! The part of a manager's node record that describes its desired Raft membership.
 //!
 //! The record holds the desired state, and the membership holds the actual state. The `membership`
 //! module chooses the steps from one to the other.
@@ -7,7 +7,7 @@ use crate::node::key_pin::KeyPin;
 
 /// The peer keys of a manager and the progress of its demotion. Empty for a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seat {
+pub struct RaftPeer {
     /// The key that the manager uses for connections to other managers. `None` until the node is
     /// admitted.
     pub peer_key: Option<KeyPin>,
@@ -31,10 +31,10 @@ pub enum Demotion {
     Started,
 }
 
-/// A change to a seat. Each change names the state that it expects, so that a delayed duplicate is
+/// A change to a Raft peer record. Each change names the state that it expects, so that a delayed duplicate is
 /// rejected. Applying an outdated key change would lock a voter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SeatChange {
+pub enum RaftPeerChange {
     /// Sets the first peer key, or replaces the key from a failed join attempt.
     Admit {
         replaces: Option<KeyPin>,
@@ -56,8 +56,8 @@ pub enum SeatChange {
     SeeRemoval(u64),
 }
 
-impl Seat {
-    /// Returns the seat of a cluster's first manager.
+impl RaftPeer {
+    /// Returns the Raft peer record of a cluster's first manager.
     pub fn with_key(key: KeyPin) -> Self {
         Self { peer_key: Some(key), ..Self::default() }
     }
@@ -72,15 +72,15 @@ impl Seat {
         self.is_key_due || self.next_key.is_some()
     }
 
-    /// Returns the seat after a change, or `None` if the change does not fit its current state.
+    /// Returns the Raft peer record after a change, or `None` if the change does not fit its current state.
     #[must_use]
-    pub fn with_change(self, change: SeatChange) -> Option<Self> {
+    pub fn with_change(self, change: RaftPeerChange) -> Option<Self> {
         match change {
-            SeatChange::Admit { replaces, key } => {
+            RaftPeerChange::Admit { replaces, key } => {
                 let is_valid = self.peer_key == replaces && self.demotion.is_none();
                 is_valid.then(|| Self::with_key(key))
             }
-            SeatChange::AddKey { current, next } => {
+            RaftPeerChange::AddKey { current, next } => {
                 let is_valid = self.peer_key == Some(current) && self.next_key != Some(next);
                 let next_key = Some(next);
                 is_valid.then_some(Self {
@@ -90,21 +90,21 @@ impl Seat {
                     ..self
                 })
             }
-            SeatChange::ConfirmKey(key) => {
+            RaftPeerChange::ConfirmKey(key) => {
                 (self.next_key == Some(key)).then_some(Self { is_next_key_known: true, ..self })
             }
-            SeatChange::UseKey(key) => {
+            RaftPeerChange::UseKey(key) => {
                 let peer_key = Some(key);
                 let switched = Self { peer_key, next_key: None, is_next_key_known: false, ..self };
                 (self.next_key == peer_key).then_some(switched)
             }
-            SeatChange::StartDemotion => {
+            RaftPeerChange::StartDemotion => {
                 self.demotion.map(|_| Self { demotion: Some(Demotion::Started), ..self })
             }
-            SeatChange::FinishDemotion => {
+            RaftPeerChange::FinishDemotion => {
                 (self.demotion == Some(Demotion::Started)).then(Self::default)
             }
-            SeatChange::SeeRemoval(index) => {
+            RaftPeerChange::SeeRemoval(index) => {
                 let is_valid = self.unseen_removal == Some(index);
                 is_valid.then_some(Self { unseen_removal: None, ..self })
             }
@@ -123,35 +123,38 @@ mod tests {
     #[test]
     fn delayed_duplicates_never_change_the_accepted_keys() {
         let history = [
-            SeatChange::Admit { replaces: None, key: C },
-            SeatChange::Admit { replaces: Some(C), key: A },
-            SeatChange::AddKey { current: A, next: B },
-            SeatChange::ConfirmKey(B),
-            SeatChange::UseKey(B),
-            SeatChange::AddKey { current: B, next: KeyPin([4; 32]) },
+            RaftPeerChange::Admit { replaces: None, key: C },
+            RaftPeerChange::Admit { replaces: Some(C), key: A },
+            RaftPeerChange::AddKey { current: A, next: B },
+            RaftPeerChange::ConfirmKey(B),
+            RaftPeerChange::UseKey(B),
+            RaftPeerChange::AddKey { current: B, next: KeyPin([4; 32]) },
         ];
-        let mut seat = Seat::default();
+        let mut raft_peer = RaftPeer::default();
         for (step, change) in history.iter().enumerate() {
-            seat = seat.with_change(*change).unwrap();
+            raft_peer = raft_peer.with_change(*change).unwrap();
             for earlier in &history[..=step] {
                 assert_eq!(
-                    seat.with_change(*earlier).unwrap_or(seat),
-                    seat,
+                    raft_peer.with_change(*earlier).unwrap_or(raft_peer),
+                    raft_peer,
                     "{earlier:?} after {step}"
                 );
             }
         }
-        assert_eq!(seat.keys(), [B, KeyPin([4; 32])]);
+        assert_eq!(raft_peer.keys(), [B, KeyPin([4; 32])]);
     }
 
     #[test]
     fn a_demotion_is_requested_started_and_finished_in_order() {
-        let seat = Seat::with_key(A);
-        assert_eq!(seat.with_change(SeatChange::StartDemotion), None);
-        let requested = Seat { demotion: Some(Demotion::Requested), ..seat };
-        assert_eq!(requested.with_change(SeatChange::FinishDemotion), None);
-        assert_eq!(requested.with_change(SeatChange::Admit { replaces: Some(A), key: B }), None);
-        let started = requested.with_change(SeatChange::StartDemotion).unwrap();
-        assert_eq!(started.with_change(SeatChange::FinishDemotion), Some(Seat::default()));
+        let raft_peer = RaftPeer::with_key(A);
+        assert_eq!(raft_peer.with_change(RaftPeerChange::StartDemotion), None);
+        let requested = RaftPeer { demotion: Some(Demotion::Requested), ..raft_peer };
+        assert_eq!(requested.with_change(RaftPeerChange::FinishDemotion), None);
+        assert_eq!(
+            requested.with_change(RaftPeerChange::Admit { replaces: Some(A), key: B }),
+            None
+        );
+        let started = requested.with_change(RaftPeerChange::StartDemotion).unwrap();
+        assert_eq!(started.with_change(RaftPeerChange::FinishDemotion), Some(RaftPeer::default()));
     }
 }

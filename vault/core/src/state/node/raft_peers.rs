@@ -1,9 +1,9 @@
-//! Applies role changes, and changes to each manager's Raft membership state (its `Seat`).
+//! Applies role changes, and changes to each manager's Raft membership state (its `RaftPeer`).
 
 use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
 use crate::node::membership::RecordedManager;
-use crate::node::seat::{Demotion, Seat, SeatChange};
+use crate::node::raft_peer::{Demotion, RaftPeer, RaftPeerChange};
 use crate::node::{Node, Role};
 use crate::state::command::{Outcome, Refusal};
 use crate::state::{Stamp, State};
@@ -18,7 +18,7 @@ impl State {
         role: Role,
     ) -> Result<Node, Refusal> {
         let id = node.id;
-        let demotion = match (node.role, node.seat.demotion, role) {
+        let demotion = match (node.role, node.raft_peer.demotion, role) {
             (Role::Worker, _, Role::Manager) if node.engine.is_some() => {
                 return Err(Refusal::NodeIsEngine { id });
             }
@@ -28,7 +28,8 @@ impl State {
                 return Ok(Node { role, raft_id: Some(stamp.index), confirmed: None, ..node });
             }
             (Role::Manager, None, Role::Worker) => {
-                let stays_manager = |other: &Node| other.id != id && other.seat.demotion.is_none();
+                let stays_manager =
+                    |other: &Node| other.id != id && other.raft_peer.demotion.is_none();
                 if !self.managers().any(|other| stays_manager(other)) {
                     return Err(Refusal::LastManager);
                 }
@@ -40,20 +41,21 @@ impl State {
             (Role::Manager, _, Role::Manager) => None,
             (_, demotion, Role::Worker) => demotion,
         };
-        Ok(Node { seat: Seat { demotion, ..node.seat }, ..node })
+        Ok(Node { raft_peer: RaftPeer { demotion, ..node.raft_peer }, ..node })
     }
 
-    pub(in crate::state) fn change_seat(
+    pub(in crate::state) fn change_raft_peer(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
         raft_id: u64,
-        change: SeatChange,
+        change: RaftPeerChange,
     ) -> Result<Outcome, Refusal> {
         let node = self.require_node(id)?;
-        let seat = node.seat.with_change(change).filter(|_| node.raft_id == Some(raft_id));
-        let node = Node { seat: seat.ok_or(Refusal::OutOfSequence)?, ..node };
-        if change == SeatChange::FinishDemotion {
+        let raft_peer =
+            node.raft_peer.with_change(change).filter(|_| node.raft_id == Some(raft_id));
+        let node = Node { raft_peer: raft_peer.ok_or(Refusal::OutOfSequence)?, ..node };
+        if change == RaftPeerChange::FinishDemotion {
             self.finish_demotion(stamp, node);
         } else {
             self.nodes.insert(node);
@@ -72,10 +74,10 @@ impl State {
         // immediately.
         let trust = NodeTrust { renewal_requested_secs: Some(stamp.at.secs()), ..node.trust };
         self.change_node(stamp, Node { role: Role::Worker, raft_id: None, trust, ..node });
-        let admitted = self.managers().filter(|other| other.seat.peer_key.is_some());
+        let admitted = self.managers().filter(|other| other.raft_peer.peer_key.is_some());
         for other in admitted.cloned().collect::<Vec<_>>() {
-            let seat = Seat { unseen_removal: Some(stamp.index), ..other.seat };
-            self.nodes.insert(Node { seat, ..Node::clone(&other) });
+            let raft_peer = RaftPeer { unseen_removal: Some(stamp.index), ..other.raft_peer };
+            self.nodes.insert(Node { raft_peer, ..Node::clone(&other) });
         }
     }
 
@@ -90,7 +92,7 @@ impl State {
                 id: node.id,
                 name,
                 addr,
-                seat: node.seat,
+                raft_peer: node.raft_peer,
             })
         });
         recorded.collect()
