@@ -65,7 +65,7 @@ fn reenroll_prints_join_token_only_for_workers() {
     let notice = "can rejoin automatically for 24 hours, using its existing files.\n";
     assert!(manager.code == Some(0) && manager.stdout.ends_with(notice), "{manager:?}");
     let worker = fake.run(&["node", "reenroll", "hand"], b"");
-    let join = "    coffer swarm join --token SWMTKN-1-again 127.0.0.1:2377\n";
+    let join = "    coffer cluster join --token SWMTKN-1-again 127.0.0.1:2377\n";
     assert!(worker.stdout.contains(notice) && worker.stdout.contains(join), "{worker:?}");
     let quiet = fake.run(&["node", "reenroll", "-q", "hand"], b"");
     assert_eq!(quiet, successful_run("SWMTKN-1-again\n"));

@@ -100,7 +100,7 @@ impl Team<'_> {
             "access suspend aude",
             "access revoke aude auditor *",
             "access login-line --rotate --yes",
-            "swarm join-token manager",
+            "cluster join-token manager",
             "audit tail",
         ];
         assert_all_refused(&lines, |line| self.lead.coffer(line));
@@ -165,7 +165,7 @@ impl Team<'_> {
             "service create -d --name prod-web -- true",
             "node update --availability drain self",
             "access grant omar admin shop-*",
-            "swarm join-token worker",
+            "cluster join-token worker",
             "audit tail",
         ];
         assert_all_refused(&lines, |line| self.omar.coffer_with_input(line, b"value"));
@@ -180,7 +180,7 @@ impl Team<'_> {
         docker("service scale -d shop-web=0").assert_ok();
         docker("secret rm shop-token").assert_ok();
         assert_all_refused(
-            &["secret create prod-key -", "swarm join-token --rotate worker"],
+            &["secret create prod-key -", "cluster join-token --rotate worker"],
             docker,
         );
         for line in ["secret inspect prod-db", "secret rm prod-db"] {

@@ -41,20 +41,20 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     for node in managers {
         let operator = Operator::new(node);
         for args in [
-            &["swarm", "join-token", "-q", "manager"][..],
-            &["swarm", "join-token", "-q", "--rotate", "manager"],
-            &["swarm", "join-token", "create", "-q", "--role", "manager"],
+            &["cluster", "join-token", "-q", "manager"][..],
+            &["cluster", "join-token", "-q", "--rotate", "manager"],
+            &["cluster", "join-token", "create", "-q", "--role", "manager"],
             &["node", "promote", &worker],
             &["node", "demote", &id(&managers[0])],
             &["node", "update", "--role", "manager", "--label-add", "a=b", &worker],
             &["node", "reenroll", &id(&managers[1])],
             &["node", "reenroll", &worker],
             &["node", "renew", &worker],
-            &["swarm", "ca", "--rotate", "--detach"],
-            &["swarm", "update", "--autolock=true"],
-            &["swarm", "unlock-key"],
-            &["swarm", "leave", "--force"],
-            &["swarm", "init", "--force-new-cluster", "-y"],
+            &["cluster", "ca", "--rotate", "--detach"],
+            &["cluster", "update", "--autolock=true"],
+            &["cluster", "unlock-key"],
+            &["cluster", "leave", "--force"],
+            &["cluster", "init", "--force-new-cluster", "-y"],
             &["service", "create", "--name", "evil", "--user", "1000", "--", "id"],
         ] {
             assert_root_only(&operator, args);

@@ -292,7 +292,7 @@ fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
     let root = root.to_str().expect("test paths are UTF-8");
     let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
     let run = tls_tools.node.coffer(&[
-        "swarm",
+        "cluster",
         "ca",
         "--rotate",
         "--ca-cert",

@@ -56,7 +56,7 @@ pub(super) fn request_certificate(
 }
 
 fn create(node: &Node, extra_args: &[&str]) -> String {
-    let args = ["swarm", "join-token", "create", "--role", "manager", "-q"];
+    let args = ["cluster", "join-token", "create", "--role", "manager", "-q"];
     node.coffer(&[&args[..], extra_args].concat()).assert_ok_trimmed()
 }
 

@@ -35,7 +35,7 @@ fn interrupt(node: &Node, args: &[&str]) -> Process {
 fn an_interrupted_force_new_cluster_finishes() {
     let [node] = nodes::<1>();
     let _daemon = node.start_cluster();
-    let task = interrupt(&node, &["swarm", "init", "--force-new-cluster", "-y"]);
+    let task = interrupt(&node, &["cluster", "init", "--force-new-cluster", "-y"]);
     task.signal(Signal::KILL).unwrap();
     wait_until("the new cluster runs the service", || {
         let marker = format!("stubborn-{}", node.scratch().name());
@@ -48,7 +48,7 @@ fn an_interrupted_force_new_cluster_finishes() {
 fn an_interrupted_leave_finishes_even_after_sigterm() {
     let [node] = nodes::<1>();
     let mut daemon = node.start_cluster();
-    let task = interrupt(&node, &["swarm", "leave", "--force"]);
+    let task = interrupt(&node, &["cluster", "leave", "--force"]);
     daemon.signal(Signal::TERM);
     // At shutdown, ordinary calls are aborted after two seconds, but the daemon must wait for this
     // one.

@@ -141,7 +141,7 @@ fn moved_managers_find_each_other_through_one_address() {
             let first = daemons[0].as_ref().unwrap();
             wait_until("the hint is logged", || first.log().contains("--manager-addr IP:PORT"));
             assert!(
-                !first.log().contains("swarm leave"),
+                !first.log().contains("cluster leave"),
                 "the log must not advise a voter to leave"
             );
         }
@@ -262,7 +262,7 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     let advertised = unique_address();
     let token = token(&first, "manager");
     let remote = first.address().unwrap();
-    let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
+    let args = ["cluster", "join", "--advertise-addr", &advertised, "--token", &token, remote];
     let mut join_process = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();
     wait_until("the new manager is admitted", || daemons[1].log().contains("joined as a manager"));
     daemons.into_iter().for_each(Daemon::kill);

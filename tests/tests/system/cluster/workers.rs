@@ -30,7 +30,7 @@ fn worker_joins_restarts_and_leaves() {
     let _manager = first.start_cluster();
     let daemon = worker.start();
     let worker_id = join_as_worker(worker, first);
-    for args in [&["node", "ls"][..], &["secret", "ls"], &["swarm", "join-token", "worker"]] {
+    for args in [&["node", "ls"][..], &["secret", "ls"], &["cluster", "join-token", "worker"]] {
         let run = worker.coffer(args);
         assert!(run.stderr.contains(NO_MANAGER), "{run:?}");
     }

@@ -42,7 +42,7 @@ fn output_fits_the_terminal_and_respects_no_color() {
     let _daemon = node.start_cluster();
     add_service(&node);
     let commands = "status,status --controllers,secret ls,node ls,service ls,service ps web,audit,\
-                    swarm ca log,access roles,access ls";
+                    cluster ca log,access roles,access ls";
     for args in commands.split(',') {
         let screen = run_in_terminal(&node, "NO_COLOR=1", args);
         assert!(screen.lines().count() > 1 && !screen.contains('\u{1b}'), "{args}:\n{screen}");

@@ -30,11 +30,11 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         &["config", "ls"],
         &["service", "ls"],
         &["node", "ls"],
-        &["swarm", "init"],
-        &["swarm", "join-token", "worker"],
-        &["swarm", "unlock-key"],
-        &["swarm", "update", "--autolock=false"],
-        &["swarm", "rotate-keys"],
+        &["cluster", "init"],
+        &["cluster", "join-token", "worker"],
+        &["cluster", "unlock-key"],
+        &["cluster", "update", "--autolock=false"],
+        &["cluster", "rotate-keys"],
         &["audit", "tail"],
         &["audit", "verify"],
         &["events", "--since", "0"],
@@ -183,7 +183,7 @@ fn rejected_swarm_update_changes_nothing() {
         [&["--backup-every", "6h", "--backup-dir", "not/absolute"][..], &["--backup-keep", "1"]]
     {
         let args =
-            [&["swarm", "update", "--external-ca", external_ca, "--autolock=false"], extra_flags]
+            [&["cluster", "update", "--external-ca", external_ca, "--autolock=false"], extra_flags]
                 .concat();
         let run = node.coffer(&args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");

@@ -31,7 +31,7 @@ fn disks_stay_unlocked_until_the_key_is_printed() {
     let nodes = cluster::nodes::<2>();
     let _daemons = cluster::form(&nodes);
     let [first, second] = &nodes;
-    let stderr = run_with_closed_stdout(first, &["swarm", "update", "--autolock=true"]);
+    let stderr = run_with_closed_stdout(first, &["cluster", "update", "--autolock=true"]);
     assert_eq!([first, second].map(settled_version), [None; 2]);
     assert!(stderr.contains("cannot print the new unlock key"), "{stderr}");
     assert!(is_pending(first) && is_pending(second));
@@ -105,7 +105,7 @@ fn unlock_key_activates_once_a_docker_client_receives_it() {
 fn status_warns_until_the_unlock_key_is_printed() {
     let node = Node::for_test();
     let daemon = node.start();
-    run_with_closed_stdout(&node, &["swarm", "init", "--autolock"]);
+    run_with_closed_stdout(&node, &["cluster", "init", "--autolock"]);
     assert!(is_pending(&node));
     let key = extract_unlock_key(&node.coffer(&["cluster", "unlock-key"]).stdout);
     assert!(!is_pending(&node));

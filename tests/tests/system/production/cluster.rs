@@ -65,7 +65,7 @@ impl<'a> Cluster<'a> {
         };
         (0..NODES).for_each(|index| cluster.power_on(index));
         let first = cluster.manager();
-        query(first, "swarm init --autolock").unwrap();
+        query(first, "cluster init --autolock").unwrap();
         for index in (0..NODES).filter(|index| *index != MANAGER) {
             let role = if cluster.managers.contains(&index) { "manager" } else { "worker" };
             let run = join(&nodes[index], first, &token(first, role));

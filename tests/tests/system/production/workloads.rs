@@ -46,7 +46,7 @@ impl Cluster<'_> {
         let backups = self.manager().scratch().path("backups");
         let run = |line: &str| query(manager, line).unwrap();
         run(&format!(
-            "swarm update --api-addr 2376 --consul-addr 8500 --dns-addr 8600 \
+            "cluster update --api-addr 2376 --consul-addr 8500 --dns-addr 8600 \
              --backup-every {interval} --backup-keep 3 --backup-recipient {RECIPIENT} \
              --backup-dir {}",
             backups.display()

@@ -49,10 +49,10 @@ fn lagging_manager_is_reported_by_all_managers() {
     managers[slow].restart(&[]);
     register_pid(slow);
     let watched = managers.each_ref();
-    wait_for_warning("manager {name} is {behind} entries behind", &watched);
+    wait_for_warning("manager {name} is {lag} entries behind", &watched);
     wait_for_warning("this manager cannot serve reads", &[&managers[slow]]);
     proxies.heal();
-    wait_until_cleared("manager {name} is {behind} entries behind", &watched);
+    wait_until_cleared("manager {name} is {lag} entries behind", &watched);
 }
 
 /// Creates many secrets from several threads.
