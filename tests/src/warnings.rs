@@ -131,12 +131,12 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("two managers are no safer than one", &[], PAIR),
     urgent(
-        "the clock of manager {name} is {by} s {way} the others'",
+        "the clock of manager {name} is {skew} s {direction} the others'",
         &["CofferClockWrong"],
         LOSSES,
     ),
     urgent(
-        "the clocks of managers {first} and {second} are {by} s apart",
+        "the clocks of managers {first} and {second} are {skew} s apart",
         &["CofferClockWrong"],
         PAIR,
     ),
@@ -188,7 +188,7 @@ pub const WARNINGS: &[Warning] = &[
         "access_state_survives_rotation_restart_and_restore",
     ),
     urgent(
-        "the Docker Engine is not responding on {named}",
+        "the Docker Engine is not responding on {list}",
         &[],
         "node_with_unreachable_engine_is_reported_and_not_scheduled",
     ),

@@ -180,7 +180,7 @@ impl Team<'_> {
         docker("service scale -d shop-web=0").assert_ok();
         docker("secret rm shop-token").assert_ok();
         assert_all_refused(
-            &["secret create prod-key -", "cluster join-token --rotate worker"],
+            &["secret create prod-key -", "swarm join-token --rotate worker"],
             docker,
         );
         for line in ["secret inspect prod-db", "secret rm prod-db"] {
