@@ -104,7 +104,19 @@ impl Shell<'_> {
             }
         }
         let is_coffer_only = COFFER_ONLY_COMMANDS.iter().any(|words| line.contains(words));
-        if self.is_docker && !is_coffer_only { line.replace("coffer ", "docker ") } else { line }
+        if self.is_docker && !is_coffer_only {
+            line = line.replace("coffer cluster ", "docker swarm ").replace("coffer ", "docker ");
+        }
+        line
+    }
+
+    /// Returns a command's expected output. Docker's client calls the cluster a swarm.
+    fn expected_output(&self, command: &TutorialCommand) -> Vec<String> {
+        if !(self.is_docker && command.line.starts_with("coffer cluster ")) {
+            return command.expected.clone();
+        }
+        let reword = |line: &String| line.replace("cluster", "swarm").replace("Cluster", "Swarm");
+        command.expected.iter().map(reword).collect()
     }
 
     fn run(&self, command: &TutorialCommand) -> Run {
@@ -121,7 +133,7 @@ impl Shell<'_> {
 
     /// Returns the input that the reader would paste at the command's prompt.
     fn prompt_input(&self, command: &TutorialCommand) -> String {
-        if !command.line.ends_with("swarm unlock") {
+        if !command.line.ends_with("cluster unlock") {
             return String::new();
         }
         self.nodes[0].coffer(&["cluster", "unlock-key", "-q"]).stdout
@@ -139,7 +151,7 @@ impl Shell<'_> {
         wait_until(&format!("{command:?}"), || {
             let run = self.run(command);
             *last.0.borrow_mut() = format!("{run:?}\n{}", self.tasks());
-            output_matches(&run, &command.expected)
+            output_matches(&run, &self.expected_output(command))
         });
     }
 
@@ -152,7 +164,7 @@ impl Shell<'_> {
         }
         let run = self.run(command);
         assert!(
-            run.code == Some(0) && output_matches(&run, &command.expected),
+            run.code == Some(0) && output_matches(&run, &self.expected_output(command)),
             "{command:?}: {run:?}"
         );
     }
