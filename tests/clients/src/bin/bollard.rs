@@ -30,8 +30,8 @@ async fn main() {
     let docker = docker.negotiate_version().await.expect("version negotiation should succeed");
     let init = SwarmInitRequest { advertise_addr: Some(address), ..Default::default() };
     docker.init_swarm(init).await.expect("swarm init should succeed");
-    let secret = secrets(&docker).await;
-    service(&docker, &secret).await;
+    let secret = exercise_secrets(&docker).await;
+    exercise_service(&docker, &secret).await;
     docker.delete_secret(&secret).await.expect("an unused secret should be removable");
     docker.inspect_secret(&secret).await.expect_err("the secret should be gone");
     let events = EventsOptionsBuilder::default().since("1").until("9999999999").build();

@@ -31,8 +31,8 @@ async fn main() {
     let child = token::new(&client, None).await.unwrap();
     client.set_token(&child.client_token);
 
-    secrets(&client).await;
-    certificates(&client).await;
+    exercise_secrets(&client).await;
+    exercise_certificates(&client).await;
 
     token::revoke_self(&client).await.unwrap();
     assert!(matches!(token::lookup_self(&client).await, Err(APIError { code: 403, .. })));
