@@ -186,30 +186,22 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let unknown_node = NodeId::from_entropy([9; 17]);
     let stolen = StolenRoot::install(manager);
     let cluster = membership.cluster.as_str();
-    let forged = stolen.forge_manager(cluster, unknown_node.as_str());
+    let forged = || stolen.forge_manager(cluster, unknown_node.as_str());
     let short_lived =
-        stolen.forge_expiring_manager(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
+        || stolen.forge_expiring_manager(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
+    let worker_credentials = || credentials(worker);
     let admit_path = "/coffer.v1.Managers/Admit";
+    let issue_path = "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate";
+    let status_path = "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus";
+    let attacks: [(_, &dyn Fn() -> _, _, _, _); 3] = [
+        ("the root CA key", &forged, admit_path, 16 << 20, 32 << 10),
+        (EXPIRED, &short_lived, issue_path, 16 << 20, 32 << 10),
+        ("a worker", &worker_credentials, status_path, 4 << 20, MEMORY_KIB),
+    ];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    for (attacker, credentials, path, length, max_kib) in [
-        ("the root CA key", forged, admit_path, 16 << 20, 32 << 10),
-        (
-            EXPIRED,
-            short_lived,
-            "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
-            16 << 20,
-            32 << 10,
-        ),
-        (
-            "a worker",
-            credentials(worker),
-            "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus",
-            4 << 20,
-            128 << 10,
-        ),
-    ] {
+    for (attacker, create_credentials, path, length, max_kib) in attacks {
         let before = proc_status_kib(&daemon, "VmRSS");
-        let config = Tls::new(&credentials).expect("the credentials are valid").client();
+        let config = Tls::new(&create_credentials()).expect("the credentials are valid").client();
         let accepted = runtime.block_on(async {
             let stream = connect_tls(manager, config).await;
             if attacker == EXPIRED {

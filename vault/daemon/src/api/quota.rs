@@ -114,6 +114,7 @@ impl Quotas {
             reserved: Arc::clone(&reservation),
             head: Vec::new(),
             missing: 0,
+            surplus: None,
             is_awaited: limits.is_prompt,
             started_at: limits.is_prompt.then(Instant::now),
             timer: None,
@@ -132,6 +133,9 @@ struct MeteredRequest {
     head: Vec<u8>,
     /// Bytes of the current message that have not arrived.
     missing: usize,
+    /// The data that arrived after the end of a message, in the same frame. It is passed on
+    /// separately, or the decoder would double its buffer beyond the reservation.
+    surplus: Option<Bytes>,
     /// Whether a message is expected or partially received.
     is_awaited: bool,
     /// The time at which the call started, if the first message's timeout is measured from then. It
@@ -188,6 +192,9 @@ impl hyper::body::Body for MeteredRequest {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(surplus) = self.surplus.take() {
+            return Poll::Ready(Some(Ok(Frame::data(surplus))));
+        }
         let poll = Pin::new(&mut self.body).poll_frame(context);
         if poll.is_pending() && self.is_awaited {
             let deadline = self.started_at.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
@@ -198,17 +205,19 @@ impl hyper::body::Body for MeteredRequest {
                 "the message did not arrive in time",
             ))));
         }
-        let frame = ready!(poll);
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
+        let mut frame = ready!(poll);
+        if let Some(Ok(frame)) = &mut frame
+            && let Some(data) = frame.data_mut()
         {
+            let missing = self.missing;
             self.track_messages(data)?;
+            self.surplus = (1..data.len()).contains(&missing).then(|| data.split_off(missing));
         }
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.surplus.is_none() && self.body.is_end_stream()
     }
 }
 
@@ -361,6 +370,19 @@ mod tests {
         assert_eq!(feed(&quotas, user, messages).await.0, Ok(()));
         let too_long = vec![head(max_bytes + 1)];
         assert_eq!(feed(&quotas, other_user, too_long).await.0, Err(tonic::Code::OutOfRange));
+    }
+
+    // Covers case 52 in docs/attacks.md.
+    #[tokio::test]
+    async fn last_frame_of_a_message_holds_no_later_data() {
+        let next_message = [head(2), vec![2; 2]].concat();
+        let chunks = vec![[head(4), vec![1]].concat(), [&[1; 3], &next_message[..]].concat()];
+        let body = Body::new(ScriptedBody(chunks.clone()));
+        let (mut body, _) = Quotas::default().meter(LimitKey::Certified, LIMITS, body).unwrap();
+        for expected in [&chunks[0][..], &[1; 3], &next_message] {
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+            assert_eq!(frame.unwrap().unwrap().into_data().unwrap(), expected);
+        }
     }
 
     // Covers case 50 in docs/attacks.md.
