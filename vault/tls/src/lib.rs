@@ -32,7 +32,7 @@ use verifier::{
     AnyClientVerifier, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier, VerifierSettings,
 };
 
-pub use authority::{authority_client_config, issuer_client_config};
+pub use authority::{authority_client_config, issuer_client_config, issuer_roots};
 pub use dial::{PresentedChain, dial_lazily, dial_once, dial_with_chain, is_trusted_by_server};
 pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};

@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, SystemTime};
 
 use coffer_pki::pem::encode_url;
 use coffer_tests::Scratch;
@@ -60,8 +61,12 @@ fn new_key() -> EcdsaKeyPair {
 }
 
 /// Creates a self-signed certificate for an address, and also writes it to `ca.pem` and `key.pem`.
+/// It expires in 90 days.
 pub(crate) fn create_self_signed(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
-    let identity = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
+    let mut params = rcgen::CertificateParams::new([address.to_owned()]).unwrap();
+    params.not_after = (SystemTime::now() + Duration::from_hours(90 * 24)).into();
+    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let identity = CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     std::fs::write(scratch.path("ca.pem"), identity.cert.pem()).unwrap();
     std::fs::write(scratch.path("key.pem"), identity.signing_key.serialize_pem()).unwrap();
     identity

@@ -165,7 +165,7 @@ impl Remote {
 
     /// Applies any changes to the cluster's settings, this node's role and the TLS files.
     async fn refresh(&mut self, server: &RemoteServer) {
-        let reload = || self.files.as_mut()?.reload_if_changed(clock::now().secs());
+        let reload = || self.files.as_mut()?.reload_if_changed(server.daemon.wall_time().secs());
         if let Some(loaded) = self.loaded.take().or_else(reload) {
             server.apply_files(loaded);
         }

@@ -86,18 +86,18 @@ async fn try_urls(
     body: &str,
     parse: impl Fn(&[u8], u64) -> Result<String, CaResponseError>,
 ) -> Result<String, ExternalError> {
+    let now_secs = || {
+        let local_secs = clock::now().secs();
+        node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs))
+    };
     let mut failures = Vec::new();
     for url in signer.external {
         let exchange = async {
-            let tls = authority_client_config(signer.certificate, node_tls)?;
+            let tls = authority_client_config(signer.certificate, node_tls, now_secs())?;
             let addrs = https::addrs_of(url).await?;
             let body = Some(body.to_owned());
             let response = https::send_request(url, &addrs, tls, body, RESPONSE_BYTES_MAX).await?;
-            let local_secs = clock::now().secs();
-            Ok(parse(
-                response.body(),
-                node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs)),
-            )?)
+            Ok(parse(response.body(), now_secs())?)
         };
         match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),

@@ -10,6 +10,7 @@ use coffer_core::access::{
     AddressError, FetchedKeys, Issuer, IssuerName, Policy, require_dialable,
 };
 use coffer_core::limits::ISSUER_RESPONSE_BYTES_MAX;
+use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
@@ -73,12 +74,14 @@ struct CachedKeys {
 
 impl IssuerKeys {
     /// Returns an issuer's keys. If the cached keys are stale or `force_refresh` is set, they are
-    /// fetched again first, subject to a rate limit.
+    /// fetched again first, subject to a rate limit. The issuer's certificate must be valid at
+    /// `wall_time`.
     pub(super) async fn get_or_fetch(
         &self,
         policy: &Policy,
         issuer: &Arc<Issuer>,
         force_refresh: bool,
+        wall_time: Timestamp,
     ) -> Option<Arc<KeySet>> {
         if issuer.keys.is_some() {
             return issuer.keys.clone();
@@ -92,7 +95,7 @@ impl IssuerKeys {
                 should_fetch
             });
             if should_fetch {
-                tokio::spawn(refresh(Arc::clone(issuer), cache.clone()));
+                tokio::spawn(refresh(Arc::clone(issuer), cache.clone(), wall_time));
             }
             timeout(LOGIN_WAIT_TIMEOUT, cache.subscribe().wait_for(|cache| !cache.is_fetching))
                 .await
@@ -138,8 +141,8 @@ impl CachedKeys {
     }
 }
 
-async fn refresh(issuer: Arc<Issuer>, cache: watch::Sender<CachedKeys>) {
-    let fetched = fetch(&issuer).await.map_err(|error| chain(&error));
+async fn refresh(issuer: Arc<Issuer>, cache: watch::Sender<CachedKeys>, wall_time: Timestamp) {
+    let fetched = fetch(&issuer, wall_time).await.map_err(|error| chain(&error));
     let is_new_error = |error: &&String| cache.borrow().error.as_ref() != Some(error);
     if let Some(error) = fetched.as_ref().err().filter(is_new_error) {
         tracing::warn!(issuer = %issuer.name, error, "cannot fetch an issuer's keys");
@@ -148,14 +151,14 @@ async fn refresh(issuer: Arc<Issuer>, cache: watch::Sender<CachedKeys>) {
 }
 
 /// Fetches an issuer's discovery document and then its keys.
-pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError> {
+pub(super) async fn fetch(
+    issuer: &Issuer,
+    wall_time: Timestamp,
+) -> Result<KeySetResponse, FetchError> {
     let fetching = async {
-        let discovery = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
-        let response = get(
-            issuer,
-            &jwt::parse_discovery_url(discovery.body(), issuer.url.as_str(), "jwks_uri")?,
-        )
-        .await?;
+        let discovery = get(issuer, &jwt::discovery_url(issuer.url.as_str()), wall_time).await?;
+        let keys_url = jwt::parse_discovery_url(discovery.body(), issuer.url.as_str(), "jwks_uri")?;
+        let response = get(issuer, &keys_url, wall_time).await?;
         let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
         let cache_control = header.unwrap_or_default().to_owned();
         Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control })
@@ -165,10 +168,14 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError>
 
 /// Fetches a URL. The name is resolved only once, so the addresses that were checked are the ones
 /// that get dialed.
-async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, FetchError> {
+async fn get(
+    issuer: &Issuer,
+    url: &str,
+    wall_time: Timestamp,
+) -> Result<Response<coffer_http::Body>, FetchError> {
     let url = HttpsUrl::parse(url)?;
     let addrs = https::addrs_of(&url).await?;
     addrs.iter().try_for_each(|addr| require_dialable(addr.ip(), issuer.is_private).map(drop))?;
-    let tls = issuer_client_config(issuer.ca.as_deref())?;
+    let tls = issuer_client_config(issuer.ca.as_deref(), wall_time.secs())?;
     Ok(https::send_request(&url, &addrs, tls, None, ISSUER_RESPONSE_BYTES_MAX).await?)
 }

@@ -78,8 +78,11 @@ impl Manager {
             .policy()
             .with_change(&change, self.now())
             .map_err(CallError::from)?;
-        let response =
-            if issuer.keys.is_none() { Some(issuer_keys::fetch(&issuer).await?) } else { None };
+        let response = if issuer.keys.is_none() {
+            Some(issuer_keys::fetch(&issuer, self.wall_time()).await?)
+        } else {
+            None
+        };
         let index = self.act_for(context, action).await?.index;
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
@@ -145,7 +148,10 @@ impl Manager {
             nonce: issuer.client.as_ref().map(|_| &request.session),
         };
         let verify = async |force_refresh| {
-            let keys = self.issuer_keys.get_or_fetch(policy, issuer, force_refresh).await;
+            let keys = self
+                .issuer_keys
+                .get_or_fetch(policy, issuer, force_refresh, self.wall_time())
+                .await;
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
             Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, self.wall_time().secs()))
         };

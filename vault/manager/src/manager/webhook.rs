@@ -71,7 +71,8 @@ impl Manager {
 async fn post(endpoint: &Endpoint, message: &Message, now_secs: u64) -> Result<(), PostError> {
     let url = endpoint.expose();
     let addrs = https::addrs_of(url).await?;
-    let tls = endpoint.has_tls().then(|| issuer_client_config(endpoint.ca())).transpose()?;
+    let tls =
+        endpoint.has_tls().then(|| issuer_client_config(endpoint.ca(), now_secs)).transpose()?;
     let headers = endpoint.sign(message, now_secs);
     https::start_request(url, &addrs, tls, &headers, Some(message.body().to_owned())).await?;
     Ok(())

@@ -16,7 +16,7 @@ use coffer_pki::jwt::{self, KeySet};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
 use coffer_proto::v1::add_login_request::Method;
-use coffer_tls::issuer_client_config;
+use coffer_tls::issuer_roots;
 use tonic::Status;
 use zeroize::Zeroizing;
 
@@ -51,7 +51,7 @@ pub(super) fn decode_issuer(request: v1::SetIssuerRequest) -> Result<Issuer, Sta
 fn validate_ca_pem(pem: &str) -> Result<String, Status> {
     let is_usable = pem.len() <= ISSUER_CA_BYTES_MAX
         && coffer_pki::pem::pem_to_der(pem).is_ok()
-        && issuer_client_config(Some(pem)).is_ok();
+        && issuer_roots(Some(pem)).is_ok();
     is_usable.then(|| pem.to_owned()).ok_or_else(|| {
         invalid(format_args!(
             "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"

@@ -29,7 +29,7 @@ impl v1::webhook_server::Webhook for Daemon {
         let key = key.map_or_else(generate, Zeroizing::new);
         let endpoint = Endpoint::parse(&url, &key, &ca)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if endpoint.ca().is_some() && coffer_tls::issuer_client_config(endpoint.ca()).is_err() {
+        if endpoint.ca().is_some() && coffer_tls::issuer_roots(endpoint.ca()).is_err() {
             return Err(Status::invalid_argument("--ca must contain a CA certificate in PEM"));
         }
         manager.set_webhook(context, &endpoint).await?;

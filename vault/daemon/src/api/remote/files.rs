@@ -51,6 +51,8 @@ pub(super) struct TlsReloader {
     paths: TlsFiles,
     stamps: [Stamp; 3],
     read_again_at: Option<Instant>,
+    /// The time at which the CA's certificates were checked for expiry.
+    checked_at_secs: u64,
     /// The earliest expiry time of the CA's certificates.
     ca_expiry_secs: u64,
     pair: Arc<CertifiedKey>,
@@ -133,6 +135,7 @@ impl TlsReloader {
             paths,
             stamps,
             read_again_at,
+            checked_at_secs: now_secs,
             ca_expiry_secs: u64::MAX,
         };
         let loaded = files.read(now_secs);
@@ -142,12 +145,14 @@ impl TlsReloader {
         }
     }
 
-    /// Reloads the files if they may have changed.
+    /// Reloads the files if they may have changed, if a CA has expired, or if the time has gone
+    /// back, so that a CA that seemed expired may be valid again.
     pub(super) fn reload_if_changed(&mut self, now_secs: u64) -> Option<LoadedFiles> {
         let stamps = self.paths.stamps();
         let has_changed = stamps != self.stamps;
         let is_due = self.read_again_at.is_some_and(|deadline| deadline <= Instant::now());
-        if !has_changed && !is_due && now_secs <= self.ca_expiry_secs {
+        let is_current = (self.checked_at_secs..=self.ca_expiry_secs).contains(&now_secs);
+        if !has_changed && !is_due && is_current {
             return None;
         }
         self.stamps = stamps;
@@ -158,6 +163,7 @@ impl TlsReloader {
     fn read(&mut self, now_secs: u64) -> LoadedFiles {
         let pair = self.paths.read_pair().map(|pair| self.pair = pair);
         let ca = self.paths.read_ca(now_secs);
+        self.checked_at_secs = now_secs;
         self.ca_expiry_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.expiry_secs);
         match ca {
             Ok(Ca { verifier, .. }) => {

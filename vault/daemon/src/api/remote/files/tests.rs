@@ -63,7 +63,7 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
 }
 
 #[test]
-fn expired_ca_rejects_all_clients() {
+fn ca_rejects_all_clients_while_it_is_expired() {
     let dir = coffer_testkit::temp_dir();
     let now_secs = clock::now().secs();
     let credentials = coffer_testkit::credentials("own");
@@ -78,6 +78,8 @@ fn expired_ca_rejects_all_clients() {
     let expiry_secs = files.ca_expiry_secs;
     assert!(files.reload_if_changed(expiry_secs).is_none_or(|loaded| loaded.trust.is_some()));
     assert!(files.reload_if_changed(expiry_secs + 1).unwrap().trust.is_none());
+    // The clock is corrected.
+    assert!(files.reload_if_changed(now_secs).unwrap().trust.is_some());
     // The daemon still starts, because its tasks do not need the CA.
     let (_, loaded) = TlsReloader::open(paths, expiry_secs + 1).unwrap();
     assert!(loaded.trust.is_none());
