@@ -12,3 +12,6 @@ pub(super) use envelope::Envelope;
 pub(super) use last_event::LastEventTime;
 pub use server::RpcHandler;
 pub use wire::{decode_data_keys, encode_data_keys};
+
+#[cfg(test)]
+mod tests;

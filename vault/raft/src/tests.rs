@@ -34,7 +34,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::adopt::{ViewReader, adopt};
 use super::codec::tests::{create_cluster, sealed};
@@ -58,7 +58,7 @@ impl StoreBuilder<Types, LogStore, Machine, TestDir> for EmptyStoreBuilder {
     }
 }
 
-fn stores(dir: &TestDir) -> io::Result<(LogStore, Machine)> {
+pub(crate) fn stores(dir: &TestDir) -> io::Result<(LogStore, Machine)> {
     let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path())?);
     let key = LogKey {
         context: b"suite".to_vec(),
@@ -91,7 +91,7 @@ fn openraft_storage_suite_passes() {
     runtime.block_on(Suite::test_all(EmptyStoreBuilder)).unwrap();
 }
 
-fn command(action: Action) -> Command {
+pub(crate) fn command(action: Action) -> Command {
     Command { at: Timestamp::default(), era: 0, request: None, actor: None, action }
 }
 
@@ -193,7 +193,7 @@ fn received_snapshot_is_installed_from_temporary_file() {
     });
 }
 
-fn member(n: u8) -> ListedManager {
+pub(crate) fn member(n: u8) -> ListedManager {
     let id = NodeId::from_entropy([n; 17]);
     let addr = format!("192.0.2.{n}:2377");
     ListedManager { id, raft_id: n.into(), addr, keys: vec![KeyPin([n; 32])] }
@@ -203,16 +203,23 @@ async fn consensus(dir: &TestDir) -> Consensus {
     consensus_with_id(dir, 1).await
 }
 
+/// Returns the key of the log that `consensus` writes.
+fn log_key() -> LogKey {
+    let disk_key = Arc::new(DiskKey::generate(|key| key.fill(9)).unwrap());
+    LogKey { context: Vec::new(), disk_key }
+}
+
 async fn consensus_with_id(dir: &TestDir, raft_id: u64) -> Consensus {
     let home: Arc<dyn Dir> = Arc::new(RealDir::open(dir.path()).unwrap());
-    let disk_key = Arc::new(DiskKey::generate(|key| key.fill(9)).unwrap());
+    let log_key = log_key();
+    let disk_key = Arc::clone(&log_key.disk_key);
     let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
     let started = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id,
         recovery_epoch: 1,
         dialer: Arc::new(Dialer::disconnected()),
-        log_key: LogKey { context: Vec::new(), disk_key: Arc::clone(&disk_key) },
+        log_key,
         log_location: log::LogLocation {
             dir: home.subdir("log").unwrap(),
             mark: log::MarkFile { dir: Arc::clone(&home), name: "log.mark".into() },
@@ -230,6 +237,57 @@ async fn consensus_with_id(dir: &TestDir, raft_id: u64) -> Consensus {
         on_disk_timeout: Box::new(|writer, _| panic!("{writer}")),
     });
     started.await.unwrap()
+}
+
+/// Starts a manager, runs `test`, and stops the manager. It has its own runtime, so that its tasks
+/// have ended and its log is closed when this function returns.
+pub(crate) fn with_consensus(dir: &TestDir, test: impl AsyncFnOnce(&Consensus)) {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let consensus = consensus(dir).await;
+        test(&consensus).await;
+        consensus.stop().await;
+    });
+}
+
+pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Commits a command as the only manager of a new cluster, and returns its index.
+async fn commit_first_command(consensus: &Consensus) -> u64 {
+    consensus.bootstrap(member(1)).await.unwrap();
+    consensus.wait_until_leader().await.unwrap();
+    let use_epoch = command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
+    consensus.propose(use_epoch).await.unwrap().0
+}
+
+/// Reads the commit index from the log's files, which may be in use.
+fn stored_commit_index(dir: &TestDir) -> Option<u64> {
+    let log_dir = RealDir::open(&dir.path().join("log")).unwrap();
+    let recovered = log::verify(&log_dir, &log_key(), &|| true).ok()?;
+    recovered.committed.map(|position| position.index)
+}
+
+#[test]
+fn idle_manager_writes_its_commit_index_to_disk() {
+    let dir = coffer_testkit::temp_dir();
+    with_consensus(&dir, async |consensus| {
+        let index = commit_first_command(consensus).await;
+        wait_until("the commit index is stored", || stored_commit_index(&dir) == Some(index)).await;
+    });
+}
+
+#[test]
+fn stopping_manager_writes_its_commit_index_to_disk() {
+    let dir = coffer_testkit::temp_dir();
+    let mut index = 0;
+    with_consensus(&dir, async |consensus| index = commit_first_command(consensus).await);
+    assert_eq!(stored_commit_index(&dir), Some(index));
 }
 
 #[test]
@@ -310,7 +368,7 @@ fn single_voter_never_loses_quorum() {
                 let index = consensus.raft_status().membership_index;
                 consensus.change_members(index, MemberChange::SetMember(member(2))).await.unwrap();
             }
-            tokio::time::sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
+            sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
             let status = consensus.raft_status();
             assert!(!status.has_lost_quorum() && status.leader.is_some(), "{status:?}");
             let proposed = consensus

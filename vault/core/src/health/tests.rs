@@ -102,6 +102,27 @@ fn unknown_or_uncertain_clock_gives_no_warning() {
 }
 
 #[test]
+fn cluster_time_over_a_minute_off_is_urgent() {
+    // The cluster's time is 3,600 s. Setting it back helps only if it is ahead.
+    for (median_secs, direction) in
+        [(3_539, Some("ahead of")), (3_540, None), (3_660, None), (3_661, Some("behind"))]
+    {
+        let mut facts = healthy();
+        facts.time.median = Some(Timestamp::from_secs(median_secs));
+        let warnings = warnings(&facts);
+        assert_eq!(warnings.len(), usize::from(direction.is_some()), "{median_secs}");
+        let Some(direction) = direction else { continue };
+        let Warning { text, hint, is_urgent, .. } = &warnings[0];
+        assert_eq!(
+            *text,
+            format!("the cluster's time is 61 seconds {direction} the managers' clocks")
+        );
+        assert!(*is_urgent, "{text}");
+        assert_eq!(hint.contains("--set-back"), direction == "ahead of", "{hint}");
+    }
+}
+
+#[test]
 fn healthy_cluster_has_no_warnings() {
     assert_eq!(warnings(&healthy()), []);
 }

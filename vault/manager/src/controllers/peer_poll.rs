@@ -56,7 +56,8 @@ impl Controller for PeerPoll {
             () = consensus_stopped(&mut leadership) => return Ok(Next::Change),
             responses = join_all(peers.iter().map(|peer| poll(manager, peer))) => responses,
         };
-        if is_leader && !self.hand_over_if_unfit(manager).await {
+        let hand_over = || manager.consensus().hand_over_to_fitter(manager.fitness());
+        if is_leader && !self.hand_over_if_allowed(hand_over).await {
             compare_states_if_due(manager, &responses).await?;
         }
         Ok(Next::After(URGENT_INTERVAL))
@@ -64,10 +65,14 @@ impl Controller for PeerPoll {
 }
 
 impl PeerPoll {
-    /// Hands leadership to a fitter manager, if there is one. Returns whether it tried.
-    async fn hand_over_if_unfit(&mut self, manager: &Manager) -> bool {
+    /// Calls `hand_over`, unless the last handover was too recent. Both return whether they tried
+    /// to hand leadership to a fitter manager.
+    async fn hand_over_if_allowed<F>(&mut self, hand_over: impl FnOnce() -> F) -> bool
+    where
+        F: Future<Output = bool>,
+    {
         let has_tried = self.handed_over_at.is_none_or(|time| time.elapsed() >= HANDOVER_INTERVAL)
-            && manager.consensus().hand_over_to_fitter(manager.fitness()).await;
+            && hand_over().await;
         if has_tried {
             self.handed_over_at = Some(Instant::now());
         }
@@ -121,4 +126,41 @@ async fn compare_states_if_due(
         manager.act(TimeChange::Tick { lead_ns, compares_states: true }.into()).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+    use crate::testing;
+
+    #[tokio::test]
+    async fn leader_hands_over_at_most_every_ten_minutes() {
+        let mut controller = PeerPoll::default();
+        // Finding no fitter manager does not start the interval.
+        assert!(!controller.hand_over_if_allowed(|| ready(false)).await);
+        assert!(controller.hand_over_if_allowed(|| ready(true)).await);
+        assert!(!controller.hand_over_if_allowed(|| ready(true)).await);
+        for (minutes, is_allowed) in [(9, false), (10, true)] {
+            controller.handed_over_at = Instant::now().checked_sub(Duration::from_mins(minutes));
+            assert_eq!(controller.hand_over_if_allowed(|| ready(true)).await, is_allowed);
+        }
+    }
+
+    #[tokio::test]
+    async fn states_are_compared_at_least_hourly() {
+        const MINUTE_NS: u64 = 60_000_000_000;
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let consensus = manager.consensus();
+        compare_states_if_due(&manager, &[]).await.unwrap();
+        let (first_index, first_time) = consensus.digests().last_request().unwrap();
+        for (minutes, is_due) in [(1, false), (59, true)] {
+            consensus.stamps().observe(manager.times().era, first_time.plus(minutes * MINUTE_NS));
+            compare_states_if_due(&manager, &[]).await.unwrap();
+            let (index, _) = consensus.digests().last_request().unwrap();
+            assert_eq!(index > first_index, is_due, "after {minutes} minutes");
+        }
+    }
 }

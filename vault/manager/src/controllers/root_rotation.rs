@@ -172,3 +172,37 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::cluster::hold::TimeChange;
+    use coffer_core::limits::HOLD_NS;
+    use coffer_pki::rotation::Phase;
+
+    use super::*;
+    use crate::manager::{RequestContext, RootRotationOptions};
+    use crate::testing;
+
+    /// Moves the cluster's time forward, drives the rotation once, and returns its phase.
+    async fn phase_after(manager: &Manager, elapsed_ns: u64) -> Phase {
+        manager.consensus().stamps().observe(0, manager.now().plus(elapsed_ns));
+        Box::pin(drive(manager)).await.unwrap();
+        let view = manager.read().await.unwrap();
+        view.state.cluster().unwrap().roots.change.as_ref().unwrap().rotation.phase
+    }
+
+    #[tokio::test]
+    async fn jump_does_not_time_out_a_rotation_phase() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let options = RootRotationOptions::default();
+        Box::pin(manager.rotate_root(RequestContext::default(), &options)).await.unwrap();
+        // No node acknowledges the new root, so only the ten-minute timeout can end this phase.
+        assert_eq!(phase_after(&manager, 0).await, Phase::Trusting);
+        assert_eq!(phase_after(&manager, 2 * HOLD_NS).await, Phase::Trusting);
+        // The tick records the gap in the log.
+        manager.act(TimeChange::Tick { lead_ns: 0, compares_states: false }.into()).await.unwrap();
+        assert_eq!(phase_after(&manager, 0).await, Phase::Trusting);
+        assert_eq!(phase_after(&manager, 660_000_000_000).await, Phase::Reissuing);
+    }
+}

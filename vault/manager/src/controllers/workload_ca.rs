@@ -65,3 +65,75 @@ impl Controller for WorkloadCa {
         Ok(Next::Now)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::cluster::hold::TimeChange;
+    use coffer_core::limits::HOLD_NS;
+    use coffer_core::workload::{CertificateRequest, DEFAULT_PROFILE, Holder, Record, Variables};
+    use coffer_pki::public::KeyDigest;
+    use coffer_pki::workload::{Name, Serial};
+
+    use super::*;
+    use crate::manager::RequestContext;
+    use crate::testing;
+
+    /// Returns the record of a user's certificate that expired an hour before `now_secs`.
+    fn expired_record(state: &State, now_secs: u64) -> Record {
+        let workload = state.workload();
+        Record {
+            serial: Serial::from_random([1; 20]),
+            issuer: workload.authority.as_ref().unwrap().active,
+            key: KeyDigest::from_bytes([1; 32]),
+            request: CertificateRequest {
+                profile: DEFAULT_PROFILE.into(),
+                holder: Holder::User,
+                owner: String::new(),
+                variables: Variables { service: Some("web".into()), ..Variables::default() },
+                names: vec![Name::parse("web").unwrap()],
+                usage: None,
+                ttl_secs: None,
+                replaces: None,
+            },
+            profile_version: workload.profile(DEFAULT_PROFILE).unwrap().version,
+            issued_secs: 0,
+            expiry_secs: now_secs - 3_600,
+            index: 0,
+            revoked: None,
+            is_replaced: false,
+            is_archived: false,
+        }
+    }
+
+    /// Runs the controller until it has nothing left to do, and returns the resulting view.
+    async fn settle(manager: &Arc<Manager>) -> View {
+        let mut controller = WorkloadCa;
+        loop {
+            let view = manager.read().await.unwrap();
+            let next = Box::pin(controller.step(manager, &view, true)).await.unwrap();
+            if next != Next::Now {
+                return view;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn old_root_is_retired_only_after_the_hold() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = Arc::new(testing::manager(&dir).await);
+        let state = Box::pin(manager.workload_view()).await.unwrap().state;
+        let old_root = state.workload().authority.as_ref().unwrap().root().id;
+        let record = expired_record(&state, manager.now().secs());
+        manager.act(Action::Cert(CertAction::Record(Box::new(record), None))).await.unwrap();
+        let context = RequestContext::default();
+        for change in [CaChange::Root, CaChange::Continue] {
+            Box::pin(manager.change_workload_ca(&context, &change)).await.unwrap();
+        }
+        // A lead of two days starts a hold that puts the expiry in doubt. A lead of 0 ends it.
+        for (lead_ns, is_kept) in [(2 * HOLD_NS, true), (0, false)] {
+            manager.act(TimeChange::Tick { lead_ns, compares_states: false }.into()).await.unwrap();
+            let view = settle(&manager).await;
+            assert_eq!(view.state.workload().keys.contains_key(&old_root), is_kept, "{lead_ns}");
+        }
+    }
+}

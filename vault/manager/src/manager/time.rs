@@ -74,3 +74,39 @@ impl Manager {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use coffer_core::limits::HOLD_NS;
+
+    use super::*;
+    use crate::testing;
+
+    #[tokio::test]
+    async fn setting_back_refuses_changed_or_implausible_clocks() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let stamps = manager.consensus().stamps();
+        let set_back =
+            |confirmed| Box::pin(manager.set_time_back(RequestContext::default(), confirmed));
+        let now = manager.wall_time();
+        stamps.observe(0, now.plus(400 * HOLD_NS));
+        for confirmed in [now.minus(2 * CONFIRMED_WITHIN_NS), now.plus(2 * CONFIRMED_WITHIN_NS)] {
+            let error = set_back(confirmed).await.err();
+            assert!(matches!(error, Some(TimeError::Changed)), "{error:?}");
+        }
+
+        // Make an imaginary peer the only voter, so that its clock is the median.
+        stamps.set_voters(1, vec![2]);
+        let too_early = Timestamp::from_secs(CLOCK_EARLIEST_SECS - 3_600);
+        stamps.record_peer(2, too_early, Duration::ZERO);
+        let error = set_back(too_early).await.err();
+        assert!(matches!(error, Some(TimeError::Implausible(_))), "{error:?}");
+
+        stamps.record_peer(2, now, Duration::ZERO);
+        set_back(now).await.unwrap();
+        assert_eq!(manager.read().await.unwrap().state.time_history().era, 1);
+    }
+}

@@ -7,6 +7,7 @@ use super::*;
 use crate::access::{Binding, FOREVER, Identity, Names, Role, SubjectName};
 use crate::acme::limits::{IDLE_ACCOUNT_SECS, ORDER_SECS};
 use crate::acme::{Creator, KeySpec, SpentNonces};
+use crate::cluster::hold::TimeChange;
 use crate::state::command::Action;
 use crate::state::tests::{at, cluster, sealed};
 use crate::workload::{CertificateRequest, Record, Records};
@@ -134,10 +135,46 @@ fn order_from_a_jump_expires_on_time() {
     let correct_secs = fixture.1;
     fixture.1 += 400 * ORDER_SECS;
     let order = fixture.order(account).unwrap();
-    let set_back = crate::cluster::hold::TimeChange::SetBack(Timestamp::from_secs(correct_secs));
+    let set_back = TimeChange::SetBack(Timestamp::from_secs(correct_secs));
     fixture.0.run(fixture.0.index + 1, at(fixture.1 * SECOND, set_back.into()));
     let is_open = |age_secs| fixture.0.acme.order(account, order, correct_secs + age_secs).is_ok();
     assert_eq!([ORDER_SECS - 1, ORDER_SECS].map(is_open), [true, false]);
+}
+
+#[test]
+fn key_from_a_jump_expires_on_time() {
+    let mut fixture = Fixture(cluster(), 400 * ORDER_SECS);
+    let pat = fixture.user("pat", 1);
+    let key = fixture.key(Some(pat)).unwrap();
+    let set_back = TimeChange::SetBack(Timestamp::from_secs(1));
+    fixture.0.run(fixture.0.index + 1, at(fixture.1 * SECOND, set_back.into()));
+    assert_eq!(fixture.0.acme.key(key).unwrap().expiry_secs, 61);
+}
+
+#[test]
+fn idle_account_is_dropped_only_after_the_hold() {
+    let (mut fixture, _, account) = with_account();
+    fixture.1 += IDLE_ACCOUNT_SECS;
+    // The first order starts the hold, and the second is placed during it.
+    fixture.order(account).unwrap();
+    fixture.order(account).unwrap();
+    fixture.0.run_until(fixture.1 * SECOND);
+    assert_eq!(fixture.order(account), Err(ProblemKind::AccountDoesNotExist));
+}
+
+#[test]
+fn hold_keeps_expired_orders_until_a_limit() {
+    // An account has room for 52 of these orders.
+    for (expired_count, expected_count) in [(51, 52), (52, 1)] {
+        let (mut fixture, _, account) = with_account();
+        for _ in 0..expired_count {
+            fixture.order(account).unwrap();
+        }
+        fixture.1 += 2 * ORDER_SECS;
+        fixture.order(account).unwrap();
+        assert!(fixture.0.time_history().hold.is_some());
+        assert_eq!(fixture.0.acme.orders_of(account).count(), expected_count);
+    }
 }
 
 #[test]

@@ -213,6 +213,24 @@ fn removed_nodes_are_pruned_after_their_certificates_expire() {
     assert!(!state.was_removed(node_id(13)));
 }
 
+#[test]
+fn removed_node_is_forgotten_only_after_the_hold() {
+    let mut state = cluster();
+    let add_and_remove = |state: &mut State, n, now_ns| {
+        let remove = Action::Node(NodeAction::Remove(node_id(n), true));
+        state.run(state.index() + 1, at(now_ns, admit(n, Role::Worker)));
+        assert_eq!(state.run(state.index() + 1, at(now_ns, remove)), Outcome::Done);
+    };
+    add_and_remove(&mut state, 3, 20);
+    let expiry_secs = node(3, Role::Worker).certificate_expiry_secs;
+    let stale_ns = Timestamp::from_secs(expiry_secs + REMOVED_KEPT_SECS).nanos();
+    add_and_remove(&mut state, 4, stale_ns);
+    assert!(state.was_removed(node_id(3)));
+    state.run_until(stale_ns);
+    add_and_remove(&mut state, 5, stale_ns);
+    assert!(!state.was_removed(node_id(3)));
+}
+
 /// Models many nodes that joined within an hour, so that their certificates expire together.
 // Covers case 54 in docs/attacks.md.
 #[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]

@@ -2,6 +2,7 @@
 
 use super::nodes::{change, node, node_id};
 use super::*;
+use crate::cluster::hold::TimeChange;
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::cluster::root::NodeTrust;
 use crate::id::TokenId;
@@ -139,4 +140,13 @@ fn downtime_past_certificate_expiry_is_detected_once() {
     state.run(8, at(21, Action::Node(NodeAction::Reenroll(node_id(4), 401 * DAY))));
     state.run(9, Command { at: on_day(400), era: 0, ..at(0, renew(4, 40, Role::Manager)) });
     assert_eq!(resumed_at(&state), 0);
+}
+
+#[test]
+fn setting_back_shortens_a_reenrollment_from_the_jump() {
+    let mut state = with_worker(90 * DAY);
+    let jump_ns = on_day(400).nanos();
+    state.run(7, at(jump_ns, Action::Node(NodeAction::Reenroll(node_id(3), 402 * DAY))));
+    state.run(8, at(jump_ns, TimeChange::SetBack(on_day(1)).into()));
+    assert_eq!(state.node(node_id(3)).unwrap().trust.rejoin_deadline_secs, 3 * DAY);
 }

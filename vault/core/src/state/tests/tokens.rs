@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::hold::TimeChange;
 use crate::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
@@ -11,6 +12,8 @@ use crate::state::command::{ClusterAction, Issued, NodeAction, NodeUpdate};
 use crate::state::table::LookupError;
 
 const SECOND: u64 = 1_000_000_000;
+/// A time that is far enough ahead to start a hold.
+const JUMP: u64 = 400 * 86_400 * SECOND;
 
 fn token_id(n: u16) -> TokenId {
     let mut bytes = [0; ENTROPY_BYTES];
@@ -240,6 +243,24 @@ fn token_limit_evicts_expired_tokens() {
         [false, false, true],
         "all long-expired tokens are pruned"
     );
+}
+
+#[test]
+fn expired_join_token_is_pruned_only_after_the_hold() {
+    let mut state = with_token(Some(60), None);
+    state.run(3, at(JUMP, new(2, Role::Worker, None, None)));
+    assert!(state.tokens().get(token_id(1)).is_some());
+    state.run_until(JUMP);
+    state.run(4, at(JUMP, new(3, Role::Worker, None, None)));
+    assert!(state.tokens().get(token_id(1)).is_none());
+}
+
+#[test]
+fn setting_back_shortens_only_join_tokens_from_the_jump() {
+    let mut state = with_token(Some(3_600), None);
+    state.run(3, at(JUMP, new(2, Role::Worker, Some(60), None)));
+    state.run(4, at(JUMP, TimeChange::SetBack(Timestamp::from_secs(10)).into()));
+    assert_eq!([1, 2].map(|n| token(&state, n).expires_at.unwrap().secs()), [3_600, 70]);
 }
 
 #[test]

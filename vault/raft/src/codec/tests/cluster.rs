@@ -2,7 +2,9 @@
 //! keys.
 
 use coffer_core::cluster::api_port::{ApiAddr, ApiCertificate, ApiChange, ApiNames, ConsulAddr};
+use coffer_core::cluster::hold::Hold;
 use coffer_core::cluster::settings::SettingsChange;
+use coffer_core::limits::HOLD_NS;
 use coffer_core::node::raft_peer::{Demotion, RaftPeerChange};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
 use coffer_core::webhook::{self as hook, WebhookChange};
@@ -136,6 +138,39 @@ fn pending_actions_and_active_key_are_restored() {
     let restored = builder.finish();
     assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));
     assert_eq!(restored.key_in_use().1, sample_use_epoch().digest);
+}
+
+#[test]
+fn hold_era_and_gaps_survive_snapshot() {
+    const DAY: u64 = 86_400;
+    let tick = |lead_ns| Action::from(TimeChange::Tick { lead_ns, compares_states: false });
+    let token = NewToken { ttl_secs: Some(90 * DAY), ..new_token() };
+    let actions = [
+        (10, Action::from(TimeChange::SetBack(Timestamp::from_secs(5)))),
+        (10, Action::Cluster(ClusterAction::CreateToken(token))),
+        (2 * DAY, tick(0)),
+        (4 * DAY, tick(0)),
+        (4 * DAY + 60, tick(HOLD_NS)),
+    ];
+    let mut state = state();
+    for (index, (secs, action)) in (50..).zip(actions) {
+        let timestamp = Timestamp::from_secs(secs);
+        let era = state.time_history().era;
+        state.apply(index, Command { at: timestamp, era, request: None, actor: None, action });
+    }
+    let mut builder = StateBuilder::default();
+    let start = stored::snapshot_record::Record::Start(snapshot_start_record(&state));
+    for record in std::iter::once(start).chain(snapshot_records(&state)) {
+        let bytes = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
+        restore(decode_record(&bytes).unwrap(), &mut builder).unwrap();
+    }
+    let restored = builder.finish();
+    let history = restored.time_history();
+    assert_eq!(history, state.time_history());
+    let hold = Hold { since: Timestamp::from_secs(10), left_ns: HOLD_NS - 60_000_000_000 };
+    assert_eq!((history.era, history.is_ahead, history.hold), (1, true, Some(hold)));
+    let expiry_counts: Vec<_> = history.gaps.iter().map(|gap| gap.earlier_expiries.len()).collect();
+    assert_eq!(expiry_counts, [1, 1], "the join token outlasts both gaps");
 }
 
 #[test]

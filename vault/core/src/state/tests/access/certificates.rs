@@ -3,6 +3,7 @@
 use coffer_pki::workload::{Name, Reason, Serial};
 
 use super::*;
+use crate::cluster::hold::TimeChange;
 use crate::service::{CertificateAddress, CertificateGrant, Per};
 use crate::state::command::NewTask;
 use crate::state::tests::nodes::{admit, node_id};
@@ -98,6 +99,10 @@ impl World {
 
     fn advance(&mut self) {
         self.apply_as_root([Action::Cert(CertAction::Advance(self.ca_version()))]);
+    }
+
+    fn sweep(&mut self) {
+        self.apply_as_root([Action::Cert(CertAction::Sweep(self.now.secs()))]);
     }
 
     fn sign(&self, request: CertificateRequest) -> Record {
@@ -305,6 +310,37 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     let workload = world.state.workload();
     assert_eq!(workload.authority.as_ref().unwrap().bundle(), "second");
     assert!(!workload.keys.contains_key(&id_of("first")));
+}
+
+#[test]
+fn retired_signers_key_is_deleted_only_after_the_hold() {
+    let mut world = World::with_ca();
+    world.apply_as_root([issue(world.sign(manual_request("shop-tls", None, "shop.test")))]);
+    world.new_root("second");
+    world.advance();
+    let has_key = |world: &World| world.state.workload().keys.contains_key(&id_of("first-signer"));
+    world.now = world.later(2 * WEEK);
+    world.sweep();
+    assert!(has_key(&world));
+    world.apply_as_root([TimeChange::EndHold.into()]);
+    world.sweep();
+    assert!(!has_key(&world));
+}
+
+#[test]
+fn setting_back_unarchives_unexpired_certificates() {
+    let mut world = World::with_ca();
+    let record = world.sign(manual_request("shop-tls", None, "shop.test"));
+    let serial = record.serial;
+    world.apply_as_root([issue(record)]);
+    let is_archived =
+        |world: &World| world.state.workload().certificate(serial).unwrap().is_archived;
+    let correct_time = world.now;
+    world.now = world.later(50 * WEEK);
+    world.sweep();
+    assert!(is_archived(&world));
+    world.set_back(correct_time);
+    assert!(!is_archived(&world));
 }
 
 #[test]

@@ -158,6 +158,20 @@ fn request_expires_after_an_hour_or_with_its_identity() {
 }
 
 #[test]
+fn request_from_a_jump_expires_on_time() {
+    let mut world = shop();
+    let correct_time = world.now;
+    world.now = world.later(400 * 86_400);
+    world.apply_as_root([log_in("during", "ci", None)]);
+    world.apply_as("during", open_request("r", "ci reader shop-*", 600)).unwrap();
+    world.set_back(correct_time);
+    for (age_secs, expected) in [(3_599, ""), (3_600, "expire after an hour")] {
+        world.now = correct_time.plus(age_secs * SECOND);
+        assert_refusal(&world.error_for("lead", approve_request("lead")), expected);
+    }
+}
+
+#[test]
 fn invalid_modified_or_excessive_access_requests_are_rejected() {
     let mut world = world_with_open_request();
     for (action, expected) in [

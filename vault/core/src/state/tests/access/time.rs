@@ -4,8 +4,9 @@ use super::logins::is_logged_in;
 use super::programs::{token, token_login};
 use super::trash::{trash, with_deleted};
 use super::*;
+use crate::cluster::backups::{BackupChange, PendingBackup, Schedule};
 use crate::cluster::hold::TimeChange;
-use crate::limits::{HOLD_NS, HOLD_TICK_NS};
+use crate::limits::{BACKUP_RETRY_SECS, HOLD_NS, HOLD_TICK_NS, INVITATION_NS};
 use crate::secret::trash::TrashStep;
 
 const HOUR: u64 = 3_600;
@@ -227,4 +228,42 @@ fn secret_removed_during_a_jump_is_purged_on_time() {
     world.set_back(correct_time);
     (0..7).for_each(|_| world.tick(DAY, 0));
     assert_eq!(world.state.expired_secrets(world.now), [id_of("shopping")]);
+}
+
+#[test]
+fn invitation_from_a_jump_expires_on_time() {
+    let mut world = World::with_bindings(&[]);
+    let correct_time = world.now;
+    world.tick(400 * DAY, 0);
+    world.apply_as_root([invite("alice", "code")]);
+    world.set_back(correct_time);
+    for (age_ns, is_accepted) in [(INVITATION_NS - 1, true), (INVITATION_NS, false)] {
+        world.now = correct_time.plus(age_ns);
+        let error = world.error_for("a", log_in("a", "key", Some("code")));
+        assert_eq!(error.is_empty(), is_accepted, "{error}");
+    }
+}
+
+#[test]
+fn setting_back_repairs_the_backup_schedule() {
+    let node = NodeId::from_entropy(entropy(2));
+    for (result, wait_secs) in [
+        (None, 0),
+        (Some(Ok((1, 1))), DAY),
+        (Some(Err("the disk is full".to_owned())), BACKUP_RETRY_SECS),
+    ] {
+        let mut world = World::with_bindings(&[]);
+        let correct_time = world.now;
+        world.tick(400 * DAY, 0);
+        let schedule = Schedule { every_secs: DAY, keep: 1, recipients: vec![], dir: "/".into() };
+        let pending = PendingBackup { node, at: world.now };
+        let report = result.map(|result| BackupChange::Report(pending, result));
+        let steps = [BackupChange::Set(Some(schedule)), BackupChange::Request(node)];
+        let steps = steps.into_iter().chain(report);
+        world.apply_as_root(steps.map(|step| Action::Cluster(ClusterAction::Backup(step))));
+        world.set_back(correct_time);
+        let backups = &world.state.cluster().unwrap().backups;
+        assert_eq!(backups.due_at(), Some(world.later(wait_secs)));
+        assert!(backups.pending.is_none_or(|pending| pending.at == correct_time));
+    }
 }

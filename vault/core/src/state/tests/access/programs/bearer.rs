@@ -103,6 +103,24 @@ fn renewal_stops_at_the_limit_of_each_session() {
 }
 
 #[test]
+fn setting_back_shortens_program_sessions_and_their_leases() {
+    let mut world = world_with_bindings(&[]);
+    let correct_time = world.now;
+    world.now = world.later(400 * 86_400);
+    world.apply_as_root([
+        job("job"),
+        token("ci", "t", world.now.plus(20 * HOUR).nanos()),
+        child("capped", "t", LeaseTerms { max_ttl_ns: 2 * HOUR, ..TERMS }),
+    ]);
+    world.set_back(correct_time);
+    assert_eq!(["job", "capped"].map(|name| secs_left(&world, name)), [3_600; 2]);
+    let lease = world.rights("capped").session().unwrap().lease.unwrap();
+    assert_eq!([lease.issued_at, lease.renewed_at], [correct_time; 2]);
+    world.apply_as_root([renew("capped", u64::MAX)]);
+    assert_eq!(secs_left(&world, "capped"), 7_200);
+}
+
+#[test]
 fn children_inherit_networks_and_provider_groups() {
     let mut world = world_with_sessions();
     let person = jwt_login("pat", "jwt corp sub=s", |entry| {

@@ -1,0 +1,212 @@
+//! Sends a leader's messages to a manager that has committed entries, and tests which of them it
+//! treats as a conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use coffer_core::keys::seal::Epoch;
+use coffer_core::node::peer_set::MemberList;
+use coffer_core::state::command::{Action, KeysAction};
+use coffer_proto::v1;
+use coffer_proto::v1::raft_client::RaftClient;
+use coffer_proto::v1::raft_server::RaftServer;
+use coffer_proto::v1::raft_snapshot_piece::Piece;
+use coffer_storage::log::Position;
+use coffer_tls::peer::ProvenIdentity;
+use futures_util::stream;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use tonic::{Code, Request};
+
+use super::{Envelope, RpcHandler, wire};
+use crate::consensus::Consensus;
+use crate::machine::ApplyEffects;
+use crate::tests::{command, member, stores, wait_until, with_consensus};
+use crate::types::{Entry, Member, Membership, Payload, Proposal, Types, Vote, log_id, stamp};
+
+/// The Raft ID of the manager under test. It is a learner, so it never starts an election.
+const FOLLOWER: u8 = 1;
+/// The Raft ID of the leader of every term.
+const LEADER: u8 = 2;
+/// The term of each entry that the follower has committed.
+const COMMITTED_TERMS: &[u64] = &[1, 1, 2, 2];
+const COMMITTED_INDEX: u64 = 3;
+
+/// A leader in the term of its last entry, which calls the follower without a network.
+struct Leader {
+    log: Vec<Entry>,
+    follower: RpcHandler,
+}
+
+impl Leader {
+    /// Creates a leader whose log has one entry for each of `terms`: a membership, then commands.
+    fn new(follower: &Consensus, terms: &[u64]) -> Self {
+        let members = [FOLLOWER, LEADER].map(|id| (u64::from(id), Member::from(member(id))));
+        let voters = vec![BTreeSet::from([u64::from(LEADER)])];
+        let membership = Membership::new(voters, BTreeMap::from(members)).unwrap();
+        let command = Arc::new(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))));
+        let log = (0..).zip(terms).map(|(index, &term)| {
+            let payload = if index == 0 {
+                Payload::Membership(membership.clone())
+            } else {
+                Payload::Normal(Proposal(Arc::clone(&command)))
+            };
+            Entry { log_id: log_id(Position { term, node: LEADER.into(), index }), payload }
+        });
+        Self { log: log.collect(), follower: follower.rpc_handler() }
+    }
+
+    fn vote(&self) -> Vote {
+        let last = self.log.last().unwrap();
+        Vote::new_committed(last.log_id.committed_leader_id().term, LEADER.into())
+    }
+
+    fn client(&self) -> RaftClient<RaftServer<RpcHandler>> {
+        RaftClient::new(RaftServer::<RpcHandler>::new(self.follower.clone()))
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let envelope = Envelope { raft_id: LEADER.into(), ..self.follower.envelope };
+        let mut request = envelope.request(FOLLOWER.into(), message);
+        request.extensions_mut().insert(ProvenIdentity::Peer(member(LEADER).keys[0]));
+        request
+    }
+
+    /// Builds a message with the entries from index `first` on.
+    fn entries_from(&self, first: usize) -> v1::RaftAppendRequest {
+        let previous = self.log[..first].last();
+        let request = AppendEntriesRequest::<Types> {
+            vote: self.vote(),
+            prev_log_id: previous.map(|entry| entry.log_id),
+            entries: self.log[first..].to_vec(),
+            leader_commit: None,
+        };
+        v1::RaftAppendRequest {
+            previous_stamp_ns: previous.and_then(stamp).map(|timestamp| timestamp.nanos()),
+            ..wire::encode_append(&request, &self.follower.log)
+        }
+    }
+
+    /// Returns Raft's response, or `None` if the follower refuses the message before Raft sees it.
+    async fn append(&self, message: v1::RaftAppendRequest) -> Option<AppendResult<Types>> {
+        let responses = self.client().append(self.request(stream::iter([message]))).await.ok()?;
+        let response = responses.into_inner().message().await.unwrap()?;
+        Some(wire::decode_appended(response).unwrap())
+    }
+
+    async fn heartbeat(&self, message: v1::RaftAppendRequest) -> Result<(), Code> {
+        let response = self.client().heartbeat(self.request(message)).await;
+        response.map(drop).map_err(|status| status.code())
+    }
+
+    /// Returns the header and the contents of a snapshot of the whole log.
+    async fn build_snapshot(&self) -> [Piece; 2] {
+        let dir = coffer_testkit::temp_dir();
+        let (_log, mut machine) = stores(&dir).unwrap();
+        for entry in &self.log {
+            machine.apply_one(entry.clone(), &mut ApplyEffects::default());
+        }
+        let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let bytes = built.snapshot.folder.read(&built.snapshot.name).unwrap();
+        [Piece::Head(wire::encode_meta(&self.vote(), &built.meta)), Piece::Bytes(bytes)]
+    }
+
+    async fn send_snapshot(&self, pieces: Vec<Piece>) -> Result<(), Code> {
+        let pieces = pieces.into_iter().map(|piece| v1::RaftSnapshotPiece { piece: Some(piece) });
+        let response = self.client().snapshot(self.request(stream::iter(pieces))).await;
+        response.map(drop).map_err(|status| status.code())
+    }
+}
+
+/// Makes a new manager commit the entries in `COMMITTED_TERMS`, and returns their leader.
+async fn commit_entries(follower: &Consensus) -> Leader {
+    let leader = Leader::new(follower, COMMITTED_TERMS);
+    let members = MemberList { index: 0, members: vec![member(FOLLOWER), member(LEADER)] };
+    leader.follower.dialer.update(|peers| peers.set_joined(members));
+    leader.follower.dialer.start_raft();
+    let last = leader.log.last().map(|entry| entry.log_id);
+    let committed = last.as_ref().map(wire::encode_id);
+    let message = v1::RaftAppendRequest { committed, ..leader.entries_from(0) };
+    assert_eq!(leader.append(message).await, Some(Ok(last)));
+    wait_until("the entries are applied", || follower.view().applied == last).await;
+    leader
+}
+
+#[test]
+fn conflicting_entries_stop_the_manager_across_restarts() {
+    let dir = coffer_testkit::temp_dir();
+    with_consensus(&dir, async |follower| {
+        commit_entries(follower).await;
+        let leader = Leader::new(follower, &[1, 1, 3, 3]);
+        assert_eq!(leader.append(leader.entries_from(2)).await, None);
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+    with_consensus(&dir, async |restarted| {
+        assert_eq!(restarted.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
+#[test]
+fn other_payload_under_a_committed_id_is_a_conflict() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        let mut leader = commit_entries(follower).await;
+        let repeated = leader.append(leader.entries_from(0)).await;
+        assert_eq!(repeated, Some(Ok(Some(leader.log[3].log_id))));
+        // A blank entry has no timestamp that could reveal the difference.
+        leader.log[3].payload = Payload::Blank;
+        assert_eq!(leader.append(leader.entries_from(2)).await, None);
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
+#[test]
+fn heartbeat_with_another_previous_timestamp_is_a_conflict() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        let leader = commit_entries(follower).await;
+        let mut heartbeat = leader.entries_from(leader.log.len());
+        assert_eq!(leader.heartbeat(heartbeat.clone()).await, Ok(()));
+        heartbeat.previous_stamp_ns = Some(7);
+        assert_eq!(leader.heartbeat(heartbeat).await, Err(Code::FailedPrecondition));
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
+#[test]
+fn entries_from_a_deposed_leader_are_no_conflict() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        let current = commit_entries(follower).await;
+        let deposed = Leader::new(follower, &[1, 1, 1, 1]);
+        let response = deposed.append(deposed.entries_from(2)).await;
+        assert_eq!(response, Some(Err(AppendError::HigherVote(current.vote()))));
+        assert_eq!(follower.conflict_index(), None);
+    });
+}
+
+#[test]
+fn conflicting_snapshot_is_recognized_by_its_header() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        commit_entries(follower).await;
+        let leader = Leader::new(follower, &[1, 1, 3, 3]);
+        let [header, _contents] = leader.build_snapshot().await;
+        assert_eq!(leader.send_snapshot(vec![header]).await, Err(Code::FailedPrecondition));
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
+/// Both snapshots have the same header, which names no entry that contradicts the follower's log.
+#[test]
+fn snapshot_is_installed_only_if_its_terms_agree() {
+    for (terms, expected, conflict_index, applied_index) in [
+        ([1, 1, 2, 2, 3, 3], Ok(()), None, 5),
+        ([1, 1, 1, 1, 3, 3], Err(Code::FailedPrecondition), Some(COMMITTED_INDEX), COMMITTED_INDEX),
+    ] {
+        with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+            commit_entries(follower).await;
+            let leader = Leader::new(follower, &terms);
+            let pieces = leader.build_snapshot().await;
+            assert_eq!(leader.send_snapshot(pieces.into()).await, expected, "{terms:?}");
+            assert_eq!(follower.conflict_index(), conflict_index, "{terms:?}");
+            assert_eq!(follower.view().applied_index(), applied_index, "{terms:?}");
+        });
+    }
+}
