@@ -1,5 +1,6 @@
 //! Runs several managers on this host, each with its own loopback address.
 
+use coffer_core::time::Timestamp;
 use prost::Message;
 use serde_json::Value;
 
@@ -71,6 +72,13 @@ pub fn wait_for_write(node: &Node) {
 /// Returns a node's view of the cluster status, which is available even without a quorum.
 pub fn status(node: &Node) -> Option<Value> {
     serde_json::from_str(&node.coffer(&["status", "--format", "json"]).stdout).ok()
+}
+
+/// Returns the cluster's time, if the manager can tell.
+pub fn cluster_time(node: &Node) -> Option<Timestamp> {
+    let output = node.coffer(&["cluster", "time", "--format", "json"]).stdout;
+    let time: Value = serde_json::from_str(&output).ok()?;
+    Timestamp::parse(time["ClusterTime"].as_str()?)
 }
 
 /// Returns a node's ID.

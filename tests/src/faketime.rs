@@ -1,7 +1,7 @@
 //! Shifts one process's wall clock using Debian's `libfaketime`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::node::Node;
 use crate::packages::debian;
@@ -9,17 +9,25 @@ use crate::packages::debian;
 /// The file from which a node's process reads its clock offset.
 const OFFSET: &str = "clock-offset";
 
+/// Returns the path of the library, which is downloaded on first use.
+pub fn library() -> PathBuf {
+    let arch = std::env::consts::ARCH;
+    debian("libfaketime", &["libfaketime"])
+        .join(format!("usr/lib/{arch}-linux-gnu/faketime/libfaketime.so.1"))
+}
+
 /// Returns the environment variables that let `step` control a node's clock.
 pub fn environment(node: &Node) -> Vec<(String, String)> {
-    let arch = std::env::consts::ARCH;
-    let library = debian("libfaketime", &["libfaketime"])
-        .join(format!("usr/lib/{arch}-linux-gnu/faketime/libfaketime.so.1"));
     step(node, 0);
-    let file = node.scratch().path(OFFSET);
+    variables(&library(), &node.scratch().path(OFFSET))
+}
+
+/// Returns the environment variables that make a process read its clock offset from a file.
+pub fn variables(library: &Path, offset_file: &Path) -> Vec<(String, String)> {
     let to_string = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
     vec![
-        ("LD_PRELOAD".to_owned(), to_string(&library)),
-        ("FAKETIME_TIMESTAMP_FILE".to_owned(), to_string(&file)),
+        ("LD_PRELOAD".to_owned(), to_string(library)),
+        ("FAKETIME_TIMESTAMP_FILE".to_owned(), to_string(offset_file)),
         ("FAKETIME_CACHE_DURATION".to_owned(), "1".to_owned()),
         // Fake only the wall clock, since the monotonic clock cannot be set on a real machine
         // either.

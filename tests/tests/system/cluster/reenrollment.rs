@@ -1,9 +1,10 @@
 //! Tests nodes that were offline while certificates expired and the root CA was rotated.
 
 use coffer_tests::cluster::{
-    form, id, join, leader, listed_status, status, text, token, voters, wait_for_write,
+    cluster_time, form, id, join, leader, listed_status, status, text, token, voters,
+    wait_for_write,
 };
-use coffer_tests::{Daemon, Node, faketime, wait_until};
+use coffer_tests::{Daemon, Node, faketime, wait_for, wait_until};
 
 const DAY: i64 = 86_400;
 
@@ -51,6 +52,11 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let starting = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = starting.map(coffer_tests::daemon::StartingDaemon::wait_until_ready);
     wait_until("the managers find each other", || try_write(manager, "later") && voters(peer) == 2);
+    for node in [manager, peer] {
+        let time = wait_for("the cluster's time", || cluster_time(node));
+        let ahead_secs = time.signed_since(coffer_os::clock::now()) / 1_000_000_000;
+        assert!(ahead_secs.abs_diff(400 * DAY) < 3_600, "the time is {}", time.to_second());
+    }
     wait_until("the worker finds the managers", || is_connected(&nodes[offline]));
     wait_until("the worker has a certificate again", || certificate_expiry(&nodes[offline]) > 0);
 }

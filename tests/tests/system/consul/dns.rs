@@ -223,7 +223,7 @@ fn dns_lists_tasks_without_a_majority() {
     wait_until("the follower lists both tasks", lists_both);
     dig.expect("consul.port=80.web.service.consul", &["ANSWER: 2,"]);
     dig.expect("other.web.service.consul", &["NXDOMAIN"]);
-    // A manager stores its commit index only with the next entry.
+    // The next entry carries the commit index to the disk.
     cluster::wait_for_write(&nodes[1]);
     daemons.remove(0).kill();
     assert!(lists_both());

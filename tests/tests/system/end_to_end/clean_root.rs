@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
@@ -141,6 +141,13 @@ impl Machine {
         tar.arg("-cf").arg(self.scratch.path("packages/image.tar")).args(["--exclude=./etc", "."]);
         Run::execute(tar.current_dir(image), b"").assert_ok();
         self.run("tar -xf /media/image.tar -C / --skip-old-files --keep-directory-symlink");
+    }
+
+    /// Copies a file into the machine, and returns its path there.
+    pub(crate) fn add_file(&self, file: &Path) -> PathBuf {
+        let name = file.file_name().unwrap();
+        fs::copy(file, self.scratch.path("packages").join(name)).unwrap();
+        Path::new("/media").join(name)
     }
 
     fn has_started(&self) -> bool {

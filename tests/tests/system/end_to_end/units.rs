@@ -1,6 +1,10 @@
-//! Tests real systemd units that read secrets, on a host where port 2377 is already in use.
+//! Tests real systemd units that read secrets and certificates.
 
-use coffer_tests::wait_until;
+use std::path::Path;
+
+use coffer_os::clock;
+use coffer_pki::validity::Validity;
+use coffer_tests::{faketime, wait_until};
 
 use super::clean_root::Machine;
 
@@ -25,6 +29,7 @@ fn reads(machine: &Machine, name: &str) -> String {
 #[ignore = "needs systemd: run .ci/run"]
 fn units_keep_their_version_unless_they_opt_into_restarts() {
     let machine = Machine::for_test();
+    // Another program already uses the default node port.
     machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
     machine.run("apt-get install -y /media/coffer.deb");
     let output = machine.run("coffer cluster init --volumes");
@@ -96,4 +101,39 @@ fn renewal_restarts_only_units_with_the_certificate(machine: &Machine) {
             == "outdated certificate\npw@2\ncurrent certificate\n"
     });
     assert_eq!(["manual", "other"].map(|name| reads(machine, name)), ["x", "x"]);
+}
+
+#[test]
+#[ignore = "needs systemd: run .ci/run"]
+fn unit_gets_a_valid_certificate_after_a_clock_jump() {
+    let machine = Machine::for_test();
+    let set_clock =
+        |days: u32| machine.run(&format!("echo +{days}d >/run/draft; mv /run/draft /run/offset"));
+    set_clock(0);
+    machine.run("dpkg --install /media/coffer.deb");
+    let library = machine.add_file(&faketime::library());
+    for (name, value) in faketime::variables(&library, Path::new("/run/offset")) {
+        machine.run(&format!("echo {name}={value} >>/etc/default/coffer"));
+    }
+    machine.run("systemctl restart coffer && coffer cluster init --volumes");
+    machine.run("printf 1 | coffer secret create pw -");
+    machine.run("coffer volume create shop --secret pw --cert tls");
+    let settings = format!("{OPT_IN}\nLoadCredential=tls.cert.pem:/run/coffer/credentials.sock");
+    start(&machine, "web", &settings, "cat %d/tls.cert.pem >/run/web.pem; exec sleep infinity");
+    let is_certificate_valid = || {
+        let pem = machine.try_run("cat /run/web.pem").stdout;
+        let validity = Validity::from_first_certificate(pem.as_bytes())?;
+        Some((validity.not_before_secs..validity.not_after_secs).contains(&clock::now().secs()))
+    };
+    wait_until("the unit has a certificate", || is_certificate_valid() == Some(true));
+
+    set_clock(400);
+    wait_until("the certificate is from the future", || is_certificate_valid() == Some(false));
+    set_clock(0);
+    wait_until("the time is set back", || {
+        machine.try_run("coffer cluster time --set-back --yes").code == Some(0)
+    });
+    wait_until("the certificate is valid again", || is_certificate_valid() == Some(true));
+    machine.run("printf 2 | coffer secret rotate --wait pw -");
+    assert!(reads(&machine, "web").ends_with("12"), "{}", reads(&machine, "web"));
 }

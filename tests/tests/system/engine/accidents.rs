@@ -46,7 +46,7 @@ fn container_gets_a_valid_certificate_after_a_clock_jump() {
     assert_eq!(read_in_app(&engine, "pw"), "one");
     faketime::step(&node, 0);
     wait_until("the time is set back", || {
-        node.coffer(&words("swarm time --set-back --yes")).code == Some(0)
+        node.coffer(&words("cluster time --set-back --yes")).code == Some(0)
     });
     wait_until("the certificate is valid again", || is_certificate_valid() == Some(true));
     node.coffer_with_input(&words("secret rotate --wait pw -"), b"two").assert_success();

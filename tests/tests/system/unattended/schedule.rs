@@ -274,3 +274,35 @@ fn restored_schedule_is_paused_until_it_is_resumed() {
     as_root(&new, "secret update db --rotate-every 1s");
     wait_until("the schedule resumes", || rounds(&new) > before);
 }
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn restored_job_waits_until_its_schedule_is_resumed() {
+    let old = Node::for_test();
+    let new = Node::for_test();
+    let _old = old.start_cluster();
+    let _new = new.start();
+    schedule_with_job(&old, "");
+    set_script(&old, HANG);
+    run(&old, "secret rotate db --generate").assert_success();
+    old.wait_for_logs("db-job", "hanging");
+    let old_tasks = as_root(&old, "service ps -q db-job");
+    let backup = old.scratch().path("backup");
+    let key = old.scratch().file("key", IDENTITY.as_bytes());
+    as_root(&old, &format!("backup save -r {RECIPIENT} {}", backup.display()));
+    let has_new_task =
+        || as_root(&new, "service ps -q db-job").lines().any(|task| !old_tasks.contains(task));
+
+    run(&new, &format!("backup restore -i {} {}", key.display(), backup.display()))
+        .assert_success();
+    wait_for_field(&new, "Trouble", "paused");
+    // Once a later service runs, the scheduler has had its chance to start the job.
+    new.create_service("witness", &[], "echo started; exec sleep 1000");
+    new.wait_for_logs("witness", "started");
+    assert!(!has_new_task(), "the job ran while its schedule was paused");
+
+    set_script(&new, "true");
+    run(&new, "secret update db --rotate-every 30d").assert_success();
+    wait_for_field(&new, "Rounds", "1");
+    assert!(has_new_task(), "the round ended without its job");
+}

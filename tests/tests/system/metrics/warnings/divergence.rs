@@ -1,6 +1,8 @@
 //! Tests managers whose data differs from the others', or that cannot receive it.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use coffer_tests::Node;
@@ -15,8 +17,19 @@ use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::cluster::offline::write_past;
 
+const DNS_PORT: &str = "8600";
+
 fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
+}
+
+/// Returns whether a node responds to a DNS query. Over TCP, it refuses by closing the connection.
+fn answers_dns(node: &Node) -> bool {
+    // The length, the header, and a question about the SOA record of `consul`.
+    const QUERY: &[u8] = b"\0\x18id\0\0\0\x01\0\0\0\0\0\0\x06consul\0\0\x06\0\x01";
+    let (host, _) = node.address().unwrap().rsplit_once(':').unwrap();
+    let Ok(mut stream) = TcpStream::connect(format!("{host}:{DNS_PORT}")) else { return false };
+    stream.write_all(QUERY).is_ok() && stream.read_exact(&mut [0; 2]).is_ok()
 }
 
 /// Starts two stopped managers several times, so that their term is higher than the third
@@ -44,6 +57,8 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
         ["service", "create", "--name", "app", "--constraint", &constraint, "--", "sleep", "1000"];
     witness.node.coffer(&service_args).assert_success();
     witness.node.coffer(&["cert", "roots"]).assert_success();
+    witness.node.coffer(&["cluster", "update", "--dns-addr", DNS_PORT]).assert_success();
+    wait_until("the witness answers DNS queries", || answers_dns(witness.node));
     nodes.iter().for_each(wait_for_write);
     restored.kill();
     let copy = restored.node.copy_disk();
@@ -61,6 +76,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
 
     wait_for_warning(STOPPED, &[witness, restored, absent]);
     assert_eq!(witness.daemon.borrow().as_ref().unwrap().process_tree(), processes);
+    assert!(!answers_dns(witness.node));
     for should_restart in [false, true] {
         if should_restart {
             witness.kill();

@@ -1,16 +1,25 @@
 //! Tests wrong clocks: on one manager, on all of them, and after a long outage.
 
 use std::fs;
+use std::time::Duration;
 
+use coffer_core::limits::CLOCK_JUMP_SETTLE_NS;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
+use coffer_pki::pem::pem_to_der;
 use coffer_pki::validity::Validity;
-use coffer_tests::cluster::{add_worker, has_session, leader, wait_for_write};
-use coffer_tests::wait::{wait_for, wait_until};
+use coffer_tests::cluster::{
+    add_worker, cluster_time, form, has_session, id, leader, voters, wait_for_write,
+};
+use coffer_tests::hosts::Hosts;
+use coffer_tests::vault_api::{Client, with_api_port};
+use coffer_tests::wait::{assert_holds_for, wait_for, wait_until};
 use coffer_tests::{Node, faketime};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
+use crate::access::issuer::Issuer;
+use crate::access::people::words;
 use crate::backup::{IDENTITY, RECIPIENT};
 
 const DAY: i64 = 86_400;
@@ -32,9 +41,15 @@ fn days_ahead(date: Timestamp) -> i64 {
 
 /// Returns how many days the cluster's time is ahead of the real time, if the manager can tell.
 fn cluster_days_ahead(node: &Node) -> Option<i64> {
-    let output = node.coffer(&["cluster", "time", "--format", "json"]).stdout;
-    let time: Value = serde_json::from_str(&output).ok()?;
-    Timestamp::parse(time["ClusterTime"].as_str()?).map(days_ahead)
+    cluster_time(node).map(days_ahead)
+}
+
+/// Returns the day on which the first CRL in `pem` was issued, which is its first `UTCTime`.
+fn crl_issue_date(pem: &str) -> Timestamp {
+    let crls = pem_to_der(&pem.replace("X509 CRL", "CERTIFICATE")).unwrap();
+    let time = crls[0].windows(15).find(|bytes| matches!(bytes, [0x17, 13, .., b'Z'])).unwrap();
+    let [year, month, day] = [2, 4, 6].map(|start| String::from_utf8_lossy(&time[start..][..2]));
+    Timestamp::parse(&format!("20{year}-{month}-{day}")).unwrap()
 }
 
 fn is_valid_now(certificate: &[u8]) -> bool {
@@ -66,6 +81,25 @@ fn assert_nothing_expired(node: &Node) {
     assert!(run(node, "cluster join-token ls").contains("good"));
 }
 
+/// Logs in through Vault's API. It retries, because a login fails during an election.
+#[track_caller]
+fn wait_for_login(client: &Client, method: &str, body: &Value) {
+    wait_until(&format!("the {method} login succeeds"), || {
+        client.post(&format!("auth/{method}/login"), body).status == 200
+    });
+}
+
+/// Trusts a new issuer, and returns a login with a JWT that is valid for an hour of real time.
+fn create_jwt_login(node: &Node) -> Value {
+    let issuer = Issuer::start_at("127.0.0.1");
+    let add_command = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
+    node.coffer_with_input(&words(&add_command), issuer.state().keys().as_bytes()).assert_success();
+    run(node, "access trust job ci sub=build");
+    let audience = coffer_pki::jwt::audience(run(node, "whoami --format {{.ClusterID}}").trim());
+    let jwt = issuer.state().sign(&audience, &json!({"sub": "build"}));
+    json!({"role": "job", "jwt": jwt})
+}
+
 fn wait_until_healthy(node: &Node) {
     wait_until("the node is healthy", || node.coffer(&["status"]).stdout.contains("Healthy."));
 }
@@ -73,11 +107,13 @@ fn wait_until_healthy(node: &Node) {
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
 fn leader_with_a_wrong_clock_hands_over_without_damage() {
-    let nodes = faketime::nodes::<3>();
+    let nodes = faketime::nodes::<3>().map(with_api_port);
     let managers = form_cluster(&nodes, &[]);
     let first_leader = leader(&nodes.each_ref());
     let skewed = &nodes[first_leader];
     create_expiring_objects(skewed);
+    let client = Client::for_node(skewed);
+    let jwt_login = create_jwt_login(skewed);
     faketime::step(skewed, JUMP);
     wait_until("another manager leads", || leader(&nodes.each_ref()) != first_leader);
     let dir = skewed.scratch().path("tls");
@@ -91,6 +127,11 @@ fn leader_with_a_wrong_clock_hands_over_without_damage() {
         run(skewed, &format!("cert issue --force -o {} web", dir.display()));
         assert!(is_valid_now(&fs::read(dir.join("cert.pem")).unwrap()));
         assert_nothing_expired(skewed);
+        wait_for_login(&client, "jwt", &jwt_login);
+        for line in ["cert roots --crl", "cluster ca crl"] {
+            let days = days_ahead(crl_issue_date(&run(skewed, line)));
+            assert!((-1..=0).contains(&days), "{line} is dated {days} days ahead");
+        }
     }
 
     faketime::step(skewed, 0);
@@ -99,6 +140,61 @@ fn leader_with_a_wrong_clock_hands_over_without_damage() {
         assert_nothing_deleted(node);
         assert_nothing_expired(node);
     }
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn outvoted_manager_accepts_the_certificate_of_an_issuer() {
+    let hosts = Hosts::for_test(3);
+    let nodes = [0, 1, 2].map(|index| {
+        let node = Node::for_test().on_host(&hosts, index);
+        let environment = faketime::environment(&node);
+        node.with_environment(environment)
+    });
+    let daemons = form(&nodes);
+    let issuer = Issuer::start_at(&hosts.outside_address());
+    faketime::step(&nodes[2], JUMP);
+    wait_until("it is outvoted", || daemons[2].log().contains("this manager's clock is wrong"));
+    wait_until("it has handed over", || leader(&nodes.each_ref()) != 2);
+    wait_for_write(&nodes[2]);
+    run(&nodes[2], &format!("access issuer add ci --kind jwt {}", issuer.flags()));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn follower_with_a_corrected_clock_leads_without_damage() {
+    let nodes = faketime::nodes::<3>().map(with_api_port);
+    let managers = form_cluster(&nodes, &[]);
+    let first_leader = leader(&nodes.each_ref());
+    let follower = &managers[(first_leader + 1) % 3];
+    let node = follower.node;
+    let has_logged = |text| follower.daemon.borrow().as_ref().unwrap().log().contains(text);
+    create_expiring_objects(node);
+    let client = Client::for_node(node);
+    let token = run(node, "access token create -q job");
+    let token_login = json!({"role_id": "job", "secret_id": token.trim()});
+
+    faketime::step(node, JUMP);
+    wait_until("the follower is outvoted", || has_logged("this manager's clock is wrong"));
+    // Outlast the delay after which a lone manager would follow its clock.
+    let duration = Duration::from_nanos(CLOCK_JUMP_SETTLE_NS) + Duration::from_secs(2);
+    assert_holds_for("the cluster's time is right", duration, || {
+        cluster_days_ahead(node).is_none_or(|days| days == 0)
+    });
+    faketime::step(node, 0);
+    wait_until("the clock is corrected", || has_logged("clock agrees with the others again"));
+    wait_for_login(&client, "approle", &token_login);
+
+    for (offset, remaining) in [(2, 2), (0, 1)] {
+        let node_id = id(&nodes[(first_leader + offset) % 3]);
+        wait_until("the manager is demoted", || {
+            node.coffer(&["node", "demote", &node_id]).code == Some(0) && voters(node) == remaining
+        });
+    }
+    wait_for_write(node);
+    assert_eq!(wait_for("the time", || cluster_days_ahead(node)), 0);
+    assert_nothing_deleted(node);
+    assert_nothing_expired(node);
 }
 
 #[test]
@@ -229,6 +325,7 @@ fn outage_deletes_nothing_until_the_hold_ends() {
         manager.restart(&[]);
         assert!(run(node, "cluster join-token ls").contains("expired"));
         wait_for_warning(HOLD, &[&manager]);
+        assert_eq!(cluster_days_ahead(node), Some(400));
         assert_nothing_deleted(node);
     }
     run(node, "cluster time --end-hold");
