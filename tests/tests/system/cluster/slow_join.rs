@@ -21,6 +21,8 @@ const SECRET_BYTES: usize = 500_000;
 const KIB_PER_SEC: u64 = 488;
 /// A little longer than the 20 s that a join waits without progress.
 const PAST_JOIN_TIMEOUT: Duration = Duration::from_secs(25);
+/// A little longer than the minute that the client waits for a role change that copies no data.
+const PAST_CLIENT_TIMEOUT: Duration = Duration::from_secs(65);
 /// How long a snapshot transfer may stall.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_mins(2);
 /// The number of secrets in a log that is too short to be purged.
@@ -50,7 +52,12 @@ fn promotion_keeps_waiting_while_a_snapshot_arrives() {
     let promote = |node: &Node, manager: &Node, _: &str| {
         manager.coffer(&["node", "promote", &add_worker(node, manager)])
     };
-    slow_join(Transfer::Snapshot, SECRETS, promote, |proxies, _| proxies.heal()).assert_success();
+    let outlast_client = |proxies: &Proxies, node: &Node| {
+        let rest = PAST_CLIENT_TIMEOUT.saturating_sub(PAST_JOIN_TIMEOUT);
+        assert_holds_for("the transfer continues", rest, || incoming_snapshot(node).is_some());
+        proxies.heal();
+    };
+    slow_join(Transfer::Snapshot, 2 * SECRETS, promote, outlast_client).assert_success();
 }
 
 #[test]

@@ -288,6 +288,19 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
 
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
+fn worker_renews_its_certificate_soon_after_a_jump() {
+    let [manager, worker] = &faketime::nodes::<2>();
+    let _manager_daemon = manager.start_cluster();
+    let daemon = worker.start();
+    add_worker(worker, manager);
+    wait_until("the worker has a session", || has_session(worker));
+    // The certificate is due but still valid, so the session does not end.
+    faketime::step(worker, 85 * DAY);
+    wait_until("the worker has renewed", || daemon.log().contains("has a new certificate"));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn wrong_time_in_a_backup_can_be_set_back() {
     let [old, new] = &faketime::nodes::<2>();
     let daemon = old.start_cluster();

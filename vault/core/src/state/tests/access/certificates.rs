@@ -328,6 +328,22 @@ fn retired_signers_key_is_deleted_only_after_the_hold() {
 }
 
 #[test]
+fn setting_back_notifies_tasks_with_future_certificates() {
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
+    let correct_time = world.now;
+    world.now = world.later(10 * WEEK);
+    let issued_secs = world.now.secs();
+    let record = world.sign(world.due_request(None, issued_secs).unwrap());
+    let serial = Some(record.serial);
+    world.apply_as_root([issue(Record { issued_secs, expiry_secs: issued_secs + WEEK, ..record })]);
+    world.report(serial, true);
+    assert!(world.due_request(serial, issued_secs).is_none());
+    world.set_back(correct_time);
+    assert_eq!(world.state.workload().revision, world.state.index());
+    assert!(world.due_request(serial, correct_time.secs()).is_some());
+}
+
+#[test]
 fn setting_back_unarchives_unexpired_certificates() {
     let mut world = World::with_ca();
     let record = world.sign(manual_request("shop-tls", None, "shop.test"));
