@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::clocks::ClockOffset;
-use crate::limits::{CLOCK_JUMP_SETTLE_NS, CLOCK_READING_TTL_NS, CLOCK_WRONG_NS, STAMP_AHEAD_NS};
+use crate::limits::{
+    CLOCK_JUMP_SETTLE_NS, CLOCK_READING_TTL_NS, CLOCK_WRONG_NS, HOLD_NS, STAMP_AHEAD_NS,
+};
 use crate::time::Timestamp;
 
 /// A wall clock's time, and this node's steady clock at the same moment.
@@ -180,9 +182,12 @@ impl Stamper {
 }
 
 /// Returns the time at which a cluster resumes after an outage: the median of the clocks that are
-/// not behind its last timestamp, or the earlier of the middle two.
+/// not far behind its last timestamp, or the earlier of the middle two.
+///
+/// The cluster's time can be up to a day ahead of correct clocks without a hold. Those clocks must
+/// still count, or a single one that is far ahead would decide.
 fn resumed_at(sorted_clocks: &[Timestamp], last: Timestamp) -> Option<Timestamp> {
-    let behind_count = sorted_clocks.partition_point(|clock| last.since(*clock) > CLOCK_WRONG_NS);
+    let behind_count = sorted_clocks.partition_point(|clock| last.since(*clock) > HOLD_NS);
     let plausible = sorted_clocks.get(behind_count..)?;
     plausible.get(plausible.len().saturating_sub(1) / 2).copied()
 }

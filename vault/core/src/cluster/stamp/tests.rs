@@ -82,6 +82,7 @@ fn cluster_resumes_at_the_median_of_plausible_clocks() {
         (3, &[-YEAR, -YEAR, 100], 100),
         // Clocks that are slightly behind the last stamp still count.
         (3, &[YEAR, -2, -2], 0),
+        (3, &[YEAR, -80_000, -80_000], 0),
         (5, &[YEAR, YEAR, 100, 100], 100),
         (5, &[YEAR, -YEAR, 100, 200, 300], 200),
     ] {
