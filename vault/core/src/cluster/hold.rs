@@ -62,8 +62,8 @@ pub struct Gap {
 pub(crate) struct Rewind {
     pub from: Timestamp,
     pub to: Timestamp,
-    /// The first gap that is being undone.
-    gap: Option<Gap>,
+    /// The gaps that are being undone, oldest first.
+    gaps: Vec<Gap>,
     /// The part of the difference that no gap explains. Any credential may have been issued after
     /// such a jump, so all of them lose this much.
     pub unexplained_ns: u64,
@@ -119,10 +119,16 @@ impl TimeHistory {
 
     pub(crate) fn rewind(&self, from: Timestamp, to: Timestamp) -> Rewind {
         // A gap that ends before the right time was a real outage.
-        let mut undone = self.gaps.iter().filter(|gap| gap.to > to);
-        let lengths = undone.clone().map(|gap| gap.to.since(gap.from));
-        let unexplained_ns = lengths.fold(from.since(to), u64::saturating_sub);
-        Rewind { from, to, gap: undone.next().cloned(), unexplained_ns }
+        let gaps: Vec<_> = self.gaps.iter().filter(|gap| gap.to > to).cloned().collect();
+        let unexplained_ns =
+            gaps.iter().map(Gap::length_ns).fold(from.since(to), u64::saturating_sub);
+        Rewind { from, to, gaps, unexplained_ns }
+    }
+}
+
+impl Gap {
+    fn length_ns(&self) -> u64 {
+        self.to.since(self.from)
     }
 }
 
@@ -130,7 +136,7 @@ impl Rewind {
     /// Moves an expiry. One that was set before the gap keeps its date. Any other keeps the time
     /// that it has left, so that no credential lives longer than was requested.
     pub(crate) fn adjust_expiry(&self, until: Timestamp) -> Timestamp {
-        match &self.gap {
+        match self.gaps.first() {
             _ if until == FOREVER => until,
             // It had ended before the gap, perhaps by a logout, and must not come back.
             Some(gap) if until <= gap.from => until.min(self.to),
@@ -140,12 +146,17 @@ impl Rewind {
     }
 
     pub(crate) fn predates_gap(&self, until: Timestamp) -> bool {
-        self.gap.as_ref().is_some_and(|gap| until < gap.to || gap.earlier_expiries.contains(&until))
+        self.gaps.first().is_some_and(|gap| until < gap.to || gap.earlier_expiries.contains(&until))
     }
 
-    /// Moves the time of an event that would otherwise lie in the future.
+    /// Moves the time of an event that would otherwise lie in the future. The event keeps its age,
+    /// to which later gaps add nothing.
     pub(crate) fn adjust_event_time(&self, time: Timestamp) -> Timestamp {
-        if time > self.to { time.minus(self.from.since(self.to)).min(self.to) } else { time }
+        if time <= self.to {
+            return time;
+        }
+        let later_gaps = self.gaps.iter().filter(|gap| gap.from >= time).map(Gap::length_ns);
+        self.to.minus(later_gaps.fold(self.from.since(time), u64::saturating_sub))
     }
 
     /// Like `adjust_event_time`, for Unix seconds.

@@ -231,6 +231,28 @@ fn secret_removed_during_a_jump_is_purged_on_time() {
 }
 
 #[test]
+fn secret_removed_before_a_jump_is_purged_on_time() {
+    // The time is already wrong when the secret is removed, with or without a hold.
+    for earlier_jump in [HOUR, 30 * DAY] {
+        let mut world = shop();
+        // Leave the epoch, before which no date can move.
+        world.tick(1_000 * DAY, 0);
+        world.apply_as_root([TimeChange::EndHold.into()]);
+        let correct_time = world.now;
+        world.tick(earlier_jump, 0);
+        let removal = SecretAction::Remove(Class::Secret, id_of("shopping"));
+        world.apply_as_root([Action::Secret(removal)]);
+        world.tick(400 * DAY, 0);
+        world.set_back(correct_time);
+        for _ in 0..7 {
+            assert!(world.state.expired_secrets(world.now).is_empty(), "{earlier_jump}");
+            world.tick(DAY, 0);
+        }
+        assert_eq!(world.state.expired_secrets(world.now), [id_of("shopping")]);
+    }
+}
+
+#[test]
 fn invitation_from_a_jump_expires_on_time() {
     let mut world = World::with_bindings(&[]);
     let correct_time = world.now;
