@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, UNIX_EPOCH};
 
 use coffer_pki::pem::encode_url;
 use coffer_tests::Scratch;
@@ -64,7 +64,8 @@ fn new_key() -> EcdsaKeyPair {
 /// It expires in 90 days.
 pub(crate) fn create_self_signed(address: &str, scratch: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
     let mut params = rcgen::CertificateParams::new([address.to_owned()]).unwrap();
-    params.not_after = (SystemTime::now() + Duration::from_hours(90 * 24)).into();
+    let expiry_secs = coffer_os::clock::now().secs() + 90 * 86_400;
+    params.not_after = (UNIX_EPOCH + Duration::from_secs(expiry_secs)).into();
     let signing_key = rcgen::KeyPair::generate().unwrap();
     let identity = CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     std::fs::write(scratch.path("ca.pem"), identity.cert.pem()).unwrap();
