@@ -27,12 +27,13 @@ pub struct RaftPeer {
 pub enum Demotion {
     /// An operator requested the demotion. A promotion cancels it.
     Requested,
-    /// The leader is changing the membership, so the demotion can no longer be canceled.
+    /// The leader is changing the membership, so the demotion can no longer be canceled, unless no
+    /// other voter is left.
     Started,
 }
 
-/// A change to a Raft peer record. Each change names the state that it expects, so that a delayed duplicate is
-/// rejected. Applying an outdated key change would lock a voter out.
+/// A change to a Raft peer record. Each change names the state that it expects, so that a delayed
+/// duplicate is rejected. Applying an outdated key change would lock a voter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RaftPeerChange {
     /// Sets the first peer key, or replaces the key from a failed join attempt.

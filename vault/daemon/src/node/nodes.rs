@@ -1,7 +1,6 @@
 //! Operator actions on nodes.
 
 use coffer_core::labels::Labels;
-use coffer_core::node::raft_peer::Demotion;
 use coffer_core::node::{Availability, Node, Role};
 use coffer_core::state::command::{Action, NodeAction, NodeUpdate, Refusal};
 use coffer_manager::{Changed, RequestContext};
@@ -46,7 +45,7 @@ impl Daemon {
                     let quorum_check = manager.require_quorum_without(id).await;
                     quorum_check.map_err(coffer_manager::CallError::from)?;
                 }
-                (Some(Role::Manager), Some(Demotion::Started)) if may_retry => {
+                (Some(Role::Manager), _) if may_retry && view.state.must_finish_demotion(node) => {
                     drop(manager);
                     self.await_role(role_change(Role::Worker, view.state.index())).await?;
                     continue;

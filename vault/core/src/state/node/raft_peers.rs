@@ -9,6 +9,15 @@ use crate::state::command::{Outcome, Refusal};
 use crate::state::{Stamp, State};
 
 impl State {
+    /// Returns whether it is too late to cancel a node's demotion, because the leader may be
+    /// removing it from Raft. That is impossible if no other manager has a peer key, and the
+    /// demotion could then wait forever for a successor.
+    pub fn must_finish_demotion(&self, node: &Node) -> bool {
+        let may_vote = |other: &Node| other.id != node.id && other.raft_peer.peer_key.is_some();
+        node.raft_peer.demotion == Some(Demotion::Started)
+            && self.managers().any(|other| may_vote(other))
+    }
+
     /// Returns a node's record, updated to reflect an operator's request to give the node this
     /// role.
     pub(in crate::state) fn with_desired_role(
@@ -35,7 +44,7 @@ impl State {
                 }
                 Some(Demotion::Requested)
             }
-            (Role::Manager, Some(Demotion::Started), Role::Manager) => {
+            (Role::Manager, _, Role::Manager) if self.must_finish_demotion(&node) => {
                 return Err(Refusal::DemotionInProgress { id });
             }
             (Role::Manager, _, Role::Manager) => None,

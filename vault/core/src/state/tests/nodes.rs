@@ -141,6 +141,8 @@ fn node_stays_a_manager_until_demotion_finishes() {
     let role = |role| at(30, Action::Node(NodeAction::Update(change(3, role))));
     let [start, finish] = [RaftPeerChange::StartDemotion, RaftPeerChange::FinishDemotion]
         .map(|step| at(30, raft_peer_change(&state, id, step)));
+    let admission = RaftPeerChange::Admit { replaces: None, key: KeyPin([9; 32]) };
+    state.run(59, at(30, raft_peer_change(&state, node_id(2), admission)));
     state.run(60, role(Role::Worker));
     assert_eq!(
         state.run(61, role(Role::Manager)),
@@ -158,6 +160,26 @@ fn node_stays_a_manager_until_demotion_finishes() {
     assert_eq!(state.run(67, finish), Outcome::Done);
     assert_eq!(state.node(id).unwrap().role, Role::Worker);
     assert!(state.pending_actions().key_after_loss == Some(67) && state.has_removed(id, 3));
+}
+
+#[test]
+fn last_voter_can_cancel_a_demotion_that_has_started() {
+    let mut state = managers(2);
+    let id = node_id(2);
+    let role = |n, role| at(30, Action::Node(NodeAction::Update(change(n, role))));
+    let step = |state: &State, n, change| at(30, raft_peer_change(state, node_id(n), change));
+    let admission = RaftPeerChange::Admit { replaces: None, key: KeyPin([9; 32]) };
+    assert_eq!(state.run(60, step(&state, 3, admission)), Outcome::Done);
+    state.run(61, role(2, Role::Worker));
+    assert_eq!(state.run(62, step(&state, 2, RaftPeerChange::StartDemotion)), Outcome::Done);
+    // Node 4 is promoted but never starts as a manager, and node 3 is demoted first.
+    state.run(63, at(30, admit(4, Role::Worker)));
+    state.run(64, role(4, Role::Manager));
+    let refusal = Outcome::Refused(Refusal::DemotionInProgress { id });
+    assert_eq!(state.run(65, role(2, Role::Manager)), refusal);
+    demote(&mut state, 66, node_id(3));
+    assert_eq!(state.run(67, role(2, Role::Manager)), Outcome::Done);
+    assert_eq!(state.node(id).unwrap().desired_role(), Role::Manager);
 }
 
 #[test]
