@@ -10,7 +10,7 @@ use x509_parser::der_parser::asn1_rs::Tag;
 use crate::certificate::{Certificate, CertificateError, ValidityError};
 use crate::key::SigningKey;
 use crate::pem::{self, PemError};
-use crate::profile::{self, BACKDATE_SECS, SERIAL_BYTES};
+use crate::profile::{self, SERIAL_BYTES};
 
 /// The parameters for issuing a cross certificate.
 pub struct CrossPlan<'a> {
@@ -74,7 +74,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     }
     let mut params = params_from_root(&subject).ok_or(CrossError::Name)?;
     params.use_authority_key_identifier_extension = true;
-    let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
+    let begin_secs = subject.not_before_secs.max(issuer.not_before_secs);
     let expiry_secs = subject.not_after_secs.min(issuer.not_after_secs);
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
@@ -122,7 +122,7 @@ fn single_der(root_pem: &str) -> Result<Vec<u8>, CrossError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::fixture::{self, DAY, HOUR, NOW, ROOT_END, Root};
+    use crate::tests::fixture::{self, DAY, NOW, ROOT_END, ROOT_START, Root};
 
     fn cross(subject: &Root, issuer: &Root, now_secs: u64) -> Result<String, String> {
         let subject_pem = &subject.pem;
@@ -148,7 +148,7 @@ mod tests {
             assert!(cross_cert.names_issuer(&issuer_cert) && cross_cert.is_signed_by(&issuer_cert));
             assert_eq!(
                 (cross_cert.not_before_secs, cross_cert.not_after_secs),
-                (now - HOUR, ROOT_END)
+                (ROOT_START, ROOT_END)
             );
             assert_ne!(cross_cert.parsed.raw_serial(), root.parsed.raw_serial());
             let limit =
@@ -167,7 +167,7 @@ mod tests {
         let mismatched =
             |pem_root: &Root, key_root: Root| Root { pem: pem_root.pem.clone(), key: key_root.key };
         assert_eq!(error_for(&new, &old, ROOT_END + 1), "root certificate expired 1 s ago");
-        let too_early = error_for(&new, &old, now - HOUR - 1);
+        let too_early = error_for(&new, &old, ROOT_START - 1);
         assert_eq!(too_early, "root certificate is not valid for another 1 s");
         let wrong_key = error_for(&new, &mismatched(&old, Root::with_generation(3, NOW)), now);
         assert_eq!(wrong_key, "signing key does not match the issuing root certificate");

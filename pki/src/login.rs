@@ -145,7 +145,7 @@ impl IssueParams {
     ) -> Result<Vec<u8>, IssueError> {
         let names = [SERVER_NAME.to_owned()].into_iter().chain(names.iter().cloned());
         let san_params = CertificateParams::new(names.collect::<Vec<_>>())?;
-        let mut params = self.params(SERVER_NAME, public_key, LIFETIME_SECS);
+        let mut params = self.params(SERVER_NAME, public_key);
         params.subject_alt_names = san_params.subject_alt_names;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.use_authority_key_identifier_extension = true;
@@ -155,20 +155,23 @@ impl IssueParams {
 
     /// Issues a self-signed certificate for a session key, as PEM.
     pub fn issue_session(self, key: &SigningKey<'_>) -> Result<String, IssueError> {
-        let mut params = self.params("coffer session", &key.public_key(), LIFETIME_SECS);
+        let mut params = self.params("coffer session", &key.public_key());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         Ok(certificate_pem(params.self_signed(key)?.der()))
     }
 
     fn root_params(self, cluster: &str, key: &SigningKey<'_>) -> CertificateParams {
         let name = format!("{ROOT_NAME}{cluster}");
-        let mut params = self.params(&name, &key.public_key(), ROOT_LIFETIME_SECS);
+        let mut params = self.params(&name, &key.public_key());
+        let start_secs = profile::root_start_secs(self.now_secs);
+        let expiry_secs = self.now_secs.saturating_add(ROOT_LIFETIME_SECS);
+        profile::set_serial_and_validity(&mut params, self.serial, start_secs, expiry_secs);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params
     }
 
-    fn params(self, name: &str, public_key: &PublicKey, lifetime_secs: u64) -> CertificateParams {
+    fn params(self, name: &str, public_key: &PublicKey) -> CertificateParams {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -176,7 +179,7 @@ impl IssueParams {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.key_identifier_method = KeyIdMethod::PreSpecified(public_key.identifier());
         let begin_secs = self.now_secs.saturating_sub(BACKDATE_SECS);
-        let expiry_secs = self.now_secs.saturating_add(lifetime_secs);
+        let expiry_secs = self.now_secs.saturating_add(LIFETIME_SECS);
         profile::set_serial_and_validity(&mut params, self.serial, begin_secs, expiry_secs);
         params
     }

@@ -3,6 +3,8 @@
 use rcgen::{CertificateParams, SerialNumber};
 use std::time::Duration;
 
+use crate::validity::CLOCK_EARLIEST_SECS;
+
 /// The length of the serial numbers that we issue, which is the maximum that RFC 5280 allows.
 pub const SERIAL_BYTES: usize = 20;
 /// How far certificates are backdated, to allow for slow clocks on other nodes.
@@ -55,6 +57,12 @@ pub(crate) fn is_id(text: &str) -> bool {
 /// Returns the node's SPIFFE ID. It omits the role, so that it is stable across role changes.
 pub(crate) fn spiffe_id(cluster: &str, node: &str) -> String {
     format!("spiffe://{cluster}.coffer.internal/node/{node}")
+}
+
+/// Returns the start of a new root's validity. Other certificates are reissued if the clock turns
+/// out to have been ahead, but clients pin a root, so it must be valid at any plausible time.
+pub(crate) fn root_start_secs(now_secs: u64) -> u64 {
+    now_secs.saturating_sub(BACKDATE_SECS).min(CLOCK_EARLIEST_SECS)
 }
 
 /// Sets a certificate's serial number and validity period.

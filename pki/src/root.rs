@@ -13,7 +13,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::certificate::Certificate;
 use crate::key::SigningKey;
 use crate::pem::pem_to_der;
-use crate::profile::{self, BACKDATE_SECS};
+use crate::profile;
 use crate::public::KeyDigest;
 
 pub use crate::profile::SERIAL_BYTES;
@@ -70,7 +70,7 @@ fn issue_named(
 
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
-    let not_before_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
+    let not_before_secs = profile::root_start_secs(plan.now_secs);
     let not_after_secs = plan.now_secs.saturating_add(LIFETIME_SECS);
     profile::set_serial_and_validity(&mut params, plan.serial, not_before_secs, not_after_secs);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -114,7 +114,10 @@ pub fn issuer(root_pem: &str) -> Option<Issuer> {
 mod tests {
     use super::*;
     use crate::key::KeyDocument;
-    use crate::tests::fixture;
+    use crate::login::IssueParams;
+    use crate::tests::fixture::{self, CLUSTER, HOUR, NOW, ROOT_START};
+    use crate::validity::Validity;
+    use crate::workload::{CaPlan, Serial, Signer, create_root};
     use ring::rand::SystemRandom;
 
     #[test]
@@ -157,8 +160,30 @@ mod tests {
         };
         let actual = fixture::signed_part_digest(&issue_root(&plan, &key).unwrap());
         // The signature is randomized, so compare only the signed part.
-        let expected = "089e927a9be3e1b507cb8488a7100aae55000cd4dd86a544ab05881dd46131dd";
+        let expected = "270888637281928ed9fd95c231e6b33544ed3c1cf9a8397ea6e84a8e1c8f3578";
         assert_eq!(actual, (378, expected.to_owned()));
+    }
+
+    #[test]
+    fn every_kind_of_root_starts_before_plausible_clocks() {
+        let random = SystemRandom::new();
+        let key = fixture::new_key();
+        let serial = [7; SERIAL_BYTES];
+        for (now_secs, expected) in [(NOW, ROOT_START), (ROOT_START - HOUR, ROOT_START - 2 * HOUR)]
+        {
+            let plan = CaPlan { cluster: CLUSTER, now_secs, serial: Serial::from_random(serial) };
+            let [old, new] = [(); 2].map(|()| create_root(&plan, &random).unwrap());
+            let signer = Signer::new(&old.certificate, old.key.expose(), &random).unwrap();
+            for (kind, pem) in [
+                ("cluster", fixture::Root::with_generation(1, now_secs).pem),
+                ("API", IssueParams { now_secs, serial }.issue_api_root(CLUSTER, &key).unwrap()),
+                ("cross", signer.cross_sign(&plan, &new.certificate).unwrap()),
+                ("workload", new.certificate),
+            ] {
+                let validity = Validity::from_first_certificate(pem.as_bytes()).unwrap();
+                assert_eq!(validity.not_before_secs, expected, "{kind} at {now_secs}");
+            }
+        }
     }
 
     #[test]

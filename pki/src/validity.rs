@@ -6,6 +6,9 @@ use x509_parser::prelude::FromDer;
 
 use crate::pem;
 
+/// The start of 2025. A clock that shows an earlier date is certainly wrong.
+pub const CLOCK_EARLIEST_SECS: u64 = 1_735_689_600;
+
 const BEGIN: &[u8] = b"-----BEGIN CERTIFICATE-----";
 const END: &[u8] = b"-----END CERTIFICATE-----";
 /// The maximum number of base64 characters to read. This fits a 12 KiB certificate with hundreds of

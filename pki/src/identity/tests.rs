@@ -4,7 +4,9 @@ use super::*;
 use crate::cross;
 use crate::leaf::{self, LeafPlan};
 use crate::public::PublicKeyError;
-use crate::tests::fixture::{self, CLUSTER, DAY, HOUR, NODE, NOW, ROOT_END, Root, new_key, plan};
+use crate::tests::fixture::{
+    self, CLUSTER, DAY, HOUR, NODE, NOW, ROOT_END, ROOT_START, Root, new_key, plan,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DistinguishedName, DnType, DnValue,
     ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, KeyPair, KeyUsagePurpose, NameConstraints,
@@ -351,8 +353,8 @@ fn validity_period_is_inclusive() {
         (ROOT_END, Err(IdentityError::Expired { secs: ROOT_END - start - DAY })),
         (ROOT_END + 1, Err(IdentityError::RootExpired { secs: 1 })),
         (u64::MAX, Err(IdentityError::RootExpired { secs: u64::MAX - ROOT_END })),
-        (NOW - HOUR - 1, Err(IdentityError::RootNotYetValid { secs: 1 })),
-        (0, Err(IdentityError::RootNotYetValid { secs: NOW - HOUR })),
+        (ROOT_START - 1, Err(IdentityError::RootNotYetValid { secs: 1 })),
+        (0, Err(IdentityError::RootNotYetValid { secs: ROOT_START })),
     ] {
         assert_eq!(verify_chain(&[&leaf], &root.pem, now).map(|_| ()), expected, "at {now}");
     }

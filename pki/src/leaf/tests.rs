@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::identity::{Claim, verify_chain};
-use crate::tests::fixture::{self, CLUSTER, DAY, HOUR, NODE, NOW, ROOT_END, Root, new_key, plan};
+use crate::tests::fixture::{
+    self, CLUSTER, DAY, HOUR, NODE, NOW, ROOT_END, ROOT_START, Root, new_key, plan,
+};
 use rcgen::BasicConstraints;
 use ring::rand::SystemRandom;
 
@@ -189,7 +191,7 @@ fn issuance_fails_with_unusable_root_or_key() {
         ),
         (
             "early",
-            LeafPlan { now_secs: NOW - HOUR - 5, ..worker() },
+            LeafPlan { now_secs: ROOT_START - 5, ..worker() },
             &root.pem,
             &root.key,
             public_key,
@@ -201,7 +203,7 @@ fn issuance_fails_with_unusable_root_or_key() {
             &root.pem,
             &root.key,
             public_key,
-            "root certificate is not valid for another 1799996400 s; check this node's clock",
+            "root certificate is not valid for another 1735689600 s; check this node's clock",
         ),
     ] {
         let result = issue_leaf(&plan, &public_key, root_pem, key);

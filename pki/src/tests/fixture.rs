@@ -18,6 +18,8 @@ pub(crate) const NODE: &str = "n0de56789abcdefghijklmnop";
 pub(crate) const NOW: u64 = 1_800_000_000;
 pub(crate) const HOUR: u64 = 3_600;
 pub(crate) const DAY: u64 = 24 * HOUR;
+/// The start of the root's validity.
+pub(crate) const ROOT_START: u64 = crate::validity::CLOCK_EARLIEST_SECS;
 /// The root's expiry time.
 pub(crate) const ROOT_END: u64 = NOW + 3_650 * DAY;
 

@@ -13,7 +13,7 @@ use super::{
 use crate::crl::CRL_LIFETIME_SECS;
 use crate::key::{KeyDocument, KeyError, SigningKey};
 use crate::pem;
-use crate::profile::BACKDATE_SECS;
+use crate::profile::{BACKDATE_SECS, root_start_secs};
 
 const SIGNING_CA_LIFETIME_SECS: u64 = 365 * 24 * 3_600;
 const ROOT_LIFETIME_SECS: u64 = 10 * SIGNING_CA_LIFETIME_SECS;
@@ -117,9 +117,10 @@ pub fn create_root(plan: &CaPlan<'_>, random: &dyn SecureRandom) -> Result<NewCa
     let key = KeyDocument::generate(random)?;
     let signing_key = SigningKey::parse(key.expose(), random)?;
     let (subject, public_key) = ca_identity(plan.cluster, "root", &signing_key);
+    let (_, not_after) = period(plan.now_secs, ROOT_LIFETIME_SECS);
     let draft = Draft {
         serial: plan.serial,
-        validity: period(plan.now_secs, ROOT_LIFETIME_SECS),
+        validity: (root_start_secs(plan.now_secs), not_after),
         subject: &subject,
         key: &public_key,
         extensions: encode::ca_extensions(None),
@@ -194,11 +195,11 @@ impl<'r> Signer<'r> {
         self.chain.require_path_length(2)?;
         let root_chain = Chain::parse(root_pem)?;
         let root = root_chain.first();
-        let (_, root_expiry) = root_chain.validity_at(plan.now_secs)?;
-        let (not_before, not_after) = self.period(plan.now_secs, u64::MAX)?;
+        let (root_start, root_expiry) = root_chain.validity_at(plan.now_secs)?;
+        let (not_before, not_after) = self.chain.validity_at(plan.now_secs)?;
         self.sign(Draft {
             serial: plan.serial,
-            validity: (not_before, not_after.min(root_expiry)),
+            validity: (not_before.max(root_start), not_after.min(root_expiry)),
             subject: &root.subject,
             key: &root.key,
             extensions: [encode::ca_extensions(root.path_length), root.restrictions.clone()]

@@ -306,9 +306,6 @@ pub const HOLD_TICK_NS: u64 = 60_000_000_000;
 /// How often the managers compare their states. The same log entry shows that an idle cluster was
 /// running.
 pub const COMPARE_INTERVAL_NS: u64 = 3_000_000_000_000;
-/// The earliest time that the cluster can be set back to: the start of 2025. A clock that shows an
-/// earlier date is certainly wrong.
-pub const CLOCK_EARLIEST_SECS: u64 = 1_735_689_600;
 /// The maximum number of credentials listed before the cluster's time is set back.
 pub const REVIVED_LISTED_MAX: usize = 1_000;
 /// The timeout for connecting to another node. A slower network is unusable for Raft anyway.

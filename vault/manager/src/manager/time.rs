@@ -2,9 +2,10 @@
 
 use coffer_core::cluster::hold::TimeChange;
 use coffer_core::cluster::stamp::Times;
-use coffer_core::limits::{CLOCK_EARLIEST_SECS, CLOCK_WRONG_NS};
+use coffer_core::limits::CLOCK_WRONG_NS;
 use coffer_core::node::handover::Fitness;
 use coffer_core::time::Timestamp;
+use coffer_pki::validity::CLOCK_EARLIEST_SECS;
 use coffer_storage::watch::DiskState;
 
 use super::{CallError, Changed, Manager, RequestContext};

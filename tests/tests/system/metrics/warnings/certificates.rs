@@ -1,7 +1,7 @@
 //! Tests the warnings about workload certificates, and the CA's upkeep over the years.
 
-use coffer_tests::cluster::{add_worker, wait_for_listed_status};
-use coffer_tests::cluster::{demote, id, nodes};
+use coffer_os::clock;
+use coffer_tests::cluster::{add_worker, cluster_time, demote, id, nodes, wait_for_listed_status};
 use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, faketime, wait_until};
 use rustix::process::Signal;
@@ -71,6 +71,11 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     let cas = run(&node, "cert ca --format json");
     faketime::step(&node, 200 * DAY);
     wait_until("the signing CA is renewed", || run(&node, "cert ca --format json") != cas);
+    // A lone manager follows a jump late. A hold that is ended before then would start again.
+    let jump_secs = clock::now().secs() + 199 * DAY.unsigned_abs();
+    wait_until("the cluster's time has followed", || {
+        cluster_time(&node).is_some_and(|time| time.secs() > jump_secs)
+    });
     assert_ne!(run(&node, "cert ls -a -q"), "", "the hold keeps expired certificates");
     end_hold(&node);
     wait_until("expired certificates are dropped", || run(&node, "cert ls -a -q").is_empty());
@@ -81,10 +86,10 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
     run(&node, "cert ca rotate --root");
     wait_until_cleared(EXPIRING, &[&watched]);
 
-    // If that date was a mistake, the new root is not valid yet, and can be replaced.
+    // If that date was a mistake, the new root still works, with a new signing CA.
+    let cas = run(&node, "cert ca --format json");
     faketime::step(&node, 200 * DAY);
-    wait_until("the root is not valid yet", || node.coffer(&words(&issue_command)).code == Some(1));
-    run(&node, "cert ca rotate --compromised -y -d");
+    wait_until("the signing CA is replaced", || run(&node, "cert ca --format json") != cas);
     run(&node, &issue_command);
 }
 
