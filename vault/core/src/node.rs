@@ -64,8 +64,8 @@ pub struct NodeTrust {
     pub ack: Option<Ack>,
     /// When the node was last heard from, in Unix seconds. Only meaningful while it is unreachable.
     pub last_seen_secs: u64,
-    /// When an operator's re-enrollment approval expires, in Unix seconds. Until then, the node may
-    /// re-enroll no matter how long ago its certificate expired.
+    /// Until this time, in Unix seconds, the node may re-enroll no matter how long ago its
+    /// certificate expired. It is set by an operator, or if the clocks are far behind.
     pub rejoin_deadline_secs: u64,
 }
 

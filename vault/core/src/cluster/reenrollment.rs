@@ -37,6 +37,15 @@ pub fn may_reenroll(
     if is_allowed { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) }
 }
 
+/// Returns the `rejoin_deadline_secs` of a node that has just been issued a certificate.
+///
+/// If all clocks are far behind the cluster's time, that certificate will be long expired as soon as
+/// they are corrected. A worker's grace period then counts from now. A manager renews by itself.
+pub(crate) fn deadline_after_issue(node: &Node, now_secs: u64) -> u64 {
+    let needs_grace = node.role == Role::Worker && node.certificate_expiry_secs < now_secs;
+    if needs_grace { now_secs.saturating_add(REENROLL_GRACE_SECS) } else { 0 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

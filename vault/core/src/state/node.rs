@@ -6,7 +6,7 @@ pub(super) mod table;
 use std::sync::Arc;
 
 use super::{Stamp, State, not_found};
-use crate::cluster::reenrollment::may_reenroll;
+use crate::cluster::reenrollment::{deadline_after_issue, may_reenroll};
 use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
 use crate::keys::seal::Sealed;
@@ -24,7 +24,12 @@ use crate::time::Timestamp;
 impl State {
     /// Admits a node. If the key and token are already known, this is a retry or a duplicate
     /// request, so the node keeps its ID and the token's use count does not increase.
-    pub(super) fn admit_node(&mut self, stamp: &mut Stamp, node: Node) -> Result<Outcome, Refusal> {
+    pub(super) fn admit_node(
+        &mut self,
+        stamp: &mut Stamp,
+        mut node: Node,
+    ) -> Result<Outcome, Refusal> {
+        node.trust.rejoin_deadline_secs = deadline_after_issue(&node, stamp.at.secs());
         let id = node.id;
         if let Some(existing) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
             let is_same = (existing.role, existing.token) == (node.role, node.token);
@@ -198,8 +203,9 @@ impl State {
         let trust = NodeTrust { issuer, renewal_requested_secs: None, ..node.trust };
         let raft_peer =
             RaftPeer { is_key_due: node.raft_peer.peer_key.is_some(), ..node.raft_peer };
-        let node =
+        let mut node =
             Node { raft_peer, pins, certificate, certificate_expiry_secs, engine, trust, ..node };
+        node.trust.rejoin_deadline_secs = deadline_after_issue(&node, stamp.at.secs());
         self.change_node(stamp, node);
         Ok(Outcome::Done)
     }
