@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::cluster::hold::TimeChange;
 use coffer_core::cluster::stamp::Times;
-use coffer_core::limits::{CLOCK_WRONG_NS, HOLD_TICK_NS};
+use coffer_core::limits::{CLOCK_WRONG_NS, STAMP_AHEAD_NS};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
@@ -78,7 +78,8 @@ impl Timekeeper {
         // A tick also replaces the certificates that a clock issued before it was set back.
         state.time_history().needs_tick(idle_ns, lead_ns)
             || self.last_wall.since(times.wall) > CLOCK_WRONG_NS
-            || !self.has_resumed && idle_ns > HOLD_TICK_NS
+            // A lone manager would take an outage that is not in the log for a jump of its clock.
+            || !self.has_resumed && idle_ns > STAMP_AHEAD_NS
     }
 
     fn log_changes(&mut self, state: &State, times: &Times) {
