@@ -1,5 +1,6 @@
 //! The tables of keys, accounts, orders and spent nonces, and the quotas that bound their memory.
 
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
@@ -8,11 +9,13 @@ use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
 
 use super::limits::{
-    ACCOUNT_BYTES_MAX, CREATOR_BYTES_MAX, KEY_BYTES_MAX, KEY_NONCES_KEPT, TENANT_BYTES_MAX,
+    ACCOUNT_BYTES_MAX, CREATOR_BYTES_MAX, IDLE_ACCOUNT_SECS, KEY_BYTES_MAX, KEY_NONCES_KEPT,
+    ORDER_SECS, TENANT_BYTES_MAX,
 };
 use super::{Account, Creator, ExternalKey, Order};
 use crate::id::ObjectId;
 use crate::workload::limits::SWEEP_BATCH;
+use crate::workload::{Holder, Records};
 
 /// The estimated memory of each object, including its spent nonces or its certificate chain.
 const KEY_BYTES: usize = 32 << 10;
@@ -137,8 +140,22 @@ impl Acme {
         order
     }
 
-    /// Makes every order expire by `latest_secs`.
-    pub(crate) fn limit_order_expiries(&mut self, latest_secs: u64) {
+    /// Shortens the orders and accounts that would last too long now that the time has been set
+    /// back to `now_secs`.
+    pub(crate) fn limit_expiries(&mut self, now_secs: u64, certificates: &Records) {
+        // The records are ordered by expiry, so each account's last certificate wins.
+        let mut used_until = BTreeMap::new();
+        for record in certificates.after(None).filter(|record| !record.is_future(now_secs)) {
+            if let Holder::Acme { account, .. } = record.request.holder {
+                used_until.insert(account, record.expiry_secs.max(now_secs));
+            }
+        }
+        for account in self.accounts.clone().values() {
+            let idle_since = used_until.get(&account.id).unwrap_or(&now_secs);
+            let expiry_secs = account.expiry_secs.min(idle_since.saturating_add(IDLE_ACCOUNT_SECS));
+            self.put_account(Account { expiry_secs, ..Account::clone(account) });
+        }
+        let latest_secs = now_secs.saturating_add(ORDER_SECS);
         for order in self.orders.clone().values().filter(|order| order.expiry_secs > latest_secs) {
             self.put_order(Order { expiry_secs: latest_secs, ..Order::clone(order) });
         }

@@ -152,6 +152,25 @@ fn key_from_a_jump_expires_on_time() {
 }
 
 #[test]
+fn account_from_a_jump_expires_on_time() {
+    let mut fixture = Fixture(cluster(), 400 * ORDER_SECS);
+    let pat = fixture.user("pat", 1);
+    let key = fixture.key(Some(pat)).unwrap();
+    let accounts = [(); 3].map(|()| fixture.account(key).unwrap());
+    // The second account has a certificate from the jump, and the third has a valid one.
+    for (index, issued_secs) in [(1, fixture.1), (2, 1)] {
+        let request =
+            fixture.0.acme.key(key).unwrap().request(accounts[usize::from(index)], vec![]);
+        let record = Record { issued_secs, expiry_secs: issued_secs + 8, ..record(index, request) };
+        fixture.0.workload_mut().records.insert(record);
+    }
+    let set_back = TimeChange::SetBack(Timestamp::from_secs(1));
+    fixture.0.run(fixture.0.index + 1, at(fixture.1 * SECOND, set_back.into()));
+    let idle_since = |id| fixture.0.acme.account(id).unwrap().expiry_secs - IDLE_ACCOUNT_SECS;
+    assert_eq!(accounts.map(idle_since), [1, 1, 9]);
+}
+
+#[test]
 fn idle_account_is_dropped_only_after_the_hold() {
     let (mut fixture, _, account) = with_account();
     fixture.1 += IDLE_ACCOUNT_SECS;

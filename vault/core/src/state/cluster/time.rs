@@ -8,7 +8,6 @@ use imbl::OrdSet;
 
 use crate::access::{FOREVER, RefusalKind};
 use crate::acme::ExternalKey;
-use crate::acme::limits::ORDER_SECS;
 use crate::cluster::hold::{Gap, Rewind, TimeChange, TimeHistory};
 use crate::cluster::join_token::{JoinTokenStatus, Token};
 use crate::limits::{HOLD_NS, REVIVED_LISTED_MAX};
@@ -212,7 +211,7 @@ impl State {
         });
         self.rewind_cluster(&rewind);
         self.rewind_workloads(&rewind);
-        Arc::make_mut(&mut self.acme).limit_order_expiries(to.secs().saturating_add(ORDER_SECS));
+        Arc::make_mut(&mut self.acme).limit_expiries(to.secs(), &self.workload.records);
         for class in [Class::Secret, Class::Config] {
             for object in self.of_class(class).clone().iter() {
                 self.values_mut(class).insert(rewind_secret(object, &rewind));
