@@ -14,7 +14,7 @@ use crate::health::truncated_list;
 use crate::id::{ObjectId, ServiceId};
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
-use crate::workload::limits::PROFILES_MAX;
+use crate::workload::limits::{CAS_MAX, PROFILES_MAX};
 use crate::workload::{
     Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Phase, Profile, Record,
     Replacement, SharedCertificate, StoredKey, Workload,
@@ -365,17 +365,22 @@ impl State {
         self.notify_all_tasks();
     }
 
-    /// Drops the retired signing CAs whose certificates have all expired.
+    /// Drops the retired signing CAs whose certificates have all expired. During a hold, it only
+    /// makes room for one more, and spares the oldest, whose certificates may be valid after all.
     fn drop_unused_signers(&mut self) {
-        let current = self.workload.authority.as_deref().filter(|_| self.time.hold.is_none());
-        let Some(current) = current else { return };
-        let is_needed = |ca: &&Ca| {
+        let Some(current) = self.workload.authority.as_deref() else { return };
+        let is_needed = |ca: &Ca| {
             ca.is_root()
                 || ca.id == current.active
                 || current.is_next(ca)
                 || self.workload.records.has_unexpired_from(ca.id)
         };
-        let cas = current.cas.iter().filter(is_needed).cloned().collect();
+        let mut cas = current.cas.clone();
+        while (self.time.hold.is_none() || cas.len() >= CAS_MAX)
+            && let Some(index) = cas.iter().rposition(|ca| !is_needed(ca))
+        {
+            cas.remove(index);
+        }
         self.store_authority(Authority { cas, ..*current });
     }
 

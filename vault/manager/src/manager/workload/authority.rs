@@ -230,7 +230,9 @@ impl Manager {
         }
         let open_signer =
             |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
-        let signers = authority.cas.iter().filter(|ca| can_sign(&state, ca, now)).map(open_signer);
+        // A CA that seems to have expired still signs its list, because the clocks may be wrong.
+        let has_key = |ca: &&Ca| state.workload().keys.contains_key(&ca.id);
+        let signers = authority.cas.iter().filter(has_key).map(open_signer);
         let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
         blocking_or_never(move || {
             let mut crls = Vec::new();

@@ -7,6 +7,7 @@ use crate::cluster::hold::TimeChange;
 use crate::service::{CertificateAddress, CertificateGrant, Per};
 use crate::state::command::NewTask;
 use crate::state::tests::nodes::{admit, node_id};
+use crate::workload::limits::CAS_MAX;
 use crate::workload::{
     Ca, CertAction, CertificateRequest, Holder, Profile, ProfileSpec, Record, Records, Replacement,
     SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
@@ -325,6 +326,27 @@ fn retired_signers_key_is_deleted_only_after_the_hold() {
     world.apply_as_root([TimeChange::EndHold.into()]);
     world.sweep();
     assert!(!has_key(&world));
+}
+
+#[test]
+fn hold_keeps_retired_signers_until_the_limit() {
+    let mut world = World::with_ca();
+    world.now = world.later(2 * WEEK);
+    let authority = |world: &World| world.state.workload().authority.clone().unwrap();
+    for number in 0..CAS_MAX {
+        let id = id_of(&format!("signer-{number}"));
+        let replacement = Replacement {
+            expected: world.ca_version(),
+            root: None,
+            signer: Ca { id, ..authority(&world).signer().clone() },
+            keys: vec![(id, sealed())],
+            is_immediate: false,
+        };
+        world.apply_as_root([Action::Cert(CertAction::Replace(Box::new(replacement)))]);
+        assert_eq!(authority(&world).cas.len(), (number + 3).min(CAS_MAX - 1));
+    }
+    // Its certificates are the most likely to be valid after all.
+    assert!(world.state.workload().keys.contains_key(&id_of("first-signer")));
 }
 
 #[test]
