@@ -136,16 +136,16 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     }
     let labels = labels.into_iter().collect();
     let refresh = args.refresh.unwrap_or(0);
+    let client = Client::connect(host).await?;
     let options = CreateOptions {
         labels,
         version_limit,
         template_driver,
-        expiry: expiry::change(args.expiry),
+        expiry: expiry::change(&client, args.expiry).await?,
         driver: args.driver.unwrap_or_default(),
         driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
-    let client = Client::connect(host).await?;
     let ids = client.create_secrets(class, values, &options).await?;
     if let Some(schedule) = schedule {
         schedule.set(&client).await?;

@@ -129,7 +129,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
             apply_label_changes(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, secret.version_index))
     };
-    let expiry = expiry::change(args.expiry);
+    let expiry = expiry::change(&client, args.expiry).await?;
     if labels.is_some() || version_limit.is_some() || expiry.is_some() {
         let change = MetadataChange { labels, expiry, version_limit };
         client.update_secret(class, &reference, change).await?;

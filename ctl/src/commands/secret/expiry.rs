@@ -6,20 +6,30 @@ use coffer_proto::v1;
 use serde_json::{Value, json};
 
 use crate::args::expiry::ExpiryArgs;
-use crate::{clock, human};
+use crate::client::{CallError, Client};
+use crate::human;
 
 /// Returns the change that the flags ask for, if any.
-pub(super) fn change(args: ExpiryArgs) -> Option<v1::ExpiryChange> {
+pub(super) async fn change(
+    client: &Client,
+    args: ExpiryArgs,
+) -> Result<Option<v1::ExpiryChange>, CallError> {
     let change = v1::ExpiryChange {
-        date: args.expires.map(date_ns),
+        date: date_ns(client, args.expires).await?,
         max_age_secs: args.max_age,
         warn_secs: args.warn_before,
     };
-    (change != v1::ExpiryChange::default()).then_some(change)
+    Ok((change != v1::ExpiryChange::default()).then_some(change))
 }
 
-pub(super) fn date_ns(time: ExpiryTime) -> u64 {
-    time.resolve(Timestamp::from_nanos(clock::now_ns().try_into().unwrap_or(0))).nanos()
+/// Resolves `--expires`. A duration counts from the cluster's time, not from this machine's clock.
+pub(super) async fn date_ns(
+    client: &Client,
+    time: Option<ExpiryTime>,
+) -> Result<Option<u64>, CallError> {
+    let is_relative = matches!(time, Some(ExpiryTime::In(_)));
+    let now_ns = if is_relative { client.who_am_i().await?.now } else { 0 };
+    Ok(time.map(|time| time.resolve(Timestamp::from_nanos(now_ns.unsigned_abs())).nanos()))
 }
 
 /// Formats the time left, such as `in 3 days`. It is empty if the secret does not expire.

@@ -58,7 +58,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         is_active: args.activate,
         canary: args.canary.map_or(0, NonZeroU8::get),
         label: args.label,
-        expires: args.expires.map(expiry::date_ns),
+        expires: expiry::date_ns(&client, args.expires).await?,
         expected: args.if_version,
         only_changed: !args.force && !is_named,
     };
