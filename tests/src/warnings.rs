@@ -131,12 +131,12 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("two managers are no safer than one", &[], PAIR),
     urgent(
-        "the clock of manager {name} is {skew} s {direction} the others'",
+        "the clock of manager {name} is {skew} {direction} the others'",
         &["CofferClockWrong"],
         LOSSES,
     ),
     urgent(
-        "the clocks of managers {first} and {second} are {skew} s apart",
+        "the clocks of managers {first} and {second} are {skew} apart",
         &["CofferClockWrong"],
         PAIR,
     ),

@@ -66,7 +66,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         let disconnected = urgent(
             "this node cannot reach any manager; cofferd will keep retrying",
-            "check the network and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the cluster and join again",
+            "check the network, this node's clock and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the cluster and join again",
         );
         return [disconnected, status.warnings.clone()].concat();
     }

@@ -365,7 +365,11 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                     format_approximate_duration(left_secs)
                 )
             },
-            "rotate the root CA: coffer cluster ca --rotate",
+            if left_secs == 0 {
+                "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised"
+            } else {
+                "rotate the root CA: coffer cluster ca --rotate"
+            },
             Topic::for_cluster("root-expiry"),
         ));
     }
@@ -596,9 +600,9 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         warnings.push(warning(
             offset.at_least_ns() >= CLOCK_BAD_NS,
             if offsets.len() < 3 {
-                format!("the clocks of managers {first} and {second} are {skew} s apart")
+                format!("the clocks of managers {first} and {second} are {skew} apart")
             } else {
-                format!("the clock of manager {name} is {skew} s {direction} the others'")
+                format!("the clock of manager {name} is {skew} {direction} the others'")
             },
             "synchronize the clock with NTP; run coffer doctor on that machine to check it",
             Topic::for_cluster("clock-skew"),
@@ -606,10 +610,13 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 }
 
-/// Formats an offset in seconds, with one decimal place.
+/// Formats an offset in seconds with one decimal place, or in a larger unit.
 fn format_offset(offset: ClockOffset) -> String {
     let tenths = offset.ahead_ns.unsigned_abs().div_euclid(100_000_000);
-    format!("{}.{}", tenths.div_euclid(10), tenths.rem_euclid(10))
+    match tenths.div_euclid(10) {
+        secs @ ..120 => format!("{secs}.{} s", tenths.rem_euclid(10)),
+        secs => format_approximate_duration(secs),
+    }
 }
 
 #[cfg(test)]

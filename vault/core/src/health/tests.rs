@@ -130,7 +130,7 @@ fn healthy_cluster_has_no_warnings() {
 #[test]
 fn each_problem_has_a_warning_and_a_hint() {
     type Change = fn(&mut HealthFacts);
-    let rows: [(Change, bool, &str); 28] = [
+    let rows: [(Change, bool, &str); 29] = [
         (|facts| facts.has_failed_read = true, true, "cannot serve reads"),
         (|facts| facts.has_leader = false, true, "no leader: "),
         (lose_two_managers, true, "no leader, and b, c are unreachable: "),
@@ -168,6 +168,11 @@ fn each_problem_has_a_warning_and_a_hint() {
             |facts| facts.managers[2].clock = Some(offset_ms(-11_000)),
             true,
             "c is 11.0 s behind the others'",
+        ),
+        (
+            |facts| facts.managers[2].clock = Some(offset_ms(-7_200_000)),
+            true,
+            "c is 2 hours behind",
         ),
         // The other two clocks agree, so the local one is wrong.
         (skew_all_clocks_but_first, true, "a is 20.0 s behind the others'"),

@@ -95,7 +95,7 @@ pub enum JoinError {
     /// be not yet valid or about to expire.
     #[error("this node's clock is {secs} s {} the manager's: correct whichever clock is wrong", if *.is_ahead { "ahead of" } else { "behind" })]
     Clock { secs: u64, is_ahead: bool },
-    #[error("the issued certificate is not valid for this node: {0}")]
+    #[error("the issued certificate is not valid for this node")]
     Certificate(#[from] IdentityError),
     #[error("invalid response from the manager: {0}")]
     InvalidResponse(&'static str),

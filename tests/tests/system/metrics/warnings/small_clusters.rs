@@ -90,6 +90,11 @@ fn single_manager_warns_about_backups_and_root_expiry() {
     faketime::step(&node, 450 * DAY);
     wait_for_warning("the root certificate has expired", &[&manager]);
     wait_for_warning("the certificate of manager {name} has expired", &[&manager]);
+    // Follow the warning's advice.
+    let advice = ["cluster", "ca", "--rotate", "--compromised"];
+    assert!(node.coffer(&["status"]).stdout.contains(&advice.join(" ")));
+    node.coffer(&advice).assert_success();
+    wait_until_cleared("the root certificate has expired", &[&manager]);
 }
 
 /// Rotates the cluster to a test root CA that expires in `days`.
