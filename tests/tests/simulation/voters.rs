@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_raft::{MemberStatus, RaftStatus};
+use coffer_raft::{MemberStatus, RaftStatus, View};
 
 use crate::stage::{NODES_MAX, lock, stage};
 
@@ -44,6 +44,17 @@ impl MembershipHistory {
             stage().record_event(|| format!("membership {membership:?} of {:?}", self.locations));
             self.memberships.insert(membership);
             self.changes += 1;
+        }
+    }
+
+    /// Records an applied membership. `record` sees only the newest one, and misses any that is
+    /// committed and followed by another within a single step.
+    fn record_applied(&mut self, view: &View) {
+        let (index, sets) = view.voter_sets();
+        if index > self.applied {
+            self.applied = index;
+            self.memberships.retain(|other| other.0 > index);
+            self.memberships.insert((index, sets.to_vec()));
         }
     }
 
@@ -105,6 +116,7 @@ pub fn observe() {
             *lock(&machine.id) = Some(manager.node_id());
             ledger.locations.entry(manager.membership().raft_id).or_insert((node, dir));
             ledger.record(node, &manager.consensus().raft_status());
+            ledger.record_applied(&manager.consensus().view());
         } else if let Some(worker) = daemon.worker() {
             *lock(&machine.id) = Some(worker.node_id());
         }

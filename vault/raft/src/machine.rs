@@ -1,5 +1,6 @@
 //! The Raft state machine: applies entries, publishes views, and writes and reads snapshots.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -249,6 +250,12 @@ impl View {
     /// Returns the index of the last applied entry, including Raft's internal entries.
     pub fn applied_index(&self) -> u64 {
         self.applied.as_ref().map_or(0, |id| id.index())
+    }
+
+    /// Returns the log index and the voter sets of the last membership that was applied.
+    pub fn voter_sets(&self) -> (u64, &[BTreeSet<u64>]) {
+        let index = self.membership.log_id().map_or(0, |id| id.index());
+        (index, self.membership.membership().get_joint_config())
     }
 
     /// Returns the first and the last applied entry of each of the latest leaders.
