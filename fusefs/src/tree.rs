@@ -58,7 +58,7 @@ pub struct File {
     pub mode: u32,
     /// The secret's ID.
     pub object: String,
-    /// The secret's version. The contents of a version never change.
+    /// The secret's version. Its contents never change unless `modified_ns` does.
     pub version: u64,
     /// A hash of any other inputs to the contents, such as the secrets that a template includes. It
     /// must differ whenever the same version produces different bytes.
@@ -241,7 +241,6 @@ struct Leaf {
     uid: u32,
     gid: u32,
     mode: u32,
-    modified_ns: i64,
     state: LeafState,
     opens: u64,
     /// True once a read has filled the kernel's page cache.
@@ -256,6 +255,8 @@ struct LeafIdentity {
     object: String,
     version: u64,
     inputs_hash: u64,
+    /// Tells two versions apart if a cluster that lost writes has used a number twice.
+    modified_ns: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -292,7 +293,7 @@ impl Leaf {
             mode: self.mode,
             uid: self.uid,
             gid: self.gid,
-            modified_ns: self.modified_ns,
+            modified_ns: self.identity.modified_ns,
         })
     }
 

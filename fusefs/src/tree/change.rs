@@ -248,13 +248,13 @@ impl Tree {
             object: file.object.clone(),
             version: file.version,
             inputs_hash: file.inputs_hash,
+            modified_ns: file.modified_ns,
         };
         let ino = self.claim_leaf(id, &identity);
         let existing = self.leaves.remove(&ino);
         let mode = file.mode & 0o777;
         if let Some(existing) = &existing
-            && (existing.uid, existing.gid, existing.mode, existing.modified_ns)
-                != (file.uid, file.gid, mode, file.modified_ns)
+            && (existing.uid, existing.gid, existing.mode) != (file.uid, file.gid, mode)
         {
             changed.push(ino);
         }
@@ -267,7 +267,6 @@ impl Tree {
             uid: file.uid,
             gid: file.gid,
             mode,
-            modified_ns: file.modified_ns,
             state: LeafState::Current(content),
             opens: existing.as_ref().map_or(0, |existing| existing.opens),
             is_paged: existing.map_or_else(AtomicBool::default, |existing| existing.is_paged),
@@ -371,13 +370,14 @@ impl Tree {
             LeafLocation::Top => (Domain::TopFile, 0),
             LeafLocation::Set { digest } => (Domain::SetFile, digest),
         };
-        let parts: [&[u8]; 6] = [
+        let parts: [&[u8]; 7] = [
             &id.number().to_le_bytes(),
             &digest.to_le_bytes(),
             identity.name.as_str().as_bytes(),
             identity.object.as_bytes(),
             &identity.version.to_le_bytes(),
             &identity.inputs_hash.to_le_bytes(),
+            &identity.modified_ns.to_le_bytes(),
         ];
         self.claim(domain, &parts, |ino| {
             self.leaves.get(&ino).is_some_and(|leaf| {
@@ -459,8 +459,10 @@ fn group_by_first_component<'a>(
 
 /// Hashes the names, secret IDs and versions of a set of files.
 fn digest(ids: &NodeIds, files: &Files) -> u64 {
-    let version_bytes =
-        |file: &File| [file.version.to_le_bytes(), file.inputs_hash.to_le_bytes()].concat();
+    let version_bytes = |file: &File| {
+        [file.version.to_le_bytes(), file.inputs_hash.to_le_bytes(), file.modified_ns.to_le_bytes()]
+            .concat()
+    };
     let versions: Vec<_> = files.values().map(version_bytes).collect();
     let parts: Vec<&[u8]> = files
         .values()

@@ -132,15 +132,17 @@ fn directory_cannot_be_opened_as_a_file() {
 
 #[test]
 fn same_version_with_different_contents_gets_a_new_node() {
-    let mut tree = tree();
-    let render = |inputs_hash, bytes| File { inputs_hash, ..file("app", "s1", 1, bytes) };
-    tree.publish(id(1), vec![render(5, b"old")]).unwrap();
-    let top = top(&tree, id(1));
-    let before = lookup(&tree, top, "app").unwrap();
-    tree.replace(id(1), vec![render(6, b"new")]).unwrap();
-    let after = lookup(&tree, top, "app").unwrap();
-    assert_ne!(before, after);
-    assert_eq!(bytes(&tree, after), Ok(b"new".to_vec()));
+    let new = file("app", "s1", 1, b"new");
+    for new in [File { inputs_hash: 6, ..new.clone() }, File { modified_ns: 6, ..new }] {
+        let mut tree = tree();
+        tree.publish(id(1), vec![file("app", "s1", 1, b"old")]).unwrap();
+        let top = top(&tree, id(1));
+        let before = lookup(&tree, top, "app").unwrap();
+        tree.replace(id(1), vec![new]).unwrap();
+        let after = lookup(&tree, top, "app").unwrap();
+        assert_ne!(before, after);
+        assert_eq!(bytes(&tree, after), Ok(b"new".to_vec()));
+    }
 }
 
 #[test]

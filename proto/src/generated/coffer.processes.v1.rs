@@ -335,6 +335,9 @@ pub struct TaskRecord {
     /// In the order of the spec's certificates.
     #[prost(message, repeated, tag = "15")]
     pub certificates: ::prost::alloc::vec::Vec<HeldCertificate>,
+    /// When one of the granted values last changed, in Unix nanoseconds.
+    #[prost(uint64, tag = "16")]
+    pub changed_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldCertificate {

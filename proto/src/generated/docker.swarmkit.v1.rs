@@ -858,9 +858,12 @@ pub struct Task {
     /// The team's name prefix. The task counts against that team's share of the node's resources.
     #[prost(string, tag = "1003")]
     pub coffer_team: ::prost::alloc::string::String,
-    /// Rises when the node should request the task's certificates again.
+    /// Changes when the node should request the task's certificates again.
     #[prost(uint64, tag = "1004")]
     pub coffer_certificates_revision: u64,
+    /// When one of the granted values last changed, in Unix nanoseconds.
+    #[prost(uint64, tag = "1005")]
+    pub coffer_changed_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {

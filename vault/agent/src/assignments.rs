@@ -111,6 +111,7 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
         reached: parse_state(task.status.as_ref().map_or(0, |status| status.state))?,
         versions: versions.collect(),
         seen: task.coffer_seen,
+        changed_at: Timestamp::from_nanos(task.coffer_changed_at),
         certificates_revision: task.coffer_certificates_revision,
     })
 }

@@ -144,7 +144,7 @@ impl HeldCertificate {
     fn update(&mut self, fetched: &FetchedCertificate, assigned_revision: Option<u64>) -> bool {
         let is_new = !Arc::ptr_eq(&fetched.set, &self.current);
         // A routine check keeps the revision, because reporting a new one costs a log entry.
-        if is_new || assigned_revision > Some(self.revision) {
+        if is_new || assigned_revision > Some(self.revision) || fetched.revision < self.revision {
             self.revision = fetched.revision;
         }
         if is_new {

@@ -147,8 +147,16 @@ impl SavedTaskRecord {
     /// Encodes a length-prefixed message followed by the raw values and keys, so that they are
     /// copied only once.
     fn encode(&self) -> Vec<u8> {
-        let TaskVersions { seen, files, is_healthy, unhealthy, values, certificates } =
-            &self.versions;
+        let TaskVersions {
+            seen,
+            changed_at,
+            ignored_index: _,
+            files,
+            is_healthy,
+            unhealthy,
+            values,
+            certificates,
+        } = &self.versions;
         let encode_value = |(key, encode_value): (&ValueKey, &Value)| wire::TaskValue {
             class: u32::from(!key.class.is_secret()),
             object: key.object.to_string(),
@@ -163,6 +171,7 @@ impl SavedTaskRecord {
             init_pid: self.init_pid,
             uid: self.uid,
             seen: *seen,
+            changed_at: changed_at.nanos(),
             is_healthy: *is_healthy,
             unhealthy: unhealthy.clone(),
             facts: self.facts.as_deref().map(encode_facts),
@@ -213,6 +222,8 @@ impl SavedTaskRecord {
             .map(|certificate| decode_certificate(certificate, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
+            changed_at: Timestamp::from_nanos(message.changed_at),
+            ignored_index: None,
             certificates: certificates.collect::<io::Result<_>>()?,
             files: spec.grants.iter().enumerate().map(file_versions).collect(),
             is_healthy: message.is_healthy,
@@ -417,6 +428,8 @@ mod tests {
         let spec = TaskSpec { command: vec!["true".to_owned()], grants, ..TaskSpec::default() };
         let versions = TaskVersions {
             seen: 9,
+            changed_at: Timestamp::from_nanos(6),
+            ignored_index: None,
             files: vec![file, absent],
             is_healthy: true,
             unhealthy: Some("why".to_owned()),

@@ -183,6 +183,7 @@ impl Job {
     ) -> Option<Signal> {
         let id = self.task;
         let assignment = work.assignments.get(&self.task)?;
+        versions.renumber_lost(assignment, &work.values);
         let changes_files = versions.set_desired(assignment);
         let signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
@@ -206,8 +207,12 @@ impl Job {
             save(&next);
             delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
         });
+        let volume = self.setup.volumes.as_ref().zip(self.facts.as_ref());
         let signal_to_send = match result {
             Ok((next, files)) => {
+                if let Some((volumes, facts)) = volume {
+                    volumes.mark_lost(&facts.service_name, &versions.reused_numbers());
+                }
                 *versions = next;
                 self.record_gap_if_unaudited(delivered, versions);
                 self.publish_to_volumes(files, versions);
@@ -221,7 +226,7 @@ impl Job {
                 None
             }
         };
-        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
+        if let Some((volumes, facts)) = volume {
             volumes.wait_for_usage_report(&facts.service_name).await;
         }
         self.report(versions);

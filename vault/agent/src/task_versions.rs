@@ -5,15 +5,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use coffer_core::service::Grant;
 use coffer_core::service::assignment::{Assignment, ValueKey};
 use coffer_core::service::task::HeldVersion;
+use coffer_core::time::Timestamp;
 
 use super::certificates::HeldCertificate;
 use super::task_start::RunError;
 use super::work::{Value, Values};
 
+/// Replaces the number of a version that the cluster has lost, once another value has that number.
+/// It differs from `HeldVersion::LOST`, which a saved task would read as no version.
+const LOST_VERSION: u32 = u32::MAX;
+
 /// The versions of a task's secrets and configs, and the latest change that they reflect.
 #[derive(Clone, Default)]
 pub(super) struct TaskVersions {
     pub seen: u64,
+    /// The latest time of a change in any assignment so far.
+    pub changed_at: Timestamp,
+    /// The index of the last assignment, if it was ignored as outdated.
+    pub ignored_index: Option<u64>,
     /// One entry per grant, in the order of the task's grants. Managers list versions in the same
     /// order.
     pub files: Vec<FileVersions>,
@@ -47,6 +56,15 @@ impl FileVersions {
     pub(super) fn key(&self, version: Option<u32>) -> Option<ValueKey> {
         version.filter(|_| self.grant.is_file()).map(|version| self.grant.key(version))
     }
+
+    fn renumber_lost(&mut self, key: ValueKey) {
+        let versions = [&mut self.desired, &mut self.current, &mut self.previous];
+        for version in versions.into_iter().flatten() {
+            if self.grant.key(*version) == key {
+                *version = LOST_VERSION;
+            }
+        }
+    }
 }
 
 impl TaskVersions {
@@ -61,20 +79,55 @@ impl TaskVersions {
         Self { files: grants.iter().map(file).collect(), ..Self::default() }
     }
 
+    /// Returns whether an assignment calls for new files or for a report.
     pub(super) fn is_changed_by(&self, assignment: &Assignment) -> bool {
+        if self.is_ahead_of(assignment) {
+            // A cluster that has lost a change has also lost the report of its delivery.
+            return self.ignored_index != Some(assignment.seen);
+        }
         let mut assigned = assignment.versions.iter().zip(&self.files);
-        // Ignore older assignments, because a manager that has just started may lag behind the
-        // previous one.
         assignment.seen > self.seen
-            || assignment.seen == self.seen
-                && assigned.any(|(assigned, file)| assigned.is_some() && *assigned != file.desired)
+            || assignment.changed_at > self.changed_at
+            || assigned.any(|(assigned, file)| assigned.is_some() && *assigned != file.desired)
+    }
+
+    /// Returns whether an assignment is outdated, because its manager has just started or the
+    /// cluster has lost writes. The task then keeps its files, which may be the only copy.
+    fn is_ahead_of(&self, assignment: &Assignment) -> bool {
+        assignment.seen < self.seen && assignment.changed_at <= self.changed_at
+    }
+
+    /// Renumbers the versions whose number now belongs to a later value, as happens after the
+    /// cluster has lost writes. The later value is then delivered like any new version.
+    pub(super) fn renumber_lost(&mut self, assignment: &Assignment, values: &Values) {
+        if assignment.changed_at <= self.changed_at {
+            return;
+        }
+        for key in assignment.files() {
+            let is_lost = |value: &&Value| Some(value.created_at) < values.created_at(key);
+            let Some(lost) = self.values.get(&key).filter(is_lost).cloned() else { continue };
+            self.values.remove(&key);
+            self.values.insert(ValueKey { version: LOST_VERSION, ..key }, lost);
+            self.files.iter_mut().for_each(|file| file.renumber_lost(key));
+        }
+    }
+
+    /// Returns the desired versions that are about to replace a renumbered one.
+    pub(super) fn reused_numbers(&self) -> Vec<HeldVersion> {
+        let files = self.files.iter().filter(|file| file.current == Some(LOST_VERSION));
+        files.filter_map(|file| Some(file.grant.held(file.desired?))).collect()
     }
 
     /// Updates the wanted versions from an assignment, keeping the current version wherever the
     /// assignment has none. Returns whether any file changes. A change to the registry credential
     /// does not count.
     pub(super) fn set_desired(&mut self, assignment: &Assignment) -> bool {
-        self.seen = self.seen.max(assignment.seen);
+        self.ignored_index = self.is_ahead_of(assignment).then_some(assignment.seen);
+        if self.ignored_index.is_some() {
+            return false;
+        }
+        self.seen = assignment.seen;
+        self.changed_at = self.changed_at.max(assignment.changed_at);
         let mut changes_files = false;
         for (assigned, file) in assignment.versions.iter().zip(&mut self.files) {
             if assigned.is_some() && *assigned != file.desired {

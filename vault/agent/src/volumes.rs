@@ -317,6 +317,13 @@ impl Volumes {
         self.inner.lock().starting.insert(task, service.to_owned());
     }
 
+    /// Records that a volume is about to get other values under these version numbers.
+    pub(crate) fn mark_lost(&self, service: &str, versions: &[HeldVersion]) {
+        for version in versions {
+            self.inner.lock().ledger.mark_lost(service, *version);
+        }
+    }
+
     /// Publishes a task's current files.
     pub fn publish(&self, service: &str, source: Source) {
         let mut inner = self.inner.lock();

@@ -77,6 +77,16 @@ impl Values {
         }
     }
 
+    /// Returns a value's creation time without decrypting it, or `None` if it does not exist.
+    pub(super) fn created_at(&self, key: ValueKey) -> Option<Timestamp> {
+        match self {
+            Self::Opened(values) => Some(values.get(&key)?.created_at),
+            Self::Sealed(manager) => manager.consensus().with_state(|state| {
+                Some(state.of_class(key.class).get(key.object)?.version(key.version)?.created_at)
+            }),
+        }
+    }
+
     /// Returns a single value, or `None` if it does not exist.
     pub fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
         self.reader().get(key)

@@ -491,7 +491,7 @@ impl State {
             return;
         };
         let mut after = Task::clone(before);
-        if let Some(held) = held.and_then(|held| self.only_granted(before, held)) {
+        if let Some(held) = held.and_then(|held| self.only_granted(before, &held)) {
             after.held = held;
             after.seen = before.seen.max(seen.min(stamp.index));
         }

@@ -307,3 +307,33 @@ fn remove_run_dir(node: &Node) {
     Run::execute(unmount.args(["--recursive", "--lazy"]).arg(node.run_dir().join("volumes")), b"");
     fs::remove_dir_all(node.run_dir()).unwrap();
 }
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn container_restarts_when_a_lost_version_number_is_reused() {
+    let engine = Engine::for_test();
+    let [manager] = &cluster::nodes::<1>();
+    let worker = node_for_engine(&engine).with_address();
+    let daemon = manager.start_cluster();
+    let _worker_daemon = worker.start();
+    cluster::add_worker(&worker, manager);
+    manager.create_secret("pw", b"one");
+    manager
+        .coffer(&words("volume create shop --secret pw --constraint node.role==worker"))
+        .assert_ok();
+    start(&engine, "app", &[RESTART]);
+    wait_for_consumers(manager, "app pw@1 restart\n");
+    daemon.stop();
+    let copy = manager.copy_disk();
+    let daemon = manager.start();
+    rotate(manager, "lost").assert_success();
+    wait_until("the container has restarted", || reads(&engine, "app") == "one lost");
+    daemon.stop();
+    manager.restore_disk(&copy);
+    let _daemon = manager.start();
+    wait_for_consumers(manager, "app pw@0 restart\n");
+
+    rotate(manager, "two").assert_success();
+    assert_eq!(reads(&engine, "app"), "one lost two");
+    remove(&engine, &["app"]);
+}

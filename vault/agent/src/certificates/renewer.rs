@@ -171,17 +171,17 @@ impl Renewer {
         let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
         let task = self.task;
         let last_revision = self.assigned_revision;
-        let is_new = |work: &Arc<Work>| revision_of(work, task) > last_revision;
+        // The revision is a log index, so it can also fall if the cluster has lost writes.
+        let is_new = |work: &Arc<Work>| {
+            let revision = revision_of(work, task);
+            revision > Some(0) && revision != last_revision
+        };
         tokio::select! {
             biased;
             Ok(work) = self.works.wait_for(is_new) => self.assigned_revision = revision_of(&work, task),
             () = sleep(pause) => return,
         }
-        for (slot, certificate) in self.slots.iter_mut().zip(&self.held) {
-            if self.assigned_revision > Some(certificate.revision) {
-                slot.request.make_due();
-            }
-        }
+        self.slots.iter_mut().for_each(|slot| slot.request.make_due());
     }
 
     async fn fetch(&self, slot: &Slot) -> Result<FetchedCertificate, Status> {

@@ -97,6 +97,21 @@ impl VolumeVersions {
 }
 
 impl Ledger {
+    /// Marks a version as lost for a volume and its consumers, so that they count as outdated when
+    /// another value arrives with that number.
+    pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion) {
+        let units = self.loads.values_mut().filter(|load| load.name == volume);
+        let containers = self.containers.iter_mut().filter(|((_, name), _)| name == volume);
+        let records = units.chain(containers.map(|(_, record)| record));
+        let shown = self.shown.get_mut(volume).map(|versions| &mut versions.now);
+        for versions in records.map(|record| &mut record.held).chain(shown) {
+            for held in versions.iter_mut().filter(|held| **held == lost) {
+                held.version = HeldVersion::LOST;
+            }
+            versions.sort_unstable();
+        }
+    }
+
     /// Reads the ledger. A missing file is treated as empty.
     pub(super) fn load(path: &Path) -> io::Result<Self> {
         let bytes = match fs::read(path) {
@@ -202,6 +217,18 @@ mod tests {
         ] {
             assert_eq!(start.pin(pid, path, newest), expected, "{pid} {path} {newest}");
         }
+    }
+
+    #[test]
+    fn lost_version_is_marked_only_for_its_volumes_units() {
+        let mut ledger = Ledger::default();
+        for (unit, volume, number) in [("a", "shop", 2), ("b", "shop", 1), ("c", "bank", 2)] {
+            let load = Record { name: volume.into(), held: version(number), note: String::new() };
+            ledger.loads.insert((unit.into(), "pw".into()), load);
+        }
+        ledger.mark_lost("shop", version(2)[0]);
+        let numbers: Vec<_> = ledger.loads.values().map(|load| load.held[0].version).collect();
+        assert_eq!(numbers, [HeldVersion::LOST, 1, 2]);
     }
 
     #[test]

@@ -136,6 +136,7 @@ impl ReceivedAssignments {
 mod tests {
     use coffer_core::service::assignment::TaskMetadata;
     use coffer_core::service::task::TaskState;
+    use coffer_core::time::Timestamp;
 
     use super::*;
 
@@ -158,6 +159,7 @@ mod tests {
                 reached: TaskState::Assigned,
                 versions: Vec::new(),
                 seen: 0,
+                changed_at: Timestamp::default(),
                 certificates_revision: 0,
             })
         });

@@ -10,6 +10,7 @@ use crate::secret::{Class, VersionLabel, VersionRef};
 pub use crate::service::task::TaskMetadata;
 use crate::service::task::{HeldVersion, TaskState};
 use crate::service::{Grant, TaskSpec};
+use crate::time::Timestamp;
 
 /// One version of a secret or config, or one field of that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +62,8 @@ pub struct Assignment {
     pub versions: Vec<Option<u32>>,
     /// The log index of the latest secret or config change that is reflected in this assignment.
     pub seen: u64,
+    /// The time of that change. Unlike the index, it still rises after the cluster has lost writes.
+    pub changed_at: Timestamp,
     /// The log index of the last event after which the task must ask for its certificates again.
     pub certificates_revision: u64,
 }

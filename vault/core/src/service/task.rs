@@ -167,6 +167,9 @@ pub struct HeldVersion {
 }
 
 impl HeldVersion {
+    /// Stands for a version that the cluster has lost. Its own number will go to another value.
+    pub const LOST: u32 = 0;
+
     /// Describes a version that is not held as `standby`.
     pub fn new(object: ObjectId, version: u32) -> Self {
         Self { object, version, is_standby: false }

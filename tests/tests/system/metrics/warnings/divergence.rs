@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use coffer_tests::Node;
 use coffer_tests::cluster::{
-    has_session, id, join, leader, listed_status, nodes, status, token, voters, wait_for_write,
+    add_worker, has_session, id, join, leader, listed_status, nodes, status, token, voters,
+    wait_for_write,
 };
-use coffer_tests::wait::{assert_holds_for, wait_until};
+use coffer_tests::wait::{assert_holds_for, wait_for, wait_until};
 use coffer_tests::warnings::Warning;
 use rustix::process::Signal;
 
 use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
+use crate::access::people::words;
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::cluster::offline::write_past;
 
@@ -194,6 +196,54 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
         assert!(has_secret(manager.node, "replacement") && !has_secret(manager.node, "lost"));
         assert!(!manager.reports(Warning::find("has stopped serving")));
     }
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn changes_reach_a_task_that_holds_lost_writes() {
+    let [manager, worker] = &nodes::<2>();
+    let daemon = manager.start_cluster();
+    let _worker_daemon = worker.start();
+    add_worker(worker, manager);
+    manager.create_secret("pw", b"old");
+    let script =
+        "cd /run/secrets; while :; do echo $(cat pw) $(cksum <tls/cert.pem); sleep 0.2; done";
+    let create_command =
+        "service create --name app --secret pw --cert tls --constraint node.role==worker -- sh -c";
+    manager.coffer(&[words(create_command), vec![script]].concat()).assert_success();
+    let last_line = || manager.coffer(&words("service logs --tail 1 app")).stdout;
+    let rotate = |value: &str| {
+        manager.coffer_with_input(&words("secret rotate pw -"), value.as_bytes()).assert_success();
+        wait_until(&format!("the task reads {value}"), || last_line().contains(value));
+    };
+    let renew = || {
+        let before = wait_for("the output", || Some(last_line()).filter(|line| !line.is_empty()));
+        manager.coffer(&words("cert renew -d app")).assert_success();
+        wait_until("the task has a new certificate", || !["", &before].contains(&&*last_line()));
+    };
+    daemon.stop();
+    let copy = manager.copy_disk();
+    let daemon = manager.start();
+    // The restored log will not reach these indexes again.
+    (0..50).for_each(|_| wait_for_write(manager));
+    rotate("lost-2");
+    rotate("lost-3");
+    renew();
+    daemon.stop();
+    manager.restore_disk(&copy);
+    let _daemon = manager.start();
+
+    wait_until("the lost version is listed", || {
+        let versions = manager.coffer(&words("secret versions pw")).stdout;
+        versions.contains("the cluster has lost its version")
+    });
+    wait_until("status warns", || {
+        manager.coffer(&["status"]).stdout.contains("old versions are still in use: secret pw")
+    });
+    wait_until("the task still has its value", || last_line().contains("lost-3"));
+    rotate("new-2");
+    rotate("new-3");
+    renew();
 }
 
 /// Only debug builds have the planted bug that makes one manager's state differ.

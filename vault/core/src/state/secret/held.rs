@@ -110,12 +110,14 @@ impl State {
                 .to_owned(),
         };
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
+        let (seen, changed_at) = self.last_change(grants);
         Assignment {
             facts: Some(Arc::new(facts)),
             desired: if is_draining { TaskState::Running } else { task.desired },
             reached,
             versions: versions.collect(),
-            seen: self.last_change_index(grants),
+            seen,
+            changed_at,
             certificates_revision: spec
                 .as_ref()
                 .filter(|spec| !spec.certificates.is_empty())
@@ -124,11 +126,12 @@ impl State {
         }
     }
 
-    /// Returns the log index of the latest change to any granted object.
-    fn last_change_index(&self, grants: &[Grant]) -> u64 {
+    /// Returns the log index and the time of the latest change to any granted object.
+    fn last_change(&self, grants: &[Grant]) -> (u64, Timestamp) {
         let objects =
             grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
-        objects.map(|object| object.meta.version_index).max().unwrap_or(0)
+        let changes = objects.map(|object| (object.meta.version_index, object.meta.updated_at));
+        changes.max().unwrap_or_default()
     }
 
     /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
@@ -276,9 +279,8 @@ impl State {
     pub fn filter_report(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
-        let held = held.and_then(|held| self.only_granted(task, held));
-        let last_change =
-            self.task_spec(task).map_or(0, |spec| self.last_change_index(&spec.grants));
+        let held = held.and_then(|held| self.only_granted(task, &held));
+        let last_change = self.task_spec(task).map_or(0, |spec| self.last_change(&spec.grants).0);
         let has_held_change = held
             .as_ref()
             .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last_change));
@@ -309,14 +311,27 @@ impl State {
     pub(in crate::state) fn only_granted(
         &self,
         task: &Task,
-        held: Vec<HeldVersion>,
+        held: &[HeldVersion],
     ) -> Option<Vec<HeldVersion>> {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
-        let mut held =
-            sort_and_dedup(held.into_iter().filter(|version| granted.contains(&version.object)));
+        let mut held = self.filter_held(held, &granted);
         held.truncate(spec.grants.len());
         Some(held)
+    }
+
+    /// Returns the reported versions of `objects`, and marks those that the cluster has lost.
+    pub(in crate::state) fn filter_held(
+        &self,
+        reported: &[HeldVersion],
+        objects: &BTreeSet<ObjectId>,
+    ) -> Vec<HeldVersion> {
+        let mark_lost = |held: &HeldVersion| {
+            let is_lost =
+                self.any_value(held.object).is_some_and(|object| held.version >= object.next);
+            if is_lost { HeldVersion { version: HeldVersion::LOST, ..*held } } else { *held }
+        };
+        sort_and_dedup(reported.iter().filter(|held| objects.contains(&held.object)).map(mark_lost))
     }
 
     /// Drops the versions that exceed the object's version limit, except those that are granted to

@@ -36,6 +36,8 @@ pub enum Lag {
     /// A volume has the new version, but a container may have started with the old one.
     Unconfirmed,
     NodeDown,
+    /// The cluster has lost the write that created the version.
+    Lost,
     /// The service opted out of updates.
     Pinned,
     /// The systemd unit did not opt in to automatic restarts, so it must be restarted manually.
@@ -67,6 +69,9 @@ impl fmt::Display for Lag {
                 f.write_str("its node has not reported its containers since the version changed")
             }
             Self::NodeDown => f.write_str("its node is down"),
+            Self::Lost => {
+                f.write_str("the cluster has lost its version; the next rotation replaces it")
+            }
             Self::Pinned => f.write_str("it is pinned until its service is updated"),
             Self::NeedsRestart => f.write_str("it keeps this version until you restart it"),
             Self::AwaitsRestart => f.write_str("it is waiting for its restart"),
@@ -143,6 +148,7 @@ impl State {
         let lag = is_outdated(service, object, held).then(|| match self.is_ready(task.node) {
             false => Lag::NodeDown,
             true if is_pinned => Lag::Pinned,
+            true if version == HeldVersion::LOST => Lag::Lost,
             true => Lag::Delivering,
         });
         let is_volume = service.is_some_and(|service| service.spec.is_volume());
@@ -327,7 +333,7 @@ impl State {
     fn has_persistent_lag(&self, object: &Secret, now: Timestamp) -> bool {
         let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
         self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
-            Lag::NodeDown | Lag::NeedsRestart | Lag::RestartFailed(_) => true,
+            Lag::NodeDown | Lag::Lost | Lag::NeedsRestart | Lag::RestartFailed(_) => true,
             Lag::Delivering | Lag::Unconfirmed | Lag::AwaitsRestart => is_late,
             Lag::Pinned => false,
         })

@@ -89,7 +89,7 @@ impl State {
         report.volumes.retain(|usage| volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
             for consumer in &mut usage.consumers {
-                consumer.held.retain(|held| objects.contains(&held.object));
+                consumer.held = self.filter_held(&consumer.held, &objects);
             }
             match usage.restart {
                 Restart::Idle | Restart::Failed(_) => {}

@@ -176,8 +176,8 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
     assert_eq!(state.holders(id(6)).count(), 0);
     assert_eq!(
         state.tasks().get(task(30)).unwrap().held,
-        [held(5, 1)],
-        "at most one version per grant"
+        [held(5, HeldVersion::LOST)],
+        "at most one version per grant, and versions 7 and 8 do not exist"
     );
     let status = TaskStatus {
         state: TaskState::Running,
@@ -208,6 +208,7 @@ fn report_that_changes_nothing_is_filtered_out() {
     };
     let granted = held(5, 1);
     let foreign = held(6, 1);
+    let lost = held(5, HeldVersion::LOST);
     for (seen, task_state, reported, expected) in [
         (0, TaskState::Running, None, None),
         (0, TaskState::Running, Some(vec![granted]), None),
@@ -215,7 +216,7 @@ fn report_that_changes_nothing_is_filtered_out() {
         (0, TaskState::Running, Some(vec![granted, foreign]), None),
         (0, TaskState::Assigned, Some(vec![]), None),
         (0, TaskState::Running, Some(vec![foreign]), Some(Some(vec![]))),
-        (0, TaskState::Running, Some(vec![held(5, 2), foreign]), Some(Some(vec![held(5, 2)]))),
+        (0, TaskState::Running, Some(vec![held(5, 2), foreign]), Some(Some(vec![lost]))),
         (0, TaskState::Shutdown, None, Some(None)),
     ] {
         let actual = filter_report(&state, seen, task_state, reported.clone());

@@ -27,6 +27,7 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
         coffer_spec: task.spec.as_deref().map_or_else(Vec::new, encode_task_bytes),
         coffer_versions: task.versions.iter().map(|version| version.unwrap_or(0)).collect(),
         coffer_seen: task.seen,
+        coffer_changed_at: task.changed_at.nanos(),
         coffer_certificates_revision: task.certificates_revision,
         coffer_team: facts.map_or_else(String::new, |facts| facts.team.clone()),
         ..Default::default()
