@@ -9,12 +9,14 @@ use coffer_os::clock;
 use coffer_pki::pem::pem_to_der;
 use coffer_pki::validity::Validity;
 use coffer_tests::cluster::{
-    add_worker, cluster_time, form, has_session, id, leader, voters, wait_for_write,
+    add_worker, cluster_time, form, has_session, id, join, leader, status, token, voters,
+    wait_for_write,
 };
 use coffer_tests::hosts::Hosts;
 use coffer_tests::vault_api::{Client, with_api_port};
 use coffer_tests::wait::{assert_holds_for, wait_for, wait_until};
-use coffer_tests::{Node, faketime};
+use coffer_tests::{Authority, Node, faketime};
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 
 use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
@@ -162,6 +164,24 @@ fn outvoted_manager_accepts_the_certificate_of_an_issuer() {
 
 #[test]
 #[ignore = "needs libfaketime: run .ci/run"]
+fn outvoted_manager_reaches_the_external_ca() {
+    let [first, second] = &faketime::nodes::<2>();
+    let authority = Authority::start();
+    let daemons = [first.start(), second.start()];
+    let spec = authority.spec("sign");
+    run(first, &format!("cluster init --external-ca {spec},cacert={}", authority.root().display()));
+    join(second, first, &token(first, "manager")).assert_ok();
+    faketime::step(second, JUMP);
+    wait_until("it is outvoted", || daemons[1].log().contains("this manager's clock is wrong"));
+    wait_until("it has handed over", || leader(&[first, second]) == 0);
+    wait_for_write(second);
+    let signed_before = authority.signed_count();
+    run(second, &format!("cluster update --external-ca {spec}"));
+    assert!(authority.signed_count() > signed_before);
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
 fn follower_with_a_corrected_clock_leads_without_damage() {
     let nodes = faketime::nodes::<3>().map(with_api_port);
     let managers = form_cluster(&nodes, &[]);
@@ -216,8 +236,7 @@ fn minority_of_wrong_clocks_cannot_move_the_time() {
         for node in &nodes[managers.len()..] {
             // This also shows that the manager with the wrong clock can admit nodes.
             managers.push(WatchedNode::start(node, &[]));
-            let token = coffer_tests::cluster::token(&nodes[0], "manager");
-            coffer_tests::cluster::join(node, &nodes[0], &token).assert_ok();
+            join(node, &nodes[0], &token(&nodes[0], "manager")).assert_ok();
         }
     }
     assert_nothing_deleted(&nodes[0]);
@@ -278,7 +297,7 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
         assert_eq!(cluster_days_ahead(node), Some(0));
         assert_nothing_deleted(node);
         assert_nothing_expired(node);
-        let expiry = coffer_tests::cluster::status(node).unwrap()["CertificateExpiry"].as_u64();
+        let expiry = status(node).unwrap()["CertificateExpiry"].as_u64();
         assert_eq!(days_ahead(Timestamp::from_secs(expiry.unwrap())), 90);
     }
     worker.kill();
@@ -359,4 +378,117 @@ fn clock_of_the_client_does_not_extend_a_token() {
     let token: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap();
     let tomorrow = clock::now().plus(Timestamp::from_secs(86_400).nanos()).to_second();
     assert!(token["ExpiresAt"].as_str().unwrap() < tomorrow.as_str());
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn clock_of_the_client_does_not_delay_an_expiry() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    let environment = faketime::environment(&node);
+    faketime::step(&node, 100 * DAY);
+    for (action, days) in [("create --generate", 10), ("rotate --generate", 20), ("update", 30)] {
+        let line = format!("secret {action} --expires {days}d key");
+        let mut command = node.coffer_command(&words(&line));
+        assert!(command.envs(environment.clone()).output().unwrap().status.success(), "{line}");
+        let expiry = run(&node, "secret inspect --format {{.Expiry.ExpiresAt}} key");
+        assert_eq!(days_ahead(Timestamp::parse(expiry.trim()).unwrap()), days, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn workload_root_from_a_jump_issues_valid_certificates() {
+    let [node] = &faketime::nodes::<1>();
+    node.start_cluster().stop();
+    faketime::step(node, JUMP);
+    let manager = WatchedNode::start(node, &[]);
+    wait_for_write(node);
+    let dir = node.scratch().path("tls");
+    let issue_command = format!("cert issue --force -o {} web", dir.display());
+    run(node, &issue_command);
+
+    faketime::step(node, 0);
+    wait_for_warning(AHEAD, &[&manager]);
+    run(node, "cluster time --set-back --yes");
+    wait_until("the CA is repaired", || node.coffer(&words(&issue_command)).code == Some(0));
+    for file in ["cert.pem", "ca.pem"] {
+        assert!(is_valid_now(&fs::read(dir.join(file)).unwrap()), "{file}");
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn cluster_created_during_a_jump_admits_nodes_afterward() {
+    let [node, worker] = &faketime::nodes::<2>();
+    faketime::step(node, JUMP);
+    let manager = WatchedNode::start(node, &[]);
+    run(node, "cluster init");
+
+    faketime::step(node, 0);
+    wait_for_warning(AHEAD, &[&manager]);
+    run(node, "cluster time --set-back --yes");
+    wait_until_healthy(node);
+    let _worker_daemon = worker.start();
+    add_worker(worker, node);
+    wait_until("the worker has a session", || has_session(worker));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn revocation_stays_published_during_a_hold() {
+    let [node] = &faketime::nodes::<1>();
+    let daemon = node.start_cluster();
+    run(node, &format!("cert issue -o {} web", node.scratch().path("tls").display()));
+    let serial = run(node, "cert ls -q");
+    run(node, &format!("cert revoke {}", serial.trim()));
+    daemon.stop();
+    faketime::step(node, JUMP);
+    let _daemon = node.start();
+    wait_for_write(node);
+    let crls = pem_to_der(&run(node, "cert roots --crl").replace("X509 CRL", "CERTIFICATE"));
+    assert!(HEXLOWER.encode(&crls.unwrap().concat()).contains(serial.trim()));
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn workers_reconnect_after_all_clocks_were_behind() {
+    let nodes = faketime::nodes::<3>();
+    let [manager, renewed, joined] = &nodes;
+    let daemons = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
+    run(manager, "cluster init");
+    add_worker(renewed, manager);
+    let wait_for_expiry = |node, days| {
+        wait_until(&format!("the certificate expires in {days} days"), || {
+            let expiry_secs = status(node).and_then(|status| status["CertificateExpiry"].as_u64());
+            expiry_secs.is_some_and(|secs| days_ahead(Timestamp::from_secs(secs)) == days)
+        });
+    };
+
+    nodes.iter().for_each(|node| faketime::step(node, -JUMP));
+    wait_for_expiry(manager, -310);
+    wait_for_expiry(renewed, -310);
+    add_worker(joined, manager);
+    nodes.iter().for_each(|node| faketime::step(node, 0));
+    for worker in &daemons[1..] {
+        worker.kill();
+        worker.restart(&[]);
+        wait_for_expiry(worker.node, 90);
+        wait_until("the worker has a session", || has_session(worker.node));
+    }
+}
+
+#[test]
+#[ignore = "needs libfaketime: run .ci/run"]
+fn lone_manager_resumes_at_once_after_a_short_outage() {
+    const OUTAGE_SECS: u64 = 30;
+    let [node] = &faketime::nodes::<1>();
+    node.start_cluster().stop();
+    faketime::step(node, OUTAGE_SECS.cast_signed());
+    let _daemon = node.start();
+    assert_holds_for("the time includes the outage", Duration::from_secs(3), || {
+        // Allow a second for rounding.
+        let earliest_secs = clock::now().secs() + OUTAGE_SECS - 1;
+        wait_for("the time", || cluster_time(node)).secs() >= earliest_secs
+    });
 }
