@@ -456,8 +456,12 @@ fn workers_reconnect_after_all_clocks_were_behind() {
     let nodes = faketime::nodes::<3>();
     let [manager, renewed, joined] = &nodes;
     let daemons = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
-    run(manager, "cluster init");
-    add_worker(renewed, manager);
+    // The founder of a cluster would take its own expired certificate for an outage, after which
+    // all workers may return.
+    run(renewed, "cluster init");
+    join(manager, renewed, &token(renewed, "manager")).assert_ok();
+    run(manager, &format!("node demote {}", id(renewed)));
+    wait_until("the founder is a worker", || has_session(renewed));
     let wait_for_expiry = |node, days| {
         wait_until(&format!("the certificate expires in {days} days"), || {
             let expiry_secs = status(node).and_then(|status| status["CertificateExpiry"].as_u64());
