@@ -316,6 +316,7 @@ impl Manager {
             on_disk_timeout: Box::new(coffer_os::fail_stop::after_disk_lost),
         })
         .await?;
+        tls.correct_clock_with(consensus.stamps());
         let Limits { memory_budget, prefix_share, space, meters, .. } = limits;
         Ok(Self {
             membership,

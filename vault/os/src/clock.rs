@@ -39,7 +39,7 @@ fn reading() -> ClockReading {
 }
 
 /// A manager's [`Stamper`], supplied with this machine's clocks.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Stamps(Mutex<Stamper>);
 
 impl Stamps {

@@ -606,7 +606,7 @@ impl Consensus {
     }
 
     /// Returns the source of the cluster's time.
-    pub fn stamps(&self) -> &Stamps {
+    pub fn stamps(&self) -> &Arc<Stamps> {
         &self.stamps
     }
 

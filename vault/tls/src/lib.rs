@@ -12,8 +12,8 @@ mod revocable;
 mod verifier;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use coffer_os::clock::Stamps;
 use coffer_pki::Credentials;
 use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
@@ -137,14 +137,15 @@ impl Tls {
         Ok(Arc::new(client))
     }
 
-    /// Makes handshakes check certificates at this many seconds after the machine's own time.
-    pub fn correct_clock(&self, secs: i64) {
-        self.rules.clock_correction_secs.store(secs, Ordering::Relaxed);
+    /// Makes handshakes check certificates at the other managers' time while they outvote this
+    /// machine's clock.
+    pub fn correct_clock_with(&self, stamps: &Arc<Stamps>) {
+        self.rules.stamps.get_or_init(|| Arc::clone(stamps));
     }
 
     /// Returns the time at which handshakes check certificates, given the machine's own.
     pub fn corrected_time(&self, local_secs: u64) -> u64 {
-        local_secs.saturating_add_signed(self.rules.clock_correction_secs.load(Ordering::Relaxed))
+        self.rules.corrected_time(local_secs)
     }
 
     /// Returns a client configuration that accepts any server. The caller must identify the server

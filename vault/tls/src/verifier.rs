@@ -2,9 +2,9 @@
 //! which go beyond those of rustls by also checking the root's expiry and the certificate's
 //! purpose.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use coffer_os::clock::Stamps;
 use coffer_pki::identity::{Claim, IdentityError, Role, verify_chain_denying};
 use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
@@ -32,8 +32,15 @@ pub(super) struct PeerVerifier {
 pub(super) struct VerifierSettings {
     /// The keys of root CAs that are no longer trusted.
     pub denied: RwLock<Vec<KeyDigest>>,
-    /// The seconds to add to this machine's clock, if it is known to be wrong.
-    pub clock_correction_secs: AtomicI64,
+    /// What a manager knows about the other managers' clocks.
+    pub stamps: OnceLock<Arc<Stamps>>,
+}
+
+impl VerifierSettings {
+    pub(super) fn corrected_time(&self, local_secs: u64) -> u64 {
+        let times = self.stamps.get().map(|stamps| stamps.times());
+        times.filter(|times| times.is_outvoted).map_or(local_secs, |times| times.wall.secs())
+    }
 }
 
 impl PeerVerifier {
@@ -51,8 +58,7 @@ impl PeerVerifier {
     ) -> Result<Claim, Error> {
         let chain = std::iter::once(end_entity).chain(intermediates);
         let chain: Vec<&[u8]> = chain.map(|certificate| certificate.as_ref()).collect();
-        let correction_secs = self.rules.clock_correction_secs.load(Ordering::Relaxed);
-        let now_secs = now.as_secs().saturating_add_signed(correction_secs);
+        let now_secs = self.rules.corrected_time(now.as_secs());
         verify_chain_denying(&self.rules.denied.read(), &chain, &self.roots, now_secs)
             .map_err(certificate_error)
     }

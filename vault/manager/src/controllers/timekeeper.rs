@@ -44,9 +44,6 @@ impl Controller for Timekeeper {
     ) -> Result<Next, CallError> {
         let times = manager.times();
         let state = &view.state;
-        let correction_ns =
-            if times.is_outvoted { times.wall.signed_since(clock::now()) } else { 0 };
-        manager.tls().correct_clock(correction_ns / 1_000_000_000);
         let has_leader = manager.consensus().raft_status().leader.is_some();
         let Some(lead_ns) = times.lead_ns().filter(|_| has_leader && state.cluster().is_some())
         else {

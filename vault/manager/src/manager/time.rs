@@ -86,6 +86,20 @@ mod tests {
     use crate::testing;
 
     #[tokio::test]
+    async fn handshakes_use_the_median_as_soon_as_the_clock_is_outvoted() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let stamps = manager.consensus().stamps();
+        let local = manager.wall_time();
+        let median = local.plus(400 * HOLD_NS);
+        stamps.set_voters(1, vec![2]);
+        stamps.record_peer(2, median, Duration::ZERO);
+        assert!(manager.tls().corrected_time(local.secs()) >= median.secs());
+        stamps.record_peer(2, local, Duration::ZERO);
+        assert_eq!(manager.tls().corrected_time(local.secs()), local.secs());
+    }
+
+    #[tokio::test]
     async fn setting_back_refuses_changed_or_implausible_clocks() {
         let dir = coffer_testkit::temp_dir();
         let manager = testing::manager(&dir).await;
