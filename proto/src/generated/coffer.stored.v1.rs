@@ -8,6 +8,14 @@ pub struct LogId {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
+/// The ID and the timestamp of a command in the log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StampedId {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<LogId>,
+    #[prost(fixed64, tag = "2")]
+    pub stamp_ns: u64,
+}
 /// A log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Entry {
@@ -3304,6 +3312,9 @@ pub struct SnapshotStart {
     /// The first entry of each of the latest leaders, oldest first.
     #[prost(message, repeated, tag = "17")]
     pub term_starts: ::prost::alloc::vec::Vec<LogId>,
+    /// The first command of each of the latest leaders, oldest first.
+    #[prost(message, repeated, tag = "18")]
+    pub first_commands: ::prost::alloc::vec::Vec<StampedId>,
 }
 /// An entry that shows that the cluster is running.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

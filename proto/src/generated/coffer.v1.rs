@@ -7779,9 +7779,9 @@ pub struct RaftAppendRequest {
     /// follower flushes it before accepting the entries.
     #[prost(message, repeated, tag = "5")]
     pub keys: ::prost::alloc::vec::Vec<DataKey>,
-    /// The timestamp of the command in the previous entry, if the leader has it in memory.
-    #[prost(fixed64, optional, tag = "6")]
-    pub previous_stamp_ns: ::core::option::Option<u64>,
+    /// The latest command before the entries whose timestamp the leader has in memory.
+    #[prost(message, optional, tag = "7")]
+    pub earlier_command: ::core::option::Option<super::stored::v1::StampedId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {

@@ -7,16 +7,16 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use coffer_core::time::Timestamp;
 use coffer_os::simulation;
 use coffer_storage::dir::{self, Dir};
 use openraft::{Raft, RaftLogReader};
+use tokio::sync::watch;
 use tonic::Status;
 
 use crate::codec::{decode_payload, encode_payload};
-use crate::machine::Machine;
+use crate::machine::{Machine, View};
 use crate::store::LogStore;
-use crate::types::{Entry, LogId, Types, Vote, stamp};
+use crate::types::{Entry, LogId, StampedId, Types, Vote};
 
 /// The file that records a conflict. It holds the last committed index, in decimal.
 pub(crate) const CONFLICT_FILE: &str = "conflict";
@@ -32,8 +32,8 @@ pub(crate) struct Conflict {
 pub(crate) struct LeaderLog<'a> {
     pub vote: Vote,
     pub ids: &'a [Option<LogId>],
-    /// The ID and the timestamp of the command before `entries`.
-    pub previous: Option<(LogId, Timestamp)>,
+    /// Some of the commands before `entries`, or in a snapshot.
+    pub earlier_commands: &'a [StampedId],
     pub entries: &'a [Entry],
 }
 
@@ -63,12 +63,14 @@ impl Conflict {
         &self,
         raft: &Raft<Types, Machine>,
         log: &LogStore,
+        views: &watch::Receiver<View>,
         leader: LeaderLog<'_>,
     ) -> Result<(), Status> {
         let is_continuation =
             log.committed().is_none_or(|committed| leader.only_extends(committed));
-        if (!is_continuation || leader.reuses_ids(log))
-            && let Some(committed) = Box::pin(leader.find_contradicted_entry(raft, log)).await
+        if (!is_continuation || leader.reuses_ids(log, views))
+            && let Some(committed) =
+                Box::pin(leader.find_contradicted_entry(raft, log, views)).await
         {
             self.record(raft, committed.index()).await;
         }
@@ -113,19 +115,33 @@ pub(crate) async fn check_candidate(
     Ok(())
 }
 
+/// Returns the command with this ID if it is cached, or else the last leader's first command up to
+/// that ID.
+pub(crate) fn remembered_command(
+    id: LogId,
+    log: &LogStore,
+    views: &watch::Receiver<View>,
+) -> Option<StampedId> {
+    let cached = log.command_timestamp(id).map(|stamp| StampedId { id, stamp });
+    cached.or_else(|| views.borrow().first_commands.iter().rfind(|first| first.id <= id).copied())
+}
+
 impl<'a> LeaderLog<'a> {
     pub(crate) fn from_ids(vote: Vote, ids: &'a [Option<LogId>]) -> Self {
-        Self { vote, ids, previous: None, entries: &[] }
+        Self { vote, ids, earlier_commands: &[], entries: &[] }
     }
 
-    /// Returns whether the leader has another command under the ID of a cached one. A restored
-    /// manager can be elected in the same term twice, and Raft then takes the two logs to be equal.
-    pub(crate) fn reuses_ids(&self, log: &LogStore) -> bool {
-        let sent = self.entries.iter().filter_map(|entry| Some((entry.log_id, stamp(entry)?)));
-        let mut stamps = self.previous.into_iter().chain(sent);
-        stamps.any(|(id, sent_stamp)| {
-            log.command_timestamp(id).is_some_and(|local| local != sent_stamp)
-        })
+    /// Returns whether the leader has another command under the ID of one that this manager has in
+    /// memory. Raft would take the two logs to be equal.
+    pub(crate) fn reuses_ids(&self, log: &LogStore, views: &watch::Receiver<View>) -> bool {
+        let earlier_differs = self.earlier_commands.iter().any(|sent| {
+            remembered_command(sent.id, log, views)
+                .is_some_and(|local| local.id == sent.id && local.stamp != sent.stamp)
+        });
+        let mut commands = self.entries.iter().filter_map(StampedId::of);
+        earlier_differs
+            || commands
+                .any(|sent| log.command_timestamp(sent.id).is_some_and(|local| local != sent.stamp))
     }
 
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
@@ -144,6 +160,7 @@ impl<'a> LeaderLog<'a> {
         &self,
         raft: &Raft<Types, Machine>,
         log: &LogStore,
+        views: &watch::Receiver<View>,
     ) -> Option<LogId> {
         let vote = self.vote;
         let ids: Vec<_> = self.all_ids().collect();
@@ -155,7 +172,7 @@ impl<'a> LeaderLog<'a> {
         });
         let (committed, has_other_id) = comparison.await.ok()??;
         let differs = has_other_id
-            || self.reuses_ids(log)
+            || self.reuses_ids(log, views)
             || self.has_other_payload(committed, log.clone()).await;
         differs.then_some(committed)
     }

@@ -36,8 +36,8 @@ use super::codec::{self, CodecError};
 use super::digests::Digests;
 use super::events::Events;
 use super::types::{
-    ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list,
-    position,
+    ApplyResponse, Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, log_id,
+    member_list, position,
 };
 
 /// The suffix of snapshot files. Names start with the last index, so the newest sorts last.
@@ -45,7 +45,7 @@ const SNAPSHOT_SUFFIX: &str = ".snap";
 /// The suffix of a file that is still being written.
 pub(super) const DRAFT_SUFFIX: &str = ".new";
 
-/// The number of leaders whose first entry a view remembers.
+/// The number of leaders whose first entry and first command a view remembers.
 const TERM_STARTS_KEPT: usize = 256;
 
 /// The state as of a particular log entry. Clones share structure.
@@ -56,6 +56,8 @@ pub struct View {
     /// The first entry of each of the latest leaders. With these, another manager can tell whether
     /// a snapshot or a candidate continues its own log.
     pub(super) term_starts: Arc<Vec<LogId>>,
+    /// The first command of each of the latest leaders, which reveals a term that was used twice.
+    pub(super) first_commands: Arc<Vec<StampedId>>,
     pub(super) membership: StoredMembership,
 }
 
@@ -312,6 +314,14 @@ impl View {
             starts.push(id);
             starts.drain(..starts.len().saturating_sub(TERM_STARTS_KEPT));
         }
+        let last_leader = self.first_commands.last().map(|first| *first.id.committed_leader_id());
+        if last_leader != Some(*id.committed_leader_id())
+            && let Some(command) = StampedId::of(&entry)
+        {
+            let commands = Arc::make_mut(&mut self.first_commands);
+            commands.push(command);
+            commands.drain(..commands.len().saturating_sub(TERM_STARTS_KEPT));
+        }
         match entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
@@ -548,6 +558,7 @@ pub(super) fn push_records(
     let start = stored::SnapshotStart {
         last: view.applied.as_ref().map(stored_id),
         term_starts: view.term_starts.iter().map(stored_id).collect(),
+        first_commands: view.first_commands.iter().copied().map(StampedId::encode).collect(),
         membership_at: view.membership.log_id().as_ref().map(stored_id),
         membership: Some(codec::encode_membership(view.membership.membership())),
         ..codec::snapshot_start_record(&view.state)
@@ -616,6 +627,7 @@ pub(super) struct ViewRestorer {
     state: StateBuilder,
     applied: Option<LogId>,
     term_starts: Vec<LogId>,
+    first_commands: Vec<StampedId>,
     membership: StoredMembership,
     records: u64,
     expected: Option<u64>,
@@ -634,8 +646,14 @@ impl ViewRestorer {
         if found != expected {
             return Err((found, expected));
         }
-        let Self { state, applied, term_starts, membership, .. } = self;
-        Ok(View { state: state.finish(), applied, term_starts: term_starts.into(), membership })
+        let Self { state, applied, term_starts, first_commands, membership, .. } = self;
+        Ok(View {
+            state: state.finish(),
+            applied,
+            term_starts: term_starts.into(),
+            first_commands: first_commands.into(),
+            membership,
+        })
     }
 
     fn restore_record(&mut self, record: Record) -> Result<(), CodecError> {
@@ -644,6 +662,8 @@ impl ViewRestorer {
                 self.applied = start.last.map(|id| log_id(decode_position(id)));
                 self.term_starts =
                     start.term_starts.iter().map(|id| log_id(decode_position(*id))).collect();
+                self.first_commands =
+                    start.first_commands.iter().copied().filter_map(StampedId::decode).collect();
                 let membership_id = start.membership_at.map(|id| log_id(decode_position(id)));
                 let membership = codec::decode_membership(start.membership.clone())?;
                 self.membership = StoredMembership::new(membership_id, membership);

@@ -43,7 +43,7 @@ use super::consensus::{Consensus, ConsensusOptions, ProposeError};
 use super::machine::{ApplyEffects, Machine, SnapshotContext, SnapshotFile};
 use super::members::MemberChange;
 use super::store::LogStore;
-use super::types::{Entry, Payload, Proposal, Types, Vote, log_id};
+use super::types::{Entry, Payload, Proposal, StampedId, Types, Vote, log_id};
 
 /// A builder that creates an empty log and state machine in a new directory.
 struct EmptyStoreBuilder;
@@ -116,16 +116,23 @@ fn term_bounds_include_the_last_entry_of_each_leader() {
 
 #[tokio::test]
 async fn reused_log_id_is_recognized_by_its_timestamp() {
-    let dir = coffer_testkit::temp_dir();
-    let (mut log, _machine) = stores(&dir).unwrap();
-    let stored = entry(0, Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
-    let id = stored.log_id;
-    log.blocking_append([stored]).await.unwrap();
-    let other_term = log_id(Position { term: 2, node: 1, index: 0 });
-    for (id, stamp_ns, expected) in [(id, 0, false), (id, 7, true), (other_term, 7, false)] {
-        let previous = Some((id, Timestamp::from_nanos(stamp_ns)));
-        let leader = LeaderLog { previous, ..LeaderLog::from_ids(Vote::new(2, 1), &[]) };
-        assert_eq!(leader.reuses_ids(&log), expected, "{id} {stamp_ns}");
+    for is_cached in [true, false] {
+        let dir = coffer_testkit::temp_dir();
+        let (mut log, machine) = stores(&dir).unwrap();
+        let stored = entry(0, Action::Keys(KeysAction::UseEpoch(Epoch(1).into())));
+        let id = stored.log_id;
+        if is_cached {
+            log.blocking_append([stored]).await.unwrap();
+        } else {
+            machine.apply_one(stored, &mut ApplyEffects::default());
+        }
+        let other_term = log_id(Position { term: 2, node: 1, index: 0 });
+        for (id, stamp_ns, expected) in [(id, 0, false), (id, 7, true), (other_term, 7, false)] {
+            let earlier_commands = &[StampedId { id, stamp: Timestamp::from_nanos(stamp_ns) }];
+            let leader =
+                LeaderLog { earlier_commands, ..LeaderLog::from_ids(Vote::new(2, 1), &[]) };
+            assert_eq!(leader.reuses_ids(&log, &machine.views()), expected, "{id} {stamp_ns}");
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_core::time::Timestamp;
+use coffer_proto::stored;
 use coffer_storage::log::Position;
 
 /// A command in the Raft log. `Debug` and `Display` print only the word "command", never its
@@ -99,6 +100,32 @@ pub(super) fn position(id: &LogId) -> Position {
 pub(super) fn log_id(position: Position) -> LogId {
     let leader = LeaderId { term: position.term, node_id: position.node };
     LogId::new(leader, position.index)
+}
+
+/// A command's log ID and timestamp. A manager whose disk was restored can be elected in the same
+/// term twice, and then only the timestamps tell its two logs apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StampedId {
+    pub id: LogId,
+    pub stamp: Timestamp,
+}
+
+impl StampedId {
+    pub(crate) fn of(entry: &Entry) -> Option<Self> {
+        Some(Self { id: entry.log_id, stamp: stamp(entry)? })
+    }
+
+    pub(crate) fn encode(self) -> stored::StampedId {
+        let Position { term, node, index } = position(&self.id);
+        let id = Some(stored::LogId { term, node, index });
+        stored::StampedId { id, stamp_ns: self.stamp.nanos() }
+    }
+
+    pub(crate) fn decode(encoded: stored::StampedId) -> Option<Self> {
+        let stored::LogId { term, node, index } = encoded.id?;
+        let id = log_id(Position { term, node, index });
+        Some(Self { id, stamp: Timestamp::from_nanos(encoded.stamp_ns) })
+    }
 }
 
 /// Returns the timestamp of an entry's command, or `None` for Raft's internal entries.

@@ -203,7 +203,7 @@ impl Peer {
         option: RPCOption,
     ) -> AppendRpcResult {
         let mut client = self.client(self.lane)?;
-        let message = wire::encode_append(&request, &self.peers.log);
+        let message = wire::encode_append(&request, &self.peers.log, &self.peers.views);
         let call = client.heartbeat(self.peers.envelope.request(self.target, message));
         let response = with_rpc_timeout(option, call).await?;
         wire::decode_appended(response).map_err(|error| decode_error(&error))
@@ -272,9 +272,10 @@ impl RaftNetworkV2<Types> for Peer {
             let mut client = peer.client(Lane::Log)?;
             let keys = Arc::clone(&peer.peers.keys);
             let log = peer.peers.log.clone();
+            let views = peer.peers.views.clone();
             let mut last_ring = Weak::new();
             let messages = input.map(move |request| {
-                with_new_keys(wire::encode_append(&request, &log), &keys, &mut last_ring)
+                with_new_keys(wire::encode_append(&request, &log, &views), &keys, &mut last_ring)
             });
             let call = client.append(peer.peers.envelope.request(peer.target, messages));
             let responses = call.await.map_err(|status| rpc_error(&status))?.into_inner();

@@ -10,7 +10,6 @@ use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
 use coffer_core::node::KeyPin;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
-use coffer_core::time::Timestamp;
 use coffer_os::clock::Stamps;
 use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
@@ -37,7 +36,7 @@ use crate::codec::{self, CodecError};
 use crate::conflict::{self, Conflict, LeaderLog};
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::store::LogStore;
-use crate::types::{Proposal, Types};
+use crate::types::{Proposal, StampedId, Types};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
 const APPENDS_WAITING: usize = 16;
@@ -142,12 +141,13 @@ impl RpcHandler {
         request: v1::RaftAppendRequest,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.leader_contact.record();
-        let previous_stamp = request.previous_stamp_ns.map(Timestamp::from_nanos);
+        let earlier_command = request.earlier_command.and_then(StampedId::decode);
         let append = wire::decode_append(request).map_err(decode_error)?;
-        let previous = append.prev_log_id.zip(previous_stamp);
+        let earlier_commands = earlier_command.as_slice();
         let ids = &[append.prev_log_id, append.leader_commit];
-        let leader = LeaderLog { vote: append.vote, ids, previous, entries: &append.entries };
-        self.conflict.check(&self.raft, &self.log, leader).await?;
+        let leader =
+            LeaderLog { vote: append.vote, ids, earlier_commands, entries: &append.entries };
+        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
         Ok(append)
     }
 
@@ -267,7 +267,9 @@ impl RaftCalls for RpcHandler {
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
         let ids = &[meta.last_log_id, *meta.last_membership.log_id()];
-        self.conflict.check(&self.raft, &self.log, LeaderLog::from_ids(vote, ids)).await?;
+        self.conflict
+            .check(&self.raft, &self.log, &self.views, LeaderLog::from_ids(vote, ids))
+            .await?;
         self.store_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
         incoming.receive_pieces(&mut pieces, &self.copy_progress).await?;
@@ -278,7 +280,9 @@ impl RaftCalls for RpcHandler {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
         let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
-        self.conflict.check(&self.raft, &self.log, LeaderLog::from_ids(vote, &ids)).await?;
+        let leader =
+            LeaderLog { vote, ids: &ids, earlier_commands: &view.first_commands, entries: &[] };
+        self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
         let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();
         let file =

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use coffer_core::keys::seal::Epoch;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Action, KeysAction};
+use coffer_core::time::Timestamp;
 use coffer_proto::v1;
 use coffer_proto::v1::raft_client::RaftClient;
 use coffer_proto::v1::raft_server::RaftServer;
@@ -22,7 +23,7 @@ use super::{Envelope, RpcHandler, wire};
 use crate::consensus::Consensus;
 use crate::machine::ApplyEffects;
 use crate::tests::{command, member, stores, wait_until, with_consensus};
-use crate::types::{Entry, Member, Membership, Payload, Proposal, Types, Vote, log_id, stamp};
+use crate::types::{Entry, Member, Membership, Payload, Proposal, StampedId, Types, Vote, log_id};
 
 /// The Raft ID of the manager under test. It is a learner, so it never starts an election.
 const FOLLOWER: u8 = 1;
@@ -82,8 +83,8 @@ impl Leader {
             leader_commit: None,
         };
         v1::RaftAppendRequest {
-            previous_stamp_ns: previous.and_then(stamp).map(|timestamp| timestamp.nanos()),
-            ..wire::encode_append(&request, &self.follower.log)
+            earlier_command: previous.and_then(StampedId::of).map(StampedId::encode),
+            ..wire::encode_append(&request, &self.follower.log, &self.follower.views)
         }
     }
 
@@ -165,7 +166,7 @@ fn heartbeat_with_another_previous_timestamp_is_a_conflict() {
         let leader = commit_entries(follower).await;
         let mut heartbeat = leader.entries_from(leader.log.len());
         assert_eq!(leader.heartbeat(heartbeat.clone()).await, Ok(()));
-        heartbeat.previous_stamp_ns = Some(7);
+        heartbeat.earlier_command.as_mut().unwrap().stamp_ns = 7;
         assert_eq!(leader.heartbeat(heartbeat).await, Err(Code::FailedPrecondition));
         assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
     });
@@ -209,4 +210,42 @@ fn snapshot_is_installed_only_if_its_terms_agree() {
             assert_eq!(follower.view().applied_index(), applied_index, "{terms:?}");
         });
     }
+}
+
+/// Returns a leader that was elected in term 2 again, and wrote other commands under the same IDs.
+fn leader_with_reused_term(follower: &Consensus) -> Leader {
+    let mut leader = Leader::new(follower, &[1, 1, 2, 2, 3, 3]);
+    for entry in &mut leader.log[2..] {
+        let Payload::Normal(Proposal(command)) = &mut entry.payload else { continue };
+        Arc::make_mut(command).at = Timestamp::from_nanos(7);
+    }
+    leader
+}
+
+#[test]
+fn snapshot_with_a_reused_term_is_a_conflict() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        commit_entries(follower).await;
+        let leader = leader_with_reused_term(follower);
+        let pieces = leader.build_snapshot().await;
+        assert_eq!(leader.send_snapshot(pieces.into()).await, Err(Code::FailedPrecondition));
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
+}
+
+#[test]
+fn reused_term_is_a_conflict_after_the_leader_has_purged_it() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        commit_entries(follower).await;
+        let leader = leader_with_reused_term(follower);
+        let dir = coffer_testkit::temp_dir();
+        let (empty_log, machine) = stores(&dir).unwrap();
+        for entry in &leader.log {
+            machine.apply_one(entry.clone(), &mut ApplyEffects::default());
+        }
+        let request = wire::decode_append(leader.entries_from(4)).unwrap();
+        let message = wire::encode_append(&request, &empty_log, &machine.views());
+        assert_eq!(leader.append(message).await, None);
+        assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
+    });
 }

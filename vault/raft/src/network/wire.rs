@@ -1,7 +1,6 @@
 //! Converts Raft messages between openraft's types and protobuf, validating incoming ones.
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
-use coffer_core::time::Timestamp;
 use coffer_proto::{stored, v1};
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::log::Position;
@@ -10,12 +9,17 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
     VoteResponse,
 };
+use tokio::sync::watch;
 use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::codec::{self, CodecError, decode_payload, encode_payload};
+use crate::conflict::remembered_command;
+use crate::machine::View;
 use crate::store::LogStore;
-use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position};
+use crate::types::{
+    Entry, LogId, SnapshotMeta, StampedId, StoredMembership, Types, Vote, log_id, position,
+};
 
 pub fn encode_data_keys(keys: &ExportedKeys) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
@@ -105,6 +109,7 @@ pub(super) fn decode_vote_response(
 pub(super) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     log: &LogStore,
+    views: &watch::Receiver<View>,
 ) -> v1::RaftAppendRequest {
     let entry = |entry: &Entry| v1::RaftEntry {
         id: Some(encode_id(&entry.log_id)),
@@ -116,10 +121,10 @@ pub(super) fn encode_append(
         entries: request.entries.iter().map(entry).collect(),
         committed: request.leader_commit.as_ref().map(encode_id),
         keys: Vec::new(),
-        previous_stamp_ns: request
+        earlier_command: request
             .prev_log_id
-            .and_then(|id| log.command_timestamp(id))
-            .map(Timestamp::nanos),
+            .and_then(|id| remembered_command(id, log, views))
+            .map(StampedId::encode),
     }
 }
 
