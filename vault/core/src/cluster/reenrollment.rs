@@ -39,7 +39,7 @@ pub fn may_reenroll(
 
 /// Returns the `rejoin_deadline_secs` of a node that has just been issued a certificate.
 ///
-/// If all clocks are far behind the cluster's time, that certificate will be long expired as soon as
+/// If all clocks are far behind the cluster's time, that certificate will be long expired once
 /// they are corrected. A worker's grace period then counts from now. A manager renews by itself.
 pub(crate) fn deadline_after_issue(node: &Node, now_secs: u64) -> u64 {
     let needs_grace = node.role == Role::Worker && node.certificate_expiry_secs < now_secs;

@@ -365,8 +365,8 @@ impl State {
         self.notify_all_tasks();
     }
 
-    /// Drops the retired signing CAs whose certificates have all expired. During a hold, it only
-    /// makes room for one more, and spares the oldest, whose certificates may be valid after all.
+    /// Drops the retired signing CAs whose certificates have all expired. During a hold, it does so
+    /// only at the limit, newest first, because older certificates may be valid after all.
     fn drop_unused_signers(&mut self) {
         let Some(current) = self.workload.authority.as_deref() else { return };
         let is_needed = |ca: &Ca| {
