@@ -5,13 +5,14 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use coffer_tests::Node;
 use coffer_tests::cluster::{
     add_worker, has_session, id, join, leader, listed_status, nodes, status, token, voters,
     wait_for_write,
 };
+use coffer_tests::supervisor::wait_for_daemon;
 use coffer_tests::wait::{assert_holds_for, wait_for, wait_until};
 use coffer_tests::warnings::Warning;
+use coffer_tests::{Daemon, Node};
 use rustix::process::Signal;
 
 use super::{WatchedNode, form_cluster, wait_for_warning, wait_until_cleared};
@@ -198,6 +199,40 @@ fn forced_recovery_and_rejoining_cause_no_conflict() {
     }
 }
 
+/// Starts a task on a worker. It keeps printing the secret `pw` and a checksum of its certificate.
+fn start_reader(manager: &Node) {
+    manager.create_secret("pw", b"old");
+    let script =
+        "cd /run/secrets; while :; do echo $(cat pw) $(cksum <tls/cert.pem); sleep 0.2; done";
+    let create_command =
+        "service create --name app --secret pw --cert tls --constraint node.role==worker -- sh -c";
+    manager.coffer(&[words(create_command), vec![script]].concat()).assert_success();
+}
+
+fn last_line(manager: &Node) -> String {
+    manager.coffer(&words("service logs --tail 1 app")).stdout
+}
+
+fn rotate(manager: &Node, value: &str) {
+    manager.coffer_with_input(&words("secret rotate pw -"), value.as_bytes()).assert_success();
+    wait_until(&format!("the task reads {value}"), || last_line(manager).contains(value));
+}
+
+fn renew(manager: &Node) {
+    let before =
+        wait_for("the output", || Some(last_line(manager)).filter(|line| !line.is_empty()));
+    manager.coffer(&words("cert renew -d app")).assert_success();
+    wait_until("the task has a new certificate", || !["", &before].contains(&&*last_line(manager)));
+}
+
+fn wait_for_lost_version(manager: &Node, value: &str) {
+    wait_until("the lost version is listed", || {
+        let versions = manager.coffer(&words("secret versions pw")).stdout;
+        versions.contains("the cluster has lost its version")
+    });
+    wait_until("the task still has its value", || last_line(manager).contains(value));
+}
+
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn changes_reach_a_task_that_holds_lost_writes() {
@@ -205,45 +240,70 @@ fn changes_reach_a_task_that_holds_lost_writes() {
     let daemon = manager.start_cluster();
     let _worker_daemon = worker.start();
     add_worker(worker, manager);
-    manager.create_secret("pw", b"old");
-    let script =
-        "cd /run/secrets; while :; do echo $(cat pw) $(cksum <tls/cert.pem); sleep 0.2; done";
-    let create_command =
-        "service create --name app --secret pw --cert tls --constraint node.role==worker -- sh -c";
-    manager.coffer(&[words(create_command), vec![script]].concat()).assert_success();
-    let last_line = || manager.coffer(&words("service logs --tail 1 app")).stdout;
-    let rotate = |value: &str| {
-        manager.coffer_with_input(&words("secret rotate pw -"), value.as_bytes()).assert_success();
-        wait_until(&format!("the task reads {value}"), || last_line().contains(value));
-    };
-    let renew = || {
-        let before = wait_for("the output", || Some(last_line()).filter(|line| !line.is_empty()));
-        manager.coffer(&words("cert renew -d app")).assert_success();
-        wait_until("the task has a new certificate", || !["", &before].contains(&&*last_line()));
-    };
+    start_reader(manager);
     daemon.stop();
     let copy = manager.copy_disk();
     let daemon = manager.start();
     // The restored log will not reach these indexes again.
     (0..50).for_each(|_| wait_for_write(manager));
-    rotate("lost-2");
-    rotate("lost-3");
-    renew();
+    rotate(manager, "lost-2");
+    rotate(manager, "lost-3");
+    renew(manager);
     daemon.stop();
     manager.restore_disk(&copy);
     let _daemon = manager.start();
 
-    wait_until("the lost version is listed", || {
-        let versions = manager.coffer(&words("secret versions pw")).stdout;
-        versions.contains("the cluster has lost its version")
-    });
+    wait_for_lost_version(manager, "lost-3");
     wait_until("status warns", || {
         manager.coffer(&["status"]).stdout.contains("old versions are still in use: secret pw")
     });
-    wait_until("the task still has its value", || last_line().contains("lost-3"));
-    rotate("new-2");
-    rotate("new-3");
-    renew();
+    rotate(manager, "new-2");
+    rotate(manager, "new-3");
+    renew(manager);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn task_outlasts_repeated_losses_and_restarts_of_its_daemon() {
+    let [manager, worker] = &nodes::<2>();
+    let mut daemon = manager.start_cluster();
+    let supervisor = Daemon::start(worker, worker.supervisor());
+    add_worker(worker, manager);
+    start_reader(manager);
+    // Each of these values is version 2.
+    for value in ["first-loss", "second-loss"] {
+        daemon.stop();
+        let copy = manager.copy_disk();
+        daemon = manager.start();
+        rotate(manager, value);
+        daemon.stop();
+        manager.restore_disk(&copy);
+        wait_for_daemon(worker).signal(Signal::KILL).unwrap();
+        daemon = manager.start();
+        wait_for_lost_version(manager, value);
+    }
+    rotate(manager, "kept");
+    supervisor.stop();
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn rotation_replaces_a_version_that_a_forced_recovery_lost() {
+    let nodes = nodes::<4>();
+    let managers = form_cluster(&nodes[..3], &[]);
+    let [forced, ahead, other] = [&managers[0], &managers[1], &managers[2]];
+    let _worker_daemon = nodes[3].start();
+    add_worker(&nodes[3], forced.node);
+    start_reader(forced.node);
+    forced.kill();
+    wait_for_write(ahead.node);
+    rotate(ahead.node, "lost");
+    ahead.kill();
+    other.kill();
+    forced.restart(&[]);
+    forced.node.coffer(&["cluster", "init", "--force-new-cluster", "--yes"]).assert_success();
+    wait_for_lost_version(forced.node, "lost");
+    rotate(forced.node, "kept");
 }
 
 /// Only debug builds have the planted bug that makes one manager's state differ.
