@@ -16,6 +16,7 @@ use coffer_core::secret::Secret;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
 use coffer_core::state::event::{Change, Event};
 use coffer_core::state::{COST_MAX, State, StateBuilder};
+use coffer_core::time::Timestamp;
 use coffer_os::clock::Stamps;
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
@@ -678,6 +679,17 @@ impl ViewRestorer {
                 codec::restore(other, &mut self.state)
             }
         }
+    }
+}
+
+impl StampedId {
+    pub(crate) fn encode(self) -> stored::StampedId {
+        stored::StampedId { id: Some(stored_id(&self.id)), stamp_ns: self.stamp.nanos() }
+    }
+
+    pub(crate) fn decode(encoded: stored::StampedId) -> Option<Self> {
+        let id = log_id(decode_position(encoded.id?));
+        Some(Self { id, stamp: Timestamp::from_nanos(encoded.stamp_ns) })
     }
 }
 

@@ -9,7 +9,6 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_core::time::Timestamp;
-use coffer_proto::stored;
 use coffer_storage::log::Position;
 
 /// A command in the Raft log. `Debug` and `Display` print only the word "command", never its
@@ -113,18 +112,6 @@ pub(crate) struct StampedId {
 impl StampedId {
     pub(crate) fn of(entry: &Entry) -> Option<Self> {
         Some(Self { id: entry.log_id, stamp: stamp(entry)? })
-    }
-
-    pub(crate) fn encode(self) -> stored::StampedId {
-        let Position { term, node, index } = position(&self.id);
-        let id = Some(stored::LogId { term, node, index });
-        stored::StampedId { id, stamp_ns: self.stamp.nanos() }
-    }
-
-    pub(crate) fn decode(encoded: stored::StampedId) -> Option<Self> {
-        let stored::LogId { term, node, index } = encoded.id?;
-        let id = log_id(Position { term, node, index });
-        Some(Self { id, stamp: Timestamp::from_nanos(encoded.stamp_ns) })
     }
 }
 
