@@ -32,7 +32,7 @@ pub(super) struct PeerVerifier {
 pub(super) struct VerifierSettings {
     /// The keys of root CAs that are no longer trusted.
     pub denied: RwLock<Vec<KeyDigest>>,
-    /// What a manager knows about the other managers' clocks.
+    /// The readings of the managers' clocks. This is set only on a manager.
     pub stamps: OnceLock<Arc<Stamps>>,
 }
 
