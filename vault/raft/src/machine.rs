@@ -663,8 +663,8 @@ impl ViewRestorer {
                 self.applied = start.last.map(|id| log_id(decode_position(id)));
                 self.term_starts =
                     start.term_starts.iter().map(|id| log_id(decode_position(*id))).collect();
-                self.first_commands =
-                    start.first_commands.iter().copied().filter_map(StampedId::decode).collect();
+                let first_commands = start.first_commands.iter().copied().map(StampedId::decode);
+                self.first_commands = first_commands.collect::<Result<_, _>>()?;
                 let membership_id = start.membership_at.map(|id| log_id(decode_position(id)));
                 let membership = codec::decode_membership(start.membership.clone())?;
                 self.membership = StoredMembership::new(membership_id, membership);
@@ -687,9 +687,9 @@ impl StampedId {
         stored::StampedId { id: Some(stored_id(&self.id)), stamp_ns: self.stamp.nanos() }
     }
 
-    pub(crate) fn decode(encoded: stored::StampedId) -> Option<Self> {
-        let id = log_id(decode_position(encoded.id?));
-        Some(Self { id, stamp: Timestamp::from_nanos(encoded.stamp_ns) })
+    pub(crate) fn decode(encoded: stored::StampedId) -> Result<Self, CodecError> {
+        let id = encoded.id.ok_or(CodecError::Missing { field: "the command's ID" })?;
+        Ok(Self { id: log_id(decode_position(id)), stamp: Timestamp::from_nanos(encoded.stamp_ns) })
     }
 }
 

@@ -141,7 +141,8 @@ impl RpcHandler {
         request: v1::RaftAppendRequest,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.leader_contact.record();
-        let earlier_command = request.earlier_command.and_then(StampedId::decode);
+        let earlier_command =
+            request.earlier_command.map(StampedId::decode).transpose().map_err(decode_error)?;
         let append = wire::decode_append(request).map_err(decode_error)?;
         let earlier_commands = earlier_command.as_slice();
         let ids = &[append.prev_log_id, append.leader_commit];

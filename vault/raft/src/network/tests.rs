@@ -212,6 +212,17 @@ fn snapshot_is_installed_only_if_its_terms_agree() {
     }
 }
 
+#[test]
+fn timestamp_without_a_log_id_is_refused() {
+    with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+        let leader = commit_entries(follower).await;
+        let mut heartbeat = leader.entries_from(leader.log.len());
+        heartbeat.earlier_command.as_mut().unwrap().id = None;
+        assert_eq!(leader.heartbeat(heartbeat).await, Err(Code::InvalidArgument));
+        assert_eq!(follower.conflict_index(), None);
+    });
+}
+
 /// Returns a leader that was elected in term 2 again, and wrote other commands under the same IDs.
 fn leader_with_reused_term(follower: &Consensus) -> Leader {
     let mut leader = Leader::new(follower, &[1, 1, 2, 2, 3, 3]);
