@@ -86,6 +86,11 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "manager_stops_when_a_restored_disk_loses_its_writes",
     ),
+    urgent(
+        "manager {name} has a different history",
+        &[],
+        "majority_keeps_serving_beside_a_manager_restored_to_leading_alone",
+    ),
     urgent("the data of manager {name} differs", &[], DIFFERS),
     urgent(
         "managers {} have different data at log index {index}, and no majority agrees",

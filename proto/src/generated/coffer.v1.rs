@@ -7982,6 +7982,8 @@ pub struct ProbeRequest {
     /// The caller's clock, in nanoseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub clock: u64,
+    #[prost(message, optional, tag = "7")]
+    pub tip: ::core::option::Option<LogTip>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProbeResponse {
@@ -7991,8 +7993,9 @@ pub struct ProbeResponse {
     pub addr: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub recovery_epoch: u32,
-    #[prost(bool, tag = "4")]
-    pub has_leader: bool,
+    /// The leader's Raft ID, if there is a leader.
+    #[prost(uint64, optional, tag = "4")]
+    pub leader: ::core::option::Option<u64>,
     /// The Raft IDs in the request whose removal this manager has applied.
     #[prost(uint64, repeated, tag = "5")]
     pub removed: ::prost::alloc::vec::Vec<u64>,
@@ -8012,6 +8015,23 @@ pub struct ProbeResponse {
     /// Whether the caller names a member, but its key is neither that member's nor a newer one.
     #[prost(bool, tag = "10")]
     pub is_key_old: bool,
+    #[prost(message, optional, tag = "11")]
+    pub tip: ::core::option::Option<LogTip>,
+    /// Whether this manager's history contradicts the tip in the request.
+    #[prost(bool, tag = "12")]
+    pub contradicts_tip: bool,
+}
+/// The end of what a manager has applied. Absent if it has applied nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogTip {
+    #[prost(message, optional, tag = "1")]
+    pub applied: ::core::option::Option<super::stored::v1::LogId>,
+    /// The first command of the last leader that had one.
+    #[prost(message, optional, tag = "2")]
+    pub first_command: ::core::option::Option<super::stored::v1::StampedId>,
+    /// The log index of the last membership.
+    #[prost(uint64, tag = "3")]
+    pub membership_index: u64,
 }
 /// The members of a committed Raft membership, with their peer keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -51,6 +51,7 @@ const SERVICES_SHOWN: usize = 10;
 
 /// Facts about one manager, as seen by the reporting manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts about a manager")]
 pub struct ManagerFacts {
     pub hostname: String,
     pub is_voter: bool,
@@ -63,6 +64,8 @@ pub struct ManagerFacts {
     pub stuck_ms: Option<u64>,
     /// Whether this manager has stopped because its log conflicts with the leader's.
     pub has_conflict: bool,
+    /// Whether this manager rejects the reporting manager, and has committed different entries.
+    pub has_other_history: bool,
     /// The latest digests of this manager's state.
     pub digests: Vec<StateDigest>,
     /// Whether this manager just failed to respond to a call from the reporting manager.
@@ -211,24 +214,10 @@ pub struct Warning {
 pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
     let mut warnings = Vec::new();
     raft::warn_about_consensus(facts, &mut warnings);
-    raft::warn_about_managers(facts, &mut warnings);
-    raft::warn_about_membership(&facts.membership_view, &mut warnings);
-    raft::warn_about_unlock_key(facts, &mut warnings);
-    unlock::warn_about_missing_commands(facts, &mut warnings);
-    warn_about_certificates(facts, &mut warnings);
-    warn_about_clocks(facts, &mut warnings);
-    time::warn(&facts.time, &mut warnings);
-    divergence::warn_about_state_mismatch(facts, &mut warnings);
-    warn_about_backups(facts, &mut warnings);
-    webhook::warn(facts, &mut warnings);
-    warn_about_audit_losses(facts, &mut warnings);
-    warn_about_engines(facts, &mut warnings);
-    warn_about_stored_certificates(facts, &mut warnings);
-    expiry::warn(&facts.expiry, &mut warnings);
-    warn_about_services(&facts.services, &mut warnings);
-    rotation::warn(&facts.rotations, &mut warnings);
-    certificates::warn(&facts.certificates, &mut warnings);
-    delivery::warn(&facts.delivery, &mut warnings);
+    // The state of a manager that has stopped no longer describes the cluster.
+    if facts.conflict_index.is_none() {
+        warn_about_cluster(facts, &mut warnings);
+    }
     let mut local = local_warnings(facts);
     local.extend(facts.peer_warnings.iter().cloned());
     local.sort_by(|a, b| (&a.text, &a.topic.id).cmp(&(&b.text, &b.topic.id)));
@@ -236,6 +225,28 @@ pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
     warnings.append(&mut local);
     warnings.sort_by_key(|warning| !warning.is_urgent);
     warnings
+}
+
+fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    raft::warn_about_managers(facts, warnings);
+    raft::warn_about_membership(&facts.membership_view, warnings);
+    raft::warn_about_unlock_key(facts, warnings);
+    unlock::warn_about_missing_commands(facts, warnings);
+    warn_about_certificates(facts, warnings);
+    warn_about_clocks(facts, warnings);
+    time::warn(&facts.time, warnings);
+    divergence::warn_about_other_histories(facts, warnings);
+    divergence::warn_about_state_mismatch(facts, warnings);
+    warn_about_backups(facts, warnings);
+    webhook::warn(facts, warnings);
+    warn_about_audit_losses(facts, warnings);
+    warn_about_engines(facts, warnings);
+    warn_about_stored_certificates(facts, warnings);
+    expiry::warn(&facts.expiry, warnings);
+    warn_about_services(&facts.services, warnings);
+    rotation::warn(&facts.rotations, warnings);
+    certificates::warn(&facts.certificates, warnings);
+    delivery::warn(&facts.delivery, warnings);
 }
 
 /// Returns warnings about problems that only this manager can see. Other managers fetch and display

@@ -77,7 +77,8 @@ impl Conflict {
         self.require_none()
     }
 
-    async fn record(&self, raft: &Raft<Types, Machine>, index: u64) {
+    /// Stops this manager for good. `index` is the last one that it had committed.
+    pub(crate) async fn record(&self, raft: &Raft<Types, Machine>, index: u64) {
         if self.index.set(index).is_err() {
             return;
         }
@@ -196,7 +197,7 @@ impl<'a> LeaderLog<'a> {
 
 /// Returns whether a log that contains `id` cannot also contain `committed`. `local` is this
 /// manager's entry at the same index, unless it was purged.
-fn contradicts(id: LogId, committed: LogId, local: Option<LogId>) -> bool {
+pub(crate) fn contradicts(id: LogId, committed: LogId, local: Option<LogId>) -> bool {
     // Later entries in a log never come from an earlier leader.
     if id.index() > committed.index() {
         id.committed_leader_id() < committed.committed_leader_id()

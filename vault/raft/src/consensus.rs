@@ -408,6 +408,11 @@ impl Consensus {
         self.peers.conflict.index()
     }
 
+    /// Records a conflict that probes have found, so that this manager stops serving.
+    pub async fn record_conflict(&self) {
+        self.peers.conflict.record(&self.raft, self.applied_index()).await;
+    }
+
     fn require_no_conflict(&self) -> Result<(), ProposeError> {
         self.conflict_index().map_or(Ok(()), |_| Err(ProposeError::Conflict))
     }

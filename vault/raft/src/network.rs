@@ -11,7 +11,7 @@ pub(super) use client::{ForwardError, Network, Peers};
 pub(super) use envelope::Envelope;
 pub(super) use last_event::LastEventTime;
 pub use server::RpcHandler;
-pub use wire::{decode_data_keys, encode_data_keys};
+pub use wire::{decode_data_keys, decode_tip, encode_data_keys, encode_tip};
 
 #[cfg(test)]
 mod tests;

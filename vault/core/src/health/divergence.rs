@@ -19,15 +19,31 @@ pub struct StateDigest {
 pub(super) fn warn_about_log_conflict(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let Some(index) = facts.conflict_index else { return };
     let name = &facts.hostname;
+    // A manager erases its data after a demotion only if two others confirm it.
+    let must_rejoin = facts.managers.len() < 3 || facts.exclusion.is_some();
     warnings.push(warning(
         true,
         format!("manager {name} has stopped serving: it has changes up to log index {index} that the leader lacks, probably because another manager's disk was restored from a copy"),
         format!(
             "{}. If there is no leader, start the other managers. Only if most managers have stopped like this one, keep one's data with coffer cluster init --force-new-cluster",
-            repair_hint(name)
+            if must_rejoin { rejoin_hint(name) } else { repair_hint(name) }
         ),
         Topic::for_manager("log-conflict", name),
     ));
+}
+
+/// Warns about managers that have another history and reject the reporting manager. They cannot
+/// report that themselves, and may not even know it.
+pub(super) fn warn_about_other_histories(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
+    for manager in facts.managers.iter().filter(|manager| manager.has_other_history) {
+        let name = &manager.hostname;
+        warnings.push(warning(
+            true,
+            format!("manager {name} has a different history than this one, probably because a disk was restored from a copy"),
+            format!("send no requests to {name}, even if it reports no problem. To keep this manager's data, {}", rejoin_hint(name)),
+            Topic::for_manager("other-history", name),
+        ));
+    }
 }
 
 /// Warns if the managers' states differ at the log index for which most of them have a digest.
@@ -68,6 +84,20 @@ pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<
 
 fn repair_hint(name: &str) -> String {
     format!(
-        "first save its data: on {name}, run coffer backup save --stale -r RECIPIENT FILE. On another manager, recover lost values from that file with coffer backup restore --only NAME. Then replace its data: coffer node demote {name}, and coffer node promote {name}"
+        "{}. Then replace its data: coffer node demote {name}, and coffer node promote {name}",
+        save_hint(name)
+    )
+}
+
+fn rejoin_hint(name: &str) -> String {
+    format!(
+        "{}. Then run coffer node demote {name} and coffer node rm {name} there, if it lists {name}. Finally, run coffer cluster leave --force on {name}, and join again",
+        save_hint(name)
+    )
+}
+
+fn save_hint(name: &str) -> String {
+    format!(
+        "first save the data of {name}: there, run coffer backup save --stale -r RECIPIENT FILE. On another manager, recover lost values from that file with coffer backup restore --only NAME"
     )
 }

@@ -1,13 +1,14 @@
 //! Warnings about the leader, the managers and their roles.
 
-use super::{HealthFacts, NO_LEADER, Topic, Warning, warning};
+use super::{HealthFacts, ManagerFacts, NO_LEADER, Topic, Warning, warning};
 use crate::limits::{CAUGHT_UP_ENTRIES, STUCK_MS};
 use crate::node::membership::{Blocker, MembershipView};
 use crate::node::peer_set::Exclusion;
 
 pub(super) fn warn_about_consensus(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
-    if facts.conflict_index.is_some() && facts.exclusion.is_none() {
-        // The conflict has its own warning, and explains why this manager sees no leader.
+    if facts.conflict_index.is_some() && !matches!(facts.exclusion, Some(Exclusion::Superseded(_)))
+    {
+        // The conflict has its own warning, which says to save this manager's data first.
         return;
     }
     if let Some([first, second]) = &facts.dispute {
@@ -37,10 +38,10 @@ pub(super) fn warn_about_consensus(facts: &HealthFacts, warnings: &mut Vec<Warni
             "use another manager or --stale; if this persists, check this manager's disk and network",
             Topic::for_manager("reads-failing", &facts.hostname),
         )),
-        Some(Exclusion::Removed(_) | Exclusion::OldKey(_)) | None if facts.has_leader => {}
-        Some(Exclusion::OldKey(addr)) => warnings.push(warning(
+        Some(Exclusion::Removed(_) | Exclusion::OldDisk(_)) | None if facts.has_leader => {}
+        Some(Exclusion::OldDisk(addr)) => warnings.push(warning(
             true,
-            format!("this manager has to rejoin: its disk is an old copy, with a key that the manager at {addr} no longer accepts"),
+            format!("this manager has to rejoin: its disk is an old copy, which lacks keys that the manager at {addr} knows"),
             format!(
                 "on a working manager, run coffer node demote {0} and coffer node rm {0}; then run coffer cluster leave --force on this node, and join again",
                 facts.hostname
@@ -79,8 +80,9 @@ fn describe_missing_managers(hostnames: &[String]) -> String {
 
 pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
-    // A manager with a conflict reports that itself. Demoting it at once would erase its data.
-    for manager in facts.managers.iter().filter(|manager| !manager.has_conflict) {
+    // Managers with different data have their own warnings. Demoting one at once would erase it.
+    let agrees = |manager: &&ManagerFacts| !manager.has_conflict && !manager.has_other_history;
+    for manager in facts.managers.iter().filter(agrees) {
         let name = &manager.hostname;
         if manager.is_down() {
             // Use the node ID in the hint, because a machine that was wiped and then rejoined

@@ -93,6 +93,21 @@ fn skew_one_peer_clock(facts: &mut HealthFacts) {
 }
 
 #[test]
+fn stopped_manager_only_says_how_to_save_and_repair_it() {
+    let removed = Some(Exclusion::Removed("10.0.0.2:2377".into()));
+    for (managers, exclusion, expected_step) in
+        [(3, None, "node promote a"), (2, None, "leave --force"), (3, removed, "leave --force")]
+    {
+        let mut facts =
+            HealthFacts { conflict_index: Some(7), has_leader: false, exclusion, ..healthy() };
+        facts.managers.truncate(managers);
+        let [warning] = &warnings(&facts)[..] else { panic!("{:?}", warnings(&facts)) };
+        assert!(warning.hint.starts_with("first save"), "{warning:?}");
+        assert!(warning.hint.contains(expected_step), "{warning:?}");
+    }
+}
+
+#[test]
 fn unknown_or_uncertain_clock_gives_no_warning() {
     let mut facts = healthy();
     facts.managers[1].clock = None;

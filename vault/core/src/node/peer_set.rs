@@ -146,14 +146,16 @@ pub struct ProbeReply {
     pub peer: Option<u64>,
     /// Whether the peer's cluster was recovered without this manager.
     pub has_later_epoch: bool,
+    /// Whether the peer and this manager have committed different entries.
+    pub has_other_history: bool,
     pub has_leader: bool,
     /// Whether the peer has applied the removal of this manager.
     pub reports_removal: bool,
     /// Whether the peer reports that this node's record was deleted too. In that case, the node
     /// cannot continue as a worker.
     pub reports_deletion: bool,
-    /// Whether the peer lists this manager, but only with a newer peer key than it has.
-    pub reports_old_key: bool,
+    /// Whether this manager lacks a key that it must once have stored: its own or the leader's.
+    pub shows_old_disk: bool,
 }
 
 impl ProbeReply {
@@ -172,8 +174,8 @@ pub enum Exclusion {
     Superseded(String),
     /// The manager at this address reports that this manager was removed.
     Removed(String),
-    /// The manager at this address knows a newer peer key, so this disk is an old copy.
-    OldKey(String),
+    /// The manager at this address knows newer peer keys, so this disk is an old copy.
+    OldDisk(String),
 }
 
 /// Returns the most serious report of this manager's exclusion, if any. A newer cluster outranks a
@@ -181,11 +183,21 @@ pub enum Exclusion {
 pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
     let reports = replies.iter().filter(|reply| reply.has_later_epoch || reply.reports_removal);
     let Some(reply) = reports.max_by_key(|reply| reply.has_later_epoch) else {
-        let reply = replies.iter().find(|reply| reply.reports_old_key)?;
-        return Some(Exclusion::OldKey(reply.addr.clone()));
+        let reply = replies.iter().find(|reply| reply.shows_old_disk)?;
+        return Some(Exclusion::OldDisk(reply.addr.clone()));
     };
     let addr = reply.addr.clone();
     Some(if reply.has_later_epoch { Exclusion::Superseded(addr) } else { Exclusion::Removed(addr) })
+}
+
+/// Returns whether a manager's history has been abandoned: so many of its `voters` follow a leader
+/// with another history that the rest cannot elect one. A single restored manager that leads itself
+/// therefore stops no majority.
+pub fn is_history_abandoned(replies: &[ProbeReply], voters: &BTreeSet<u64>) -> bool {
+    let diverged = replies.iter().filter(|reply| reply.has_other_history && reply.has_leader);
+    let diverged: BTreeSet<_> = diverged.filter_map(|reply| reply.peer).collect();
+    let remaining = voters.difference(&diverged).count();
+    remaining < voters.len() && !has_majority(remaining, voters.len())
 }
 
 /// Returns whether a manager may erase its copy of the store and continue as a worker. One peer's

@@ -189,7 +189,7 @@ fn unlock_facts(
 ) -> UnlockFacts {
     let has_command = |peer: &ManagerHealth| match reports.get(&peer.node_id)? {
         PeerReport::Report(report) => Some(report.has_unlock_command),
-        PeerReport::Refusal | PeerReport::Silence => None,
+        PeerReport::Refusal { .. } | PeerReport::Silence => None,
     };
     let without_command = managers.iter().filter(|peer| has_command(peer) == Some(false));
     let enrollment = &manager.disk_lock().enrollment;
@@ -204,7 +204,7 @@ fn unlock_facts(
 fn reported_warnings(reports: &PeerReports) -> Vec<Warning> {
     let reports = reports.values().filter_map(|report| match report {
         PeerReport::Report(report) => Some(&report.warnings),
-        PeerReport::Refusal | PeerReport::Silence => None,
+        PeerReport::Refusal { .. } | PeerReport::Silence => None,
     });
     reports.flatten().cloned().collect()
 }
@@ -229,7 +229,7 @@ fn managers(
         let (has_conflict, digests) = match reports.get(&member.node_id) {
             _ if is_local => (consensus.conflict_index().is_some(), consensus.digests().latest()),
             Some(PeerReport::Report(report)) => (report.has_conflict, report.digests.clone()),
-            Some(PeerReport::Refusal | PeerReport::Silence) | None => (false, Vec::new()),
+            Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => (false, Vec::new()),
         };
         ManagerHealth {
             node_id: member.node_id.clone(),
@@ -244,6 +244,8 @@ fn managers(
                 silent_ms: member.silent_millis,
                 stuck_ms: member.stuck_millis,
                 has_conflict,
+                has_other_history: reports.get(&member.node_id)
+                    == Some(&PeerReport::Refusal { has_other_history: true }),
                 digests,
                 has_missed_call: reports.get(&member.node_id) == Some(&PeerReport::Silence),
                 certificate_expiry_secs: record.map_or(0, |node| node.certificate_expiry_secs),

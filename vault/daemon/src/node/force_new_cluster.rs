@@ -146,7 +146,7 @@ async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, Force
             Some(Exclusion::Removed(addr)) => {
                 return Err(ForceError::Removed { host: host_at(manager, &addr), addr });
             }
-            Some(Exclusion::OldKey(_)) | None => {}
+            Some(Exclusion::OldDisk(_)) | None => {}
         }
         let reply_with_leader = replies.iter().find(|reply| reply.has_leader);
         let Some(reply_with_leader) =

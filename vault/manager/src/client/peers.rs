@@ -22,7 +22,7 @@ use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_proto::v1::peers_client::PeersClient;
-use coffer_raft::decode_data_keys;
+use coffer_raft::{LogTip, decode_data_keys, decode_tip, encode_tip};
 use coffer_storage::disk_key::OpenedUnlockKey;
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::node::Membership;
@@ -48,8 +48,12 @@ pub struct ProbeResult {
     /// The address that the sender announces, or an empty string if it announces none.
     pub addr: String,
     pub recovery_epoch: u32,
-    pub has_leader: bool,
+    /// The leader's Raft ID.
+    pub leader: Option<u64>,
     pub clock: Timestamp,
+    pub tip: Option<LogTip>,
+    /// Whether the sender's history contradicts the tip in the request.
+    pub contradicts_tip: bool,
     pub is_key_old: bool,
     pub removed: BTreeSet<u64>,
     pub deleted: BTreeSet<u64>,
@@ -116,6 +120,7 @@ pub async fn probe(
     addr: String,
     rollovers: &[Rollover],
     members: Vec<(NodeId, u64)>,
+    tip: Option<LogTip>,
 ) -> Result<ProbeResult, Status> {
     let members = members.into_iter().map(|(id, raft_id)| v1::ListedManager {
         node_id: id.to_string(),
@@ -129,6 +134,7 @@ pub async fn probe(
         node_id: membership.node.to_string(),
         clock: clock::now().nanos(),
         rollovers: rollovers.iter().map(Rollover::encode).collect(),
+        tip: tip.map(encode_tip),
     };
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let response = client.probe(request).await?.into_inner();
@@ -136,7 +142,9 @@ pub async fn probe(
         node: NodeId::parse(&response.node_id).map_err(|_| invalid("node ID"))?,
         addr: response.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
         recovery_epoch: response.recovery_epoch,
-        has_leader: response.has_leader,
+        leader: response.leader,
+        tip: response.tip.map(decode_tip).transpose().map_err(|_| invalid("log position"))?,
+        contradicts_tip: response.contradicts_tip,
         clock: Timestamp::from_nanos(response.clock),
         is_key_old: response.is_key_old,
         removed: response.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),

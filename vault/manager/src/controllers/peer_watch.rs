@@ -1,14 +1,16 @@
 //! Probes the other managers when this manager starts, while it has no leader, and while it is
 //! being demoted. From the replies, it learns about address changes and removals that it missed,
-//! including its own removal. The leader also probes unresponsive learners, which may have missed a
-//! change to the leader's address or key.
+//! including its own removal, and whether the others have continued with a different history. The
+//! leader also probes unresponsive learners, which may have missed a change to its address or key.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
-use coffer_core::node::peer_set::{Exclusion, ProbeReply, is_removal_certain};
+use coffer_core::node::peer_set::{
+    Exclusion, ProbeReply, is_history_abandoned, is_removal_certain,
+};
 use coffer_core::node::raft_peer::Demotion;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,6 +66,9 @@ async fn watch(manager: &Manager) {
             if is_removed(manager, &replies) {
                 return;
             }
+            if !has_leader && is_abandoned(manager, &replies) {
+                manager.consensus().record_conflict().await;
+            }
             probe_at = Instant::now() + PROBE_EVERY;
             let problem = problem(manager, &replies).filter(|_| !has_leader);
             if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
@@ -113,6 +118,12 @@ fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
     )
 }
 
+fn is_abandoned(manager: &Manager, replies: &[ProbeReply]) -> bool {
+    let members = manager.consensus().raft_status().members;
+    let voters = members.iter().filter(|member| member.is_voter).map(|member| member.raft_id);
+    is_history_abandoned(&manager.filter_trusted_replies(replies.to_vec()), &voters.collect())
+}
+
 /// Describes why this manager has no leader, if the probes explain it.
 fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
     match manager.exclusion() {
@@ -122,7 +133,7 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
         Some(Exclusion::Removed(addr)) => Some(format!(
             "this manager was removed from the cluster, according to {addr}: see coffer status"
         )),
-        Some(Exclusion::OldKey(addr)) => Some(format!(
+        Some(Exclusion::OldDisk(addr)) => Some(format!(
             "this manager's disk is an old copy and it has to rejoin, according to {addr}: see coffer status"
         )),
         None if replies.is_empty() && !manager.peers().is_empty() => Some(unreachable_warning(

@@ -13,7 +13,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::PROBE_TIMEOUT;
 use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::peer_set::{Exclusion, ProbeReply, exclusion};
+use coffer_core::node::peer_set::{Exclusion, MemberList, ProbeReply, exclusion};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use futures_util::future::join_all;
@@ -171,22 +171,34 @@ impl Manager {
         let members = members.chain([(membership.node, membership.raft_id)]).collect();
         let announced = self.probed_address();
         let rollovers = self.probes.rollovers();
+        let tip = self.consensus.view().tip();
         let start = Instant::now();
-        let response = peers::probe(channel, membership, announced, &rollovers, members).await;
-        let response = response.ok().filter(|response| response.node != membership.node)?;
+        let response = peers::probe(channel, membership, announced, &rollovers, members, tip).await;
+        let mut response = response.ok().filter(|response| response.node != membership.node)?;
         // A manager from an earlier recovery epoch was excluded itself, so its information is
         // stale.
         if response.recovery_epoch < membership.recovery_epoch {
             return None;
         }
         let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
+        let has_other_history = !has_later_epoch && self.has_other_history(&response);
+        // What happened in another history did not happen in this one. Only a manager that has
+        // stopped listens, because the others' history replaces its own when it is demoted.
+        if has_other_history && self.consensus.conflict_index().is_none() {
+            response.removed.clear();
+            response.deleted.clear();
+            response.is_key_old = false;
+            response.membership = MemberList::default();
+        }
         let reply = ProbeReply {
             addr: addr.to_owned(),
             peer: self.authenticate(response.node, &response.rollovers, key),
             has_later_epoch,
-            has_leader: response.has_leader,
+            has_other_history,
+            has_leader: response.leader.is_some(),
             reports_removal: !has_later_epoch && response.removed.contains(&membership.raft_id),
-            reports_old_key: !has_later_epoch && response.is_key_old,
+            shows_old_disk: !has_later_epoch
+                && (response.is_key_old || self.has_forgotten_leader(&response)),
             reports_deletion: response.deleted.contains(&membership.raft_id),
         };
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
@@ -194,6 +206,25 @@ impl Manager {
             self.apply_probe_result(peer, addr, response);
         }
         Some(reply.trusted_part())
+    }
+
+    fn has_other_history(&self, response: &ProbeResult) -> bool {
+        let view = self.consensus.view();
+        let differs =
+            |tip| view.contradicts(tip) || view.disproves_removals(tip, &response.removed);
+        response.contradicts_tip || response.tip.is_some_and(differs)
+    }
+
+    /// Returns whether this manager is a voter, and yet accepts no key of a peer's leader. A key is
+    /// used only once every voter has stored it.
+    fn has_forgotten_leader(&self, response: &ProbeResult) -> bool {
+        let MemberList { index, members } = &response.membership;
+        let leader = members.iter().find(|member| Some(member.raft_id) == response.leader);
+        let Some(leader) = leader else { return false };
+        let local_keys = self.dialer.known_member(leader.id).map(|member| member.keys);
+        self.consensus.raft_status().is_voter(self.membership.raft_id)
+            && *index > self.consensus.view().voter_sets().0
+            && !local_keys.iter().flatten().any(|key| leader.keys.contains(key))
     }
 
     /// Returns a peer's Raft ID if it authenticated with a known key or a successor of one.

@@ -25,7 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub enum PeerReport {
     Report(Report),
     /// The peer responds to a probe but does not accept this manager as a member.
-    Refusal,
+    Refusal {
+        has_other_history: bool,
+    },
     Silence,
 }
 
@@ -99,7 +101,7 @@ pub fn leaders_report<'a>(
         // Check for followers instead of `leader_id`, because a leader that has lost its majority
         // reports no leader but still lists its followers.
         PeerReport::Report(report) if !report.followers.is_empty() => Some(report),
-        PeerReport::Report(_) | PeerReport::Refusal | PeerReport::Silence => None,
+        PeerReport::Report(_) | PeerReport::Refusal { .. } | PeerReport::Silence => None,
     }
 }
 
@@ -131,8 +133,10 @@ async fn fetch_report(manager: &Manager, node_id: &str) -> PeerReport {
         return PeerReport::Report(report);
     }
     // Probe the peer to find out whether it is down or is rejecting this manager. It may have
-    // removed this manager, or forced a new cluster.
+    // removed this manager, forced a new cluster, or been restored from an old copy.
     let replies =
         manager.probe_all(manager.dialer().address_of(node_id), PEER_REPORT_TIMEOUT).await;
-    if replies.is_empty() { PeerReport::Silence } else { PeerReport::Refusal }
+    replies.first().map_or(PeerReport::Silence, |reply| PeerReport::Refusal {
+        has_other_history: reply.has_other_history,
+    })
 }

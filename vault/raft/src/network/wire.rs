@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use crate::codec::{self, CodecError, decode_payload, encode_payload};
 use crate::conflict::remembered_command;
+use crate::history::LogTip;
 use crate::machine::View;
 use crate::store::LogStore;
 use crate::types::{
@@ -34,6 +35,22 @@ pub fn decode_data_keys(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> 
     decoded
         .collect::<Option<ExportedKeys>>()
         .ok_or_else(|| Status::invalid_argument("invalid data keys"))
+}
+
+pub fn encode_tip(tip: LogTip) -> v1::LogTip {
+    v1::LogTip {
+        applied: Some(encode_id(&tip.applied)),
+        first_command: tip.first_command.map(StampedId::encode),
+        membership_index: tip.membership_index,
+    }
+}
+
+pub fn decode_tip(tip: v1::LogTip) -> Result<LogTip, CodecError> {
+    Ok(LogTip {
+        applied: decode_id(required("the last applied entry", tip.applied)?),
+        first_command: tip.first_command.map(StampedId::decode).transpose()?,
+        membership_index: tip.membership_index,
+    })
 }
 
 pub(super) fn encode_id(id: &LogId) -> stored::LogId {

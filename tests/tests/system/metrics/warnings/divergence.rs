@@ -26,6 +26,15 @@ fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
 }
 
+/// Copies a secret that only `source` has to the cluster of `working`, through a backup.
+fn recover_secret(source: &Node, working: &Node, name: &str) {
+    let backup = source.scratch().path("backup").display().to_string();
+    let key = source.scratch().file("key", IDENTITY.as_bytes()).display().to_string();
+    source.coffer(&["backup", "save", "--stale", "-r", RECIPIENT, &backup]).assert_success();
+    assert!(!has_secret(working, name));
+    working.coffer(&["backup", "restore", "-i", &key, "--only", name, &backup]).assert_success();
+}
+
 /// Returns whether a node responds to a DNS query. Over TCP, it refuses by closing the connection.
 fn answers_dns(node: &Node) -> bool {
     // The length, the header, and a question about the SOA record of `consul`.
@@ -101,14 +110,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
     wait_for_write(absent.node);
 
     // Follow the warning's advice.
-    let backup = witness.node.scratch().path("backup").display().to_string();
-    let key = witness.node.scratch().file("key", IDENTITY.as_bytes()).display().to_string();
-    witness.node.coffer(&["backup", "save", "--stale", "-r", RECIPIENT, &backup]).assert_success();
-    assert!(!has_secret(absent.node, "lost"));
-    absent
-        .node
-        .coffer(&["backup", "restore", "-i", &key, "--only", "lost", &backup])
-        .assert_success();
+    recover_secret(witness.node, absent.node, "lost");
     absent.node.coffer(&["node", "demote", &witness_id]).assert_success();
     wait_until("the witness is a worker", || has_session(witness.node));
     absent.node.coffer(&["node", "promote", &witness_id]).assert_success();
@@ -165,6 +167,91 @@ fn manager_with_lost_writes_cannot_win_an_election() {
     wait_until("the witness stops", || witness.reports(Warning::find("has stopped serving")));
     wait_for_write(absent.node);
     assert!(has_secret(absent.node, "replacement") && has_secret(restored.node, "replacement"));
+}
+
+/// Saves a manager's data, recovers one secret from it, and rejoins the manager, as `status` says.
+fn save_and_rejoin(manager: &Node, working: &Node, secret: &str) {
+    let manager_id = id(manager);
+    recover_secret(manager, working, secret);
+    working.coffer(&["node", "demote", &manager_id]).assert_success();
+    wait_until("the node is down", || listed_status(working, &manager_id) == "Down");
+    working.coffer(&["node", "rm", &manager_id]).assert_success();
+    manager.coffer(&["cluster", "leave", "--force"]).assert_success();
+    join(manager, working, &token(working, "manager")).assert_ok();
+    assert_eq!(voters(working), 3);
+    assert!(has_secret(manager, secret));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn majority_keeps_serving_beside_a_manager_restored_to_leading_alone() {
+    const OTHER_HISTORY: &str = "has a different history";
+    let nodes = nodes::<3>();
+    let restored = WatchedNode::start(&nodes[0], &[]);
+    restored.node.coffer(&["cluster", "init"]).assert_ok();
+    restored.stop();
+    let copy = restored.node.copy_disk();
+    restored.restart(&[]);
+    let others = [&nodes[1], &nodes[2]].map(|node| WatchedNode::start(node, &[]));
+    for other in &others {
+        join(other.node, restored.node, &token(restored.node, "manager")).assert_ok();
+    }
+    wait_until("all managers are voters", || voters(restored.node) == 3);
+    restored.node.create_secret("kept", b"value");
+    let last_index = status(restored.node).unwrap()["AppliedIndex"].as_u64().unwrap();
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    // The restored log passes the indexes at which the others joined, so they appear removed.
+    (0..last_index).for_each(|_| wait_for_write(restored.node));
+    restored.node.create_secret("stray", b"value");
+
+    others.iter().for_each(WatchedNode::kill);
+    others.iter().for_each(|other| other.restart(&[]));
+    wait_for_write(others[0].node);
+    wait_for_warning(OTHER_HISTORY, &[&others[0], &others[1]]);
+    assert!(!others[0].reports(Warning::find("manager {name} is unreachable")));
+    wait_for_write(others[1].node);
+
+    save_and_rejoin(restored.node, others[0].node, "stray");
+    wait_until_cleared(OTHER_HISTORY, &[&others[0], &others[1]]);
+    assert!(has_secret(restored.node, "kept"));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_stops_when_the_leaders_demotion_was_lost() {
+    let nodes = nodes::<3>();
+    let managers = form_cluster(&nodes, &[]);
+    let [witness, restored, demoted] = [&managers[0], &managers[1], &managers[2]];
+    let demoted_id = id(demoted.node);
+    nodes.iter().for_each(wait_for_write);
+    restored.kill();
+    let copy = restored.node.copy_disk();
+    // Only the manager with the longer log can win the later election.
+    wait_for_write(demoted.node);
+    demoted.kill();
+    restored.restart(&[]);
+    wait_for_write(witness.node);
+    witness.node.coffer(&["node", "demote", &demoted_id]).assert_success();
+    witness.node.create_secret("lost", b"value");
+    witness.stop();
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    demoted.restart(&[]);
+    wait_for_write(restored.node);
+    assert_eq!(leader(&[restored.node, demoted.node]), 1);
+
+    witness.restart(&[]);
+    wait_for_warning("has stopped serving", &[witness, restored]);
+    assert!(witness.node.coffer(&["status"]).stdout.contains("leave --force"));
+    wait_for_warning("has a different history", &[demoted]);
+    // A restarting manager asks the witness who was removed.
+    restored.kill();
+    restored.restart(&[]);
+    wait_for_write(restored.node);
+    save_and_rejoin(witness.node, restored.node, "lost");
 }
 
 #[test]
@@ -350,6 +437,34 @@ fn manager_restored_to_an_old_key_is_told_to_rejoin() {
     let token = token(&nodes[0], "manager");
     join(restored.node, &nodes[0], &token).assert_ok();
     assert_eq!(voters(&nodes[0]), 3);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_restored_to_before_the_leader_joined_must_rejoin() {
+    let nodes = nodes::<4>();
+    let managers = form_cluster(&nodes[..3], &[]);
+    let [restored, follower, replaced] = [&managers[0], &managers[1], &managers[2]];
+    restored.kill();
+    let copy = restored.node.copy_disk();
+    restored.restart(&[]);
+    wait_for_write(restored.node);
+    let newcomer = WatchedNode::start(&nodes[3], &[]);
+    join(newcomer.node, follower.node, &token(follower.node, "manager")).assert_ok();
+    follower.node.coffer(&["node", "demote", &id(replaced.node)]).assert_success();
+    // Only the manager with the longer log can win the later election.
+    follower.kill();
+    wait_for_write(newcomer.node);
+    restored.kill();
+    newcomer.kill();
+    newcomer.restart(&[]);
+    follower.restart(&[]);
+    assert_eq!(leader(&[follower.node, newcomer.node]), 1);
+
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    wait_for_warning("this manager has to rejoin", &[restored]);
+    assert!(!restored.node.coffer(&["status"]).stdout.contains("force-new-cluster"));
 }
 
 /// Stops a follower until it needs a snapshot. Returns the positions of the leader and of it.

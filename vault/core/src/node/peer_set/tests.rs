@@ -129,3 +129,25 @@ fn single_peer_report_never_erases_the_store() {
         assert_eq!(is_certain, expected, "{witnesses:?} {has_own_evidence} {other_voters}");
     }
 }
+
+#[test]
+fn history_is_abandoned_only_without_a_possible_majority() {
+    for (voters, diverged, has_leader, expected) in [
+        (&[1, 2][..], &[2][..], true, true),
+        (&[1, 2], &[2], false, false),
+        (&[1, 2, 3], &[2], true, false),
+        (&[1, 2, 3], &[2, 2, 9], true, false),
+        (&[1, 2, 3], &[2, 3], true, true),
+        (&[], &[2], true, false),
+    ] {
+        let reply = |peer: &u64| ProbeReply {
+            peer: Some(*peer),
+            has_other_history: true,
+            has_leader,
+            ..ProbeReply::default()
+        };
+        let replies: Vec<_> = diverged.iter().map(reply).collect();
+        let is_abandoned = is_history_abandoned(&replies, &voters.iter().copied().collect());
+        assert_eq!(is_abandoned, expected, "{voters:?} {diverged:?} {has_leader}");
+    }
+}

@@ -1,8 +1,8 @@
 //! `Peers.Probe`, which responds to any caller on the peer link, with or without a leader.
 //!
 //! Removed managers need a response too, so every caller that names this cluster learns its
-//! recovery epoch, whether it has a leader, and which Raft IDs were removed. Only members and
-//! admitted nodes learn more.
+//! recovery epoch, its leader's Raft ID, how far its log has been applied, and which Raft IDs were
+//! removed. Only members and admitted nodes learn more.
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::MANAGERS_LISTED_MAX;
@@ -14,6 +14,7 @@ use coffer_os::clock;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::peers_server::Peers;
+use coffer_raft::{decode_tip, encode_tip};
 use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
@@ -32,6 +33,8 @@ impl Peers for Daemon {
         if request.cluster_id != local.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
+        let tip = request.tip.map(decode_tip).transpose();
+        let tip = tip.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let view = manager.consensus().view();
         let members = request.members.iter().take(MANAGERS_LISTED_MAX);
         let members = members
@@ -80,7 +83,9 @@ impl Peers for Daemon {
             is_key_old,
             addr: manager.probed_address(),
             recovery_epoch: local.recovery_epoch,
-            has_leader: manager.consensus().raft_status().leader.is_some(),
+            leader: manager.consensus().raft_status().leader,
+            tip: view.tip().map(encode_tip),
+            contradicts_tip: tip.is_some_and(|tip| view.contradicts(tip)),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
             membership: caller.map(|_| encode_members(&membership)),

@@ -116,7 +116,7 @@ async fn fetch_listeners(manager: &Manager) -> Vec<v1::ApiPortManager> {
         hostname: node.hostname.clone(),
         listener: match reports.get(node.id.as_str()) {
             Some(PeerReport::Report(report)) => report.api.clone(),
-            Some(PeerReport::Refusal | PeerReport::Silence) => None,
+            Some(PeerReport::Refusal { .. } | PeerReport::Silence) => None,
             None => (node.id == manager.node_id()).then(|| local_listener(manager, &state)),
         },
     });
