@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use coffer_core::node::Role;
 use coffer_core::secret::Class;
 use coffer_manager::RequestContext;
 
+use crate::commands::Shell;
 use crate::node::error_chain;
 use crate::run::{RECOVERED_WITHIN, World, all_applied_the_same, invariant_states_are_equal};
 use crate::stage::{lock, one_in, pick, random_below, shuffled, stage};
@@ -23,8 +25,16 @@ pub fn check(world: &mut World<'_>) {
     });
     let copy_disk = |node: &usize| lock(&stage().machines[*node].disk).after_kill();
     let copies: Vec<_> = restored.iter().map(copy_disk).collect();
+    let demoted = absent.first().filter(|_| one_in(3));
+    let demoted_id =
+        demoted.and_then(|node| stage().manager(*node)).map(|manager| manager.node_id());
     absent.iter().for_each(|node| faults::stop(world, *node));
     write(world, &restored[..1], "lost");
+    if let Some(id) = demoted_id {
+        // The two histories then disagree about who is a manager.
+        let demotion = Shell::uninterrupted(restored[0]).set_role(id, Role::Worker);
+        world.run_to_completion(RECOVERED_WITHIN, demotion);
+    }
 
     stage().nodes().for_each(|node| faults::stop(world, node));
     for (node, copy) in restored.iter().zip(copies) {
@@ -40,7 +50,8 @@ pub fn check(world: &mut World<'_>) {
     world.advance(Duration::from_secs(3));
     write(world, &managers, "last");
     world.require("the serving managers agree", RECOVERED_WITHIN, || {
-        managers.iter().all(|node| stage().manager(*node).is_some()) && all_applied_the_same()
+        let mut remaining = managers.iter().filter(|node| Some(*node) != demoted);
+        remaining.all(|node| stage().manager(*node).is_some()) && all_applied_the_same()
     });
     invariant_states_are_equal();
 }
