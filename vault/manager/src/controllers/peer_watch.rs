@@ -59,6 +59,7 @@ async fn watch(manager: &Manager) {
         let has_leader = manager.consensus().raft_status().leader.is_some();
         if has_leader {
             logged = None;
+            manager.probes().forget_old_disk();
         }
         if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
         {

@@ -68,6 +68,12 @@ impl Probes {
         self.0.lock().rollovers = rollovers;
     }
 
+    /// Withdraws the evidence that this manager has to rejoin, because it has found a leader. An
+    /// old disk can still catch up under a leader that it knows.
+    pub(crate) fn forget_old_disk(&self) {
+        self.0.lock().replies.values_mut().for_each(|reply| reply.shows_old_disk = false);
+    }
+
     /// Returns whether a peer has reported that it dials this node at this address.
     pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
         self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|hint| hint == addr))

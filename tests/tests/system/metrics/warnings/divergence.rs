@@ -465,6 +465,11 @@ fn manager_restored_to_before_the_leader_joined_must_rejoin() {
     restored.restart(&[]);
     wait_for_warning("this manager has to rejoin", &[restored]);
     assert!(!restored.node.coffer(&["status"]).stdout.contains("force-new-cluster"));
+
+    // Under a leader that it knows, the manager catches up after all.
+    newcomer.stop();
+    wait_for_write(restored.node);
+    wait_until("the alert clears", || !restored.alerts().contains(&"CofferLeftBehind".to_owned()));
 }
 
 /// Stops a follower until it needs a snapshot. Returns the positions of the leader and of it.
