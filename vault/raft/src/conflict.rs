@@ -20,12 +20,22 @@ use crate::types::{Entry, LogId, StampedId, Types, Vote};
 
 /// The file that records a conflict. It holds the last committed index, in decimal.
 pub(crate) const CONFLICT_FILE: &str = "conflict";
+/// Follows the index in that file if the other history does not list this manager.
+const UNLISTED: &str = " unlisted";
 
 /// Whether this manager has found a conflict.
 pub(crate) struct Conflict {
     folder: Arc<dyn Dir>,
-    /// The last index that this manager had committed when it found the conflict.
-    index: OnceLock<u64>,
+    record: OnceLock<ConflictRecord>,
+}
+
+/// What this manager knew when it found a conflict.
+#[derive(Clone, Copy)]
+pub(crate) struct ConflictRecord {
+    /// The last index that it had committed.
+    pub index: u64,
+    /// Whether it was a member in the other history.
+    pub is_listed: bool,
 }
 
 /// The parts of a leader's message that say what its log contains.
@@ -40,16 +50,24 @@ pub(crate) struct LeaderLog<'a> {
 impl Conflict {
     /// Reads the record of an earlier conflict from the cluster's directory.
     pub(crate) fn load(dir: Arc<dyn Dir>) -> io::Result<Self> {
-        let index = match dir.read(CONFLICT_FILE) {
-            Ok(text) => OnceLock::from(String::from_utf8_lossy(&text).trim().parse().unwrap_or(0)),
+        let record = match dir.read(CONFLICT_FILE) {
+            Ok(bytes) => {
+                let text = String::from_utf8_lossy(&bytes);
+                let index = text.trim().trim_end_matches(UNLISTED).parse().unwrap_or(0);
+                OnceLock::from(ConflictRecord { index, is_listed: !text.contains(UNLISTED) })
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => OnceLock::new(),
             Err(error) => return Err(error),
         };
-        Ok(Self { folder: dir, index })
+        Ok(Self { folder: dir, record })
     }
 
     pub(crate) fn index(&self) -> Option<u64> {
-        self.index.get().copied()
+        self.record.get().map(|record| record.index)
+    }
+
+    pub(crate) fn is_unlisted(&self) -> bool {
+        self.record.get().is_some_and(|record| !record.is_listed)
     }
 
     /// Fails once a conflict has been found. Every Raft call, in either direction, must pass this.
@@ -72,23 +90,25 @@ impl Conflict {
             && let Some(committed) =
                 Box::pin(leader.find_contradicted_entry(raft, log, views)).await
         {
-            self.record(raft, committed.index()).await;
+            // A leader sends its log only to members.
+            self.record(raft, ConflictRecord { index: committed.index(), is_listed: true }).await;
         }
         self.require_none()
     }
 
-    /// Stops this manager for good. `index` is the last one that it had committed.
-    pub(crate) async fn record(&self, raft: &Raft<Types, Machine>, index: u64) {
-        if self.index.set(index).is_err() {
+    /// Stops this manager for good.
+    pub(crate) async fn record(&self, raft: &Raft<Types, Machine>, record: ConflictRecord) {
+        if self.record.set(record).is_err() {
             return;
         }
+        let ConflictRecord { index, is_listed } = record;
         raft.runtime_config().elect(false);
         tracing::error!(
             index,
             "the leader lacks changes that this manager has committed, so this manager has stopped serving: see coffer status"
         );
         let dir = Arc::clone(&self.folder);
-        let text = format!("{index}\n");
+        let text = format!("{index}{}\n", if is_listed { "" } else { UNLISTED });
         let write = move || dir::replace(dir.as_ref(), CONFLICT_FILE, text.as_bytes());
         if let Err(error) = simulation::blocking(write).await.flatten() {
             tracing::error!(%error, "cannot record the conflict on disk");

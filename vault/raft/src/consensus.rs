@@ -32,7 +32,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batcher::{ProposalBatcher, RaftStopped};
 use super::config::config;
-use super::conflict::Conflict;
+use super::conflict::{Conflict, ConflictRecord};
 use super::deadline::{CONSENSUS_TIMEOUT, call_deadline};
 use super::digests::Digests;
 use super::events::Events;
@@ -408,9 +408,17 @@ impl Consensus {
         self.peers.conflict.index()
     }
 
-    /// Records a conflict that probes have found, so that this manager stops serving.
-    pub async fn record_conflict(&self) {
-        self.peers.conflict.record(&self.raft, self.applied_index()).await;
+    /// Returns whether this manager has stopped because of a history in which it is not a member.
+    /// It then has to rejoin, because the others cannot demote it.
+    pub fn is_unlisted(&self) -> bool {
+        self.peers.conflict.is_unlisted()
+    }
+
+    /// Records a conflict that probes have found, so that this manager stops serving. `is_listed`
+    /// says whether it is a member in the other history.
+    pub async fn record_conflict(&self, is_listed: bool) {
+        let record = ConflictRecord { index: self.applied_index(), is_listed };
+        self.peers.conflict.record(&self.raft, record).await;
     }
 
     fn require_no_conflict(&self) -> Result<(), ProposeError> {

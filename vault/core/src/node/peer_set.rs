@@ -149,6 +149,8 @@ pub struct ProbeReply {
     /// Whether the peer and this manager have committed different entries.
     pub has_other_history: bool,
     pub has_leader: bool,
+    /// Whether the peer's membership includes this manager.
+    pub reports_membership: bool,
     /// Whether the peer has applied the removal of this manager.
     pub reports_removal: bool,
     /// Whether the peer reports that this node's record was deleted too. In that case, the node

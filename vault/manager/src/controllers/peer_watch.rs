@@ -68,7 +68,9 @@ async fn watch(manager: &Manager) {
                 return;
             }
             if !has_leader && is_abandoned(manager, &replies) {
-                manager.consensus().record_conflict().await;
+                let is_listed =
+                    replies.iter().any(|reply| reply.has_other_history && reply.reports_membership);
+                manager.consensus().record_conflict(is_listed).await;
             }
             probe_at = Instant::now() + PROBE_EVERY;
             let problem = problem(manager, &replies).filter(|_| !has_leader);
@@ -105,6 +107,11 @@ fn demotion(manager: &Manager) -> Option<Demotion> {
 }
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
+    // The others dropped this manager before it warned about its lost writes, so no operator has
+    // chosen to erase them.
+    if manager.consensus().is_unlisted() {
+        return false;
+    }
     let local_id = manager.membership().raft_id;
     let members = manager.consensus().raft_status().members;
     let keeps_vote = members

@@ -188,6 +188,9 @@ impl Manager {
         }
         let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
         let has_other_history = !has_later_epoch && self.has_other_history(&response);
+        let mut members = response.membership.members.iter();
+        let reports_membership = members
+            .any(|member| (member.id, member.raft_id) == (membership.node, membership.raft_id));
         // What happened in another history did not happen in this one. Only a manager that has
         // stopped listens, because the others' history replaces its own when it is demoted.
         if has_other_history && self.consensus.conflict_index().is_none() {
@@ -196,13 +199,17 @@ impl Manager {
             response.is_key_old = false;
             response.membership = MemberList::default();
         }
+        // A log that is shorter than this manager's lost promotion cannot report its removal.
+        let is_removed = response.removed.contains(&membership.raft_id)
+            || has_other_history && self.consensus.is_unlisted();
         let reply = ProbeReply {
             addr: addr.to_owned(),
             peer: self.authenticate(response.node, &response.rollovers, key),
             has_later_epoch,
             has_other_history,
             has_leader: response.leader.is_some(),
-            reports_removal: !has_later_epoch && response.removed.contains(&membership.raft_id),
+            reports_membership,
+            reports_removal: !has_later_epoch && is_removed,
             shows_old_disk: !has_later_epoch
                 && (response.is_key_old || self.has_forgotten_leader(&response)),
             reports_deletion: response.deleted.contains(&membership.raft_id),

@@ -118,13 +118,9 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
     assert!(has_secret(witness.node, "lost"));
 }
 
-#[test]
-#[ignore = "slow: run .ci/run"]
-fn restarted_manager_notices_the_loss_of_its_last_write() {
-    let nodes = nodes::<3>();
-    let managers = form_cluster(&nodes, &[]);
-    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
-    nodes.iter().for_each(wait_for_write);
+/// Leaves the witness stopped, with the only copy of the secret `lost`.
+fn lose_last_write([witness, restored, absent]: [&WatchedNode<'_>; 3]) {
+    [witness.node, restored.node, absent.node].into_iter().for_each(wait_for_write);
     restored.kill();
     let copy = restored.node.copy_disk();
     absent.kill();
@@ -134,8 +130,48 @@ fn restarted_manager_notices_the_loss_of_its_last_write() {
     restored.kill();
     restored.node.restore_disk(&copy);
     elect_several_times([restored, absent]);
+}
+
+/// Checks that a manager stops and says to rejoin, and that later probes do not make it a worker.
+fn assert_stays_stopped(manager: &WatchedNode<'_>) {
+    let has_stopped = || manager.reports(Warning::find("has stopped serving"));
+    wait_until("the manager stops, and says to rejoin", || {
+        has_stopped() && manager.node.coffer(&["status"]).stdout.contains("leave --force")
+    });
+    assert_holds_for("it remains a stopped manager", Duration::from_secs(4), has_stopped);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn restarted_manager_notices_the_loss_of_its_last_write() {
+    let nodes = nodes::<3>();
+    let managers = form_cluster(&nodes, &[]);
+    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
+    let witness_id = id(witness.node);
+    lose_last_write([witness, restored, absent]);
     witness.restart(&[]);
     wait_until("the witness stops", || witness.reports(Warning::find("has stopped serving")));
+
+    // A demotion after the warning takes effect, even if the witness is down at the time.
+    witness.stop();
+    absent.node.coffer(&["node", "demote", &witness_id]).assert_success();
+    witness.restart(&[]);
+    wait_until("the witness is a worker", || has_session(witness.node));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_demoted_before_the_conflict_keeps_its_lost_writes() {
+    let nodes = nodes::<3>();
+    let managers = form_cluster(&nodes, &[]);
+    let [witness, restored, absent] = [&managers[0], &managers[1], &managers[2]];
+    let witness_id = id(witness.node);
+    lose_last_write([witness, restored, absent]);
+    absent.node.coffer(&["node", "demote", &witness_id]).assert_success();
+    wait_for_write(restored.node);
+    witness.restart(&[]);
+    assert_stays_stopped(witness);
+    save_and_rejoin(witness.node, absent.node, "lost");
 }
 
 #[test]
@@ -252,6 +288,40 @@ fn manager_stops_when_the_leaders_demotion_was_lost() {
     restored.restart(&[]);
     wait_for_write(restored.node);
     save_and_rejoin(witness.node, restored.node, "lost");
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_keeps_its_data_when_its_promotion_was_lost() {
+    let nodes = nodes::<3>();
+    let restored = form_cluster(&nodes[..2], &[]);
+    let promoted = WatchedNode::start(&nodes[2], &[]);
+    add_worker(promoted.node, &nodes[0]);
+    restored.iter().for_each(WatchedNode::kill);
+    let copies = [nodes[0].copy_disk(), nodes[1].copy_disk()];
+    restored.iter().for_each(|manager| manager.restart(&[]));
+    // The restored log will end before the promotion at first.
+    (0..20).for_each(|_| wait_for_write(&nodes[0]));
+    nodes[0].coffer(&["node", "promote", &id(promoted.node)]).assert_success();
+    wait_for_write(promoted.node);
+    promoted.node.create_secret("lost", b"value");
+    let last_index = status(promoted.node).unwrap()["AppliedIndex"].as_u64().unwrap();
+    promoted.stop();
+    restored.iter().for_each(WatchedNode::kill);
+    for (manager, copy) in restored.iter().zip(&copies) {
+        manager.node.restore_disk(copy);
+        manager.restart(&[]);
+    }
+    wait_for_write(&nodes[0]);
+    promoted.restart(&[]);
+    assert_stays_stopped(&promoted);
+
+    // The restored log passes the index of the promotion, so the third manager appears demoted.
+    promoted.kill();
+    (0..last_index).for_each(|_| wait_for_write(&nodes[0]));
+    promoted.restart(&[]);
+    assert_stays_stopped(&promoted);
+    save_and_rejoin(promoted.node, &nodes[0], "lost");
 }
 
 #[test]
