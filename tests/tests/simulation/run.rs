@@ -153,11 +153,11 @@ pub fn all_applied_the_same() -> bool {
 /// Checks that all serving managers have identical states, once they have applied the same entries.
 pub fn invariant_states_are_equal() {
     let states: Vec<String> = serving_managers()
-        .map(|manager| format!("{:#?}", manager.consensus().view().state))
+        .map(|manager| format!("{:?}", manager.consensus().view().state))
         .collect();
     for (node, state) in states.iter().enumerate().skip(1) {
-        let mismatch = replicated_lines(state)
-            .zip(replicated_lines(&states[0]))
+        let mismatch = replicated_fields(state)
+            .zip(replicated_fields(&states[0]))
             .find(|(actual, expected)| actual != expected);
         if let Some((actual, expected)) = mismatch {
             stage().record_violation(format!(
@@ -167,11 +167,12 @@ pub fn invariant_states_are_equal() {
     }
 }
 
-/// Returns the lines of a state dump, except the counters that each manager keeps for its local
+/// Returns the fields of a state dump, except the counters that each manager keeps for its local
 /// watchers.
-fn replicated_lines(state: &str) -> impl Iterator<Item = &str> {
-    let local_prefixes = ["    workload_index: ", "    delivery_index: "];
-    state.lines().filter(move |line| !local_prefixes.iter().any(|prefix| line.starts_with(prefix)))
+fn replicated_fields(state: &str) -> impl Iterator<Item = &str> {
+    let local_prefixes = [" workload_index: ", " delivery_index: "];
+    let fields = state.split(',');
+    fields.filter(move |field| !local_prefixes.iter().any(|prefix| field.starts_with(prefix)))
 }
 
 /// Checks that the client calls are linearizable, using both the version-based and the search-based
