@@ -62,7 +62,7 @@ tests_of() {
   echo 'none()'
 }
 
-# Runs the tests that match a nextest filter, and then lists the slowest.
+# Runs the tests that match a nextest filter, and then lists the slowest and the failures.
 run_tests() {
   local log=$target/ci/last-run.log status=0
   .ci/sandbox cargo nextest run "${workspace[@]}" --cargo-profile ci --offline --run-ignored all \
@@ -70,5 +70,10 @@ run_tests() {
   step 'the twenty slowest tests'
   sed -nE 's/^ +(PASS|LEAK|FAIL) \[ *([0-9]+)\.[0-9]+s\] +(\([ 0-9/]+\) )?/\2 s  /p' "$log" |
     sort -urk 1,1n -k 3 | tail -n 20 | tac
+  if [ $status -ne 0 ]; then
+    # Repeat the messages, because pages of daemon logs follow each of them.
+    step 'why the tests failed'
+    grep -A 2 -m 10 "^ *thread '.* panicked at" "$log" | cut -c -300 || true
+  fi
   return $status
 }
