@@ -250,30 +250,33 @@ struct NodePortTask {
 impl Daemon {
     /// Starts the daemon, resuming the role recorded on disk.
     pub async fn start(config: Config, delivery: Delivery) -> Result<Arc<Self>, ManagerError> {
-        if let Some(worker) = Worker::open(&config.state_dir)? {
-            let daemon = Self::assemble(config, delivery, false);
-            daemon.start_worker(worker).await;
-            return Ok(daemon);
-        }
-        let (manager, is_locked) =
+        let worker = Worker::open(&config.state_dir)?;
+        let (manager, is_locked) = if worker.is_some() {
+            (None, false)
+        } else {
             match Manager::open(&config.state_dir, config.limits.clone()).await {
                 Err(ManagerError::DiskKey(DiskKeyError::Locked)) => (None, true),
                 opened => (opened?, false),
-            };
+            }
+        };
         if is_locked {
             tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
         let daemon = Self::assemble(config, delivery, is_locked);
-        match manager {
-            Some(manager) => Ok(daemon.bind_and_start_manager(manager).await?),
-            None => {
-                if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
-                    // The previous daemon may have left its cluster just before it exited.
-                    volumes.clear();
-                }
-                Ok(daemon)
-            }
+        // The role may have changed while this node was down. Finish starting the old one first.
+        let guard = daemon.role_change.lock().await;
+        if let Some(worker) = worker {
+            daemon.start_worker(worker).await;
+        } else if let Some(manager) = manager {
+            let port = daemon.bind_node_port().await;
+            let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
+            daemon.start_loaded_manager(manager, port).await;
+        } else if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
+            // The previous daemon may have left its cluster just before it exited.
+            volumes.clear();
         }
+        drop(guard);
+        Ok(daemon)
     }
 
     fn assemble(mut config: Config, delivery: Delivery, is_locked: bool) -> Arc<Self> {
@@ -302,16 +305,6 @@ impl Daemon {
             inherited: parking_lot::Mutex::new(inherited),
             node_port_task: Mutex::new(None),
         })
-    }
-
-    async fn bind_and_start_manager(
-        self: Arc<Self>,
-        manager: Manager,
-    ) -> Result<Arc<Self>, ManagerError> {
-        let port = self.bind_node_port().await;
-        let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
-        self.start_loaded_manager(manager, port).await;
-        Ok(self)
     }
 
     /// Starts a manager that was loaded from disk.

@@ -2,13 +2,14 @@
 //! their commands must succeed only after the Raft membership has changed.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Stdio;
 
 use coffer_tests::cluster::{
     add_worker, form, has_session, id, join, leader, listed_status, nodes, token, voters,
     wait_for_write,
 };
-use coffer_tests::node::unique_address;
+use coffer_tests::node::{clean_command, unique_address};
 use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{Daemon, Node, needs, wait_until};
 use rustix::process::Signal;
@@ -178,6 +179,26 @@ fn demotion_right_after_a_manager_dies_is_refused() {
     assert!(refused.stderr.contains("quorum"), "{refused:?}");
     assert_eq!(recorded_role(&nodes[leader_index], &ids[alive]), "manager");
     wait_for_write(&nodes[leader_index]);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_that_learns_of_its_demotion_while_starting_becomes_a_worker() {
+    needs::programs(&["strace"]);
+    let nodes = nodes::<3>();
+    let mut daemons = form(&nodes);
+    let demoted = &nodes[2];
+    let demoted_id = id(demoted);
+    daemons.remove(2).stop();
+    nodes[0].coffer(&["node", "demote", &demoted_id]).assert_ok();
+
+    // Slow only the main thread, so that the first probes finish before the start does.
+    let cofferd = demoted.cofferd();
+    let mut slowed = clean_command(Path::new("strace"));
+    slowed.args(["-D", "-o/dev/null", "-einject=futex,write:delay_exit=100ms:when=1..100"]);
+    slowed.arg(cofferd.get_program()).args(cofferd.get_args());
+    let _daemon = Daemon::start(demoted, slowed);
+    wait_until("the manager is a worker", || has_session(demoted));
 }
 
 #[test]
