@@ -7782,6 +7782,10 @@ pub struct RaftAppendRequest {
     /// The latest command before the entries whose timestamp the leader has in memory.
     #[prost(message, optional, tag = "7")]
     pub earlier_command: ::core::option::Option<super::stored::v1::StampedId>,
+    /// The first and the last entry of each of the latest leaders in the sender's log. Empty in a
+    /// heartbeat, and in a message that continues the one before it.
+    #[prost(message, repeated, tag = "8")]
+    pub term_bounds: ::prost::alloc::vec::Vec<super::stored::v1::LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {
@@ -8022,7 +8026,7 @@ pub struct ProbeResponse {
     pub contradicts_tip: bool,
 }
 /// The end of what a manager has applied. Absent if it has applied nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogTip {
     #[prost(message, optional, tag = "1")]
     pub applied: ::core::option::Option<super::stored::v1::LogId>,
@@ -8032,6 +8036,9 @@ pub struct LogTip {
     /// The log index of the last membership.
     #[prost(uint64, tag = "3")]
     pub membership_index: u64,
+    /// The first and the last entry of each of the latest leaders.
+    #[prost(message, repeated, tag = "4")]
+    pub term_bounds: ::prost::alloc::vec::Vec<super::stored::v1::LogId>,
 }
 /// The members of a committed Raft membership, with their peer keys.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -42,6 +42,8 @@ pub(crate) struct ConflictRecord {
 pub(crate) struct LeaderLog<'a> {
     pub vote: Vote,
     pub ids: &'a [Option<LogId>],
+    /// The first and the last entry of each of the latest leaders. These may be newer than `ids`.
+    pub term_bounds: &'a [LogId],
     /// Some of the commands before `entries`, or in a snapshot.
     pub earlier_commands: &'a [StampedId],
     pub entries: &'a [Entry],
@@ -149,7 +151,7 @@ pub(crate) fn remembered_command(
 
 impl<'a> LeaderLog<'a> {
     pub(crate) fn from_ids(vote: Vote, ids: &'a [Option<LogId>]) -> Self {
-        Self { vote, ids, earlier_commands: &[], entries: &[] }
+        Self { vote, ids, term_bounds: &[], earlier_commands: &[], entries: &[] }
     }
 
     /// Returns whether the leader has another command under the ID of one that this manager has in
@@ -166,7 +168,8 @@ impl<'a> LeaderLog<'a> {
     }
 
     fn all_ids(&self) -> impl Iterator<Item = LogId> {
-        self.ids.iter().flatten().copied().chain(self.entries.iter().map(|entry| entry.log_id))
+        let ids = self.ids.iter().flatten().chain(self.term_bounds).copied();
+        ids.chain(self.entries.iter().map(|entry| entry.log_id))
     }
 
     /// Returns whether the message only adds to what the same leader has already committed here.
@@ -185,11 +188,13 @@ impl<'a> LeaderLog<'a> {
     ) -> Option<LogId> {
         let vote = self.vote;
         let ids: Vec<_> = self.all_ids().collect();
+        let term_bounds = self.term_bounds.to_vec();
         let comparison = raft.with_raft_state(move |state| {
             // A deposed leader may lack committed entries. Raft rejects it by its vote.
             let committed = *state.local_committed().filter(|_| vote >= *state.vote_ref())?;
-            let differs = |id: &LogId| contradicts(*id, committed, state.log_ids.get(id.index()));
-            Some((committed, ids.iter().any(differs)))
+            let local_id = |index| state.log_ids.get(index);
+            let differs = ids.iter().any(|id| contradicts(*id, committed, local_id(id.index())));
+            Some((committed, differs || differs_before_shared_id(&ids, &term_bounds, local_id)))
         });
         let (committed, has_other_id) = comparison.await.ok()??;
         let differs = has_other_id
@@ -213,6 +218,24 @@ impl<'a> LeaderLog<'a> {
             sent.zip(local).is_some_and(|(sent, local)| sent.payload != local)
         })
     }
+}
+
+/// Returns whether this log and the one outlined by `term_bounds` share one of `ids`, but differ
+/// before it. Raft would keep the differing entries, even if they are not committed.
+fn differs_before_shared_id(
+    ids: &[LogId],
+    term_bounds: &[LogId],
+    local_id: impl Fn(u64) -> Option<LogId>,
+) -> bool {
+    let differs = |id: &&LogId| local_id(id.index()).is_some_and(|local| local != **id);
+    let Some(first_difference) = term_bounds.iter().filter(differs).min() else { return false };
+    let is_outlined = |id: &LogId| {
+        let leader = id.committed_leader_id();
+        let mut term = term_bounds.iter().filter(|bound| bound.committed_leader_id() == leader);
+        term.clone().any(|bound| bound <= id) && term.any(|bound| bound >= id)
+    };
+    ids.iter()
+        .any(|id| id > first_difference && local_id(id.index()) == Some(*id) && is_outlined(id))
 }
 
 /// Returns whether a log that contains `id` cannot also contain `committed`. `local` is this

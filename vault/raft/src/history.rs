@@ -10,12 +10,15 @@ use crate::machine::View;
 use crate::types::{LogId, StampedId};
 
 /// The end of what a manager has applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogTip {
     pub(crate) applied: LogId,
     /// The first command of the last leader that had one.
     pub(crate) first_command: Option<StampedId>,
     pub(crate) membership_index: u64,
+    /// The first and the last entry of each of the latest leaders. If a term was used twice, two
+    /// histories can share `applied` and differ before it.
+    pub(crate) term_bounds: Vec<LogId>,
 }
 
 impl View {
@@ -25,30 +28,33 @@ impl View {
             applied: self.applied?,
             first_command: self.first_commands.last().copied(),
             membership_index: self.voter_sets().0,
+            term_bounds: self.term_bounds(),
         })
     }
 
     /// Returns whether another manager's history can neither precede nor continue this one. The
     /// manager that is ahead can tell best, so both should ask.
-    pub fn contradicts(&self, tip: LogTip) -> bool {
-        let Some(local) = self.tip() else { return false };
-        let index = tip.applied.index();
-        let term_start = self.term_starts.iter().rfind(|start| start.index() <= index);
-        let local_id = term_start.map(|start| LogId::new(*start.committed_leader_id(), index));
+    pub fn contradicts(&self, tip: &LogTip) -> bool {
+        let Some(applied) = self.applied else { return false };
+        let has_other_id = tip.term_bounds.iter().any(|id| {
+            let earlier = self.term_starts.partition_point(|start| start.index() <= id.index());
+            let leader = self.term_starts[..earlier].last().map(LogId::committed_leader_id);
+            contradicts(*id, applied, leader.map(|leader| LogId::new(*leader, id.index())))
+        });
         let has_reused_term = tip.first_command.is_some_and(|other| {
             let leader = other.id.committed_leader_id();
             let mut commands = self.first_commands.iter();
             commands.any(|first| first.id.committed_leader_id() == leader && *first != other)
         });
         // A leader that is restored with its memory continues its term, so that only this differs.
-        let lacks_membership = local.membership_index < tip.membership_index
-            && tip.membership_index <= local.applied.index();
-        contradicts(tip.applied, local.applied, local_id) || has_reused_term || lacks_membership
+        let lacks_membership =
+            self.voter_sets().0 < tip.membership_index && tip.membership_index <= applied.index();
+        has_other_id || has_reused_term || lacks_membership
     }
 
     /// Returns whether a manager reports removals that a later membership in this view disproves.
     /// Raft IDs are never reused, so that manager has another history.
-    pub fn disproves_removals(&self, reporter: LogTip, removed: &BTreeSet<u64>) -> bool {
+    pub fn disproves_removals(&self, reporter: &LogTip, removed: &BTreeSet<u64>) -> bool {
         let mut members = self.membership.membership().nodes();
         reporter.applied.index() < self.voter_sets().0
             && members.any(|(raft_id, _)| removed.contains(raft_id))
@@ -106,12 +112,14 @@ mod tests {
             ("1m 1a 1b 2c 2m 3x 3y", true),
             // The second term was used twice.
             ("1m 1a 1b 2x", true),
+            // It began at another index, and has no command to compare.
+            ("1m 1a 1b 1x 2m", true),
             // The second leader continued from its memory, and missed a membership.
             ("1m 1a 1b 2c 2x", true),
         ] {
             let other = view(other_log);
-            let differs =
-                local.contradicts(other.tip().unwrap()) || other.contradicts(local.tip().unwrap());
+            let differs = local.contradicts(&other.tip().unwrap())
+                || other.contradicts(&local.tip().unwrap());
             assert_eq!(differs, expected, "{other_log}");
         }
     }
@@ -123,7 +131,7 @@ mod tests {
             [("1m 1a", 2, true), ("1m 1a", 3, false), ("1m 1a 1b 1m 1m 1c", 2, false)]
         {
             let reporter = view(reporter_log).tip().unwrap();
-            let is_disproved = local.disproves_removals(reporter, &[removed].into());
+            let is_disproved = local.disproves_removals(&reporter, &[removed].into());
             assert_eq!(is_disproved, expected, "{reporter_log} {removed}");
         }
     }

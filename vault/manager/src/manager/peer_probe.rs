@@ -225,7 +225,7 @@ impl Manager {
         let view = self.consensus.view();
         let differs =
             |tip| view.contradicts(tip) || view.disproves_removals(tip, &response.removed);
-        response.contradicts_tip || response.tip.is_some_and(differs)
+        response.contradicts_tip || response.tip.as_ref().is_some_and(differs)
     }
 
     /// Returns whether this manager is a voter, and yet accepts no key of a peer's leader. A key is

@@ -88,10 +88,24 @@ impl Peers {
         Ok(client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
-    /// Outlines this manager's log, so that voters can compare it with what they have committed.
+    /// Outlines this manager's log, so that others can compare it with what they have committed.
     fn term_bounds(&self) -> Vec<LogId> {
         let view = self.views.borrow().clone();
         [view.term_bounds(), self.log.term_bounds_after(view.applied_index())].concat()
+    }
+
+    /// Encodes a stream's next message. It outlines the log unless it continues from `last_sent`.
+    fn encode_streamed(
+        &self,
+        request: &AppendEntriesRequest<Types>,
+        last_sent: &mut Option<LogId>,
+    ) -> v1::RaftAppendRequest {
+        let mut message = wire::encode_append(request, &self.log, &self.views);
+        if request.prev_log_id != *last_sent {
+            message.term_bounds = self.term_bounds().iter().map(wire::encode_id).collect();
+        }
+        *last_sent = request.entries.last().map(|last| last.log_id).or(request.prev_log_id);
+        message
     }
 
     /// Forwards a command to the leader.
@@ -270,12 +284,12 @@ impl RaftNetworkV2<Types> for Peer {
                 return Ok(heartbeats.boxed());
             }
             let mut client = peer.client(Lane::Log)?;
-            let keys = Arc::clone(&peer.peers.keys);
-            let log = peer.peers.log.clone();
-            let views = peer.peers.views.clone();
+            let peers = peer.peers.clone();
             let mut last_ring = Weak::new();
+            let mut last_sent = None;
             let messages = input.map(move |request| {
-                with_new_keys(wire::encode_append(&request, &log, &views), &keys, &mut last_ring)
+                let message = peers.encode_streamed(&request, &mut last_sent);
+                with_new_keys(message, &peers.keys, &mut last_ring)
             });
             let call = client.append(peer.peers.envelope.request(peer.target, messages));
             let responses = call.await.map_err(|status| rpc_error(&status))?.into_inner();

@@ -143,11 +143,16 @@ impl RpcHandler {
         self.leader_contact.record();
         let earlier_command =
             request.earlier_command.map(StampedId::decode).transpose().map_err(decode_error)?;
+        let term_bounds: Vec<_> =
+            request.term_bounds.iter().copied().map(wire::decode_id).collect();
         let append = wire::decode_append(request).map_err(decode_error)?;
-        let earlier_commands = earlier_command.as_slice();
-        let ids = &[append.prev_log_id, append.leader_commit];
-        let leader =
-            LeaderLog { vote: append.vote, ids, earlier_commands, entries: &append.entries };
+        let leader = LeaderLog {
+            vote: append.vote,
+            ids: &[append.prev_log_id, append.leader_commit],
+            term_bounds: &term_bounds,
+            earlier_commands: earlier_command.as_slice(),
+            entries: &append.entries,
+        };
         self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
         Ok(append)
     }
@@ -280,9 +285,11 @@ impl RaftCalls for RpcHandler {
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
-        let ids: Vec<_> = view.term_bounds().into_iter().map(Some).collect();
-        let leader =
-            LeaderLog { vote, ids: &ids, earlier_commands: &view.first_commands, entries: &[] };
+        let leader = LeaderLog {
+            term_bounds: &view.term_bounds(),
+            earlier_commands: &view.first_commands,
+            ..LeaderLog::from_ids(vote, ids)
+        };
         self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
         let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();

@@ -260,3 +260,28 @@ fn reused_term_is_a_conflict_after_the_leader_has_purged_it() {
         assert_eq!(follower.conflict_index(), Some(COMMITTED_INDEX));
     });
 }
+
+/// The follower holds the previous entry of each message, and has not committed term 3 or 4.
+#[test]
+fn difference_before_a_shared_entry_is_a_conflict() {
+    for (terms, conflict_index) in [
+        ([1, 1, 2, 2, 3, 4, 5], None),
+        ([1, 1, 1, 2, 3, 4, 5], Some(COMMITTED_INDEX)),
+        ([1, 1, 2, 2, 4, 4, 4], Some(COMMITTED_INDEX)),
+        // The leader was deposed, and its log replaced, after it had prepared the message.
+        ([1, 1, 2, 2, 2, 6, 6], None),
+    ] {
+        with_consensus(&coffer_testkit::temp_dir(), async |follower| {
+            commit_entries(follower).await;
+            let leader = Leader::new(follower, &[1, 1, 2, 2, 3, 4]);
+            leader.append(leader.entries_from(4)).await.unwrap().unwrap();
+            let log = Leader::new(follower, &terms).log;
+            let bounds = log
+                .chunk_by(|entry, next| entry.log_id.leader_id == next.log_id.leader_id)
+                .flat_map(|term| [&term[0], &term[term.len() - 1]]);
+            let term_bounds = bounds.map(|entry| wire::encode_id(&entry.log_id)).collect();
+            leader.append(v1::RaftAppendRequest { term_bounds, ..leader.entries_from(6) }).await;
+            assert_eq!(follower.conflict_index(), conflict_index, "{terms:?}");
+        });
+    }
+}

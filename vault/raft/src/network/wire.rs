@@ -42,6 +42,7 @@ pub fn encode_tip(tip: LogTip) -> v1::LogTip {
         applied: Some(encode_id(&tip.applied)),
         first_command: tip.first_command.map(StampedId::encode),
         membership_index: tip.membership_index,
+        term_bounds: tip.term_bounds.into_iter().map(|id| encode_id(&id)).collect(),
     }
 }
 
@@ -50,6 +51,7 @@ pub fn decode_tip(tip: v1::LogTip) -> Result<LogTip, CodecError> {
         applied: decode_id(required("the last applied entry", tip.applied)?),
         first_command: tip.first_command.map(StampedId::decode).transpose()?,
         membership_index: tip.membership_index,
+        term_bounds: tip.term_bounds.into_iter().map(decode_id).collect(),
     })
 }
 
@@ -138,6 +140,7 @@ pub(super) fn encode_append(
         entries: request.entries.iter().map(entry).collect(),
         committed: request.leader_commit.as_ref().map(encode_id),
         keys: Vec::new(),
+        term_bounds: Vec::new(),
         earlier_command: request
             .prev_log_id
             .and_then(|id| remembered_command(id, log, views))

@@ -26,6 +26,13 @@ fn has_secret(node: &Node, name: &str) -> bool {
     node.coffer(&["secret", "inspect", name]).code == Some(0)
 }
 
+/// Creates a secret and reads it back. A follower relays the leader's reply to a write, and may
+/// learn only later that its own copy is committed.
+fn commit_secret(node: &Node, name: &str) {
+    node.create_secret(name, b"value");
+    assert!(has_secret(node, name));
+}
+
 /// Copies a secret that only `source` has to the cluster of `working`, through a backup.
 fn recover_secret(source: &Node, working: &Node, name: &str) {
     let backup = source.scratch().path("backup").display().to_string();
@@ -77,7 +84,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
     absent.kill();
     restored.restart(&[]);
     wait_for_write(witness.node);
-    witness.node.create_secret("lost", b"value");
+    commit_secret(witness.node, "lost");
     // The witness is paused, so that its task keeps running.
     witness.signal(Signal::STOP);
     restored.kill();
@@ -125,7 +132,7 @@ fn lose_last_write([witness, restored, absent]: [&WatchedNode<'_>; 3]) {
     let copy = restored.node.copy_disk();
     absent.kill();
     restored.restart(&[]);
-    witness.node.create_secret("lost", b"value");
+    commit_secret(witness.node, "lost");
     witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
@@ -176,6 +183,37 @@ fn manager_demoted_before_the_conflict_keeps_its_lost_writes() {
 
 #[test]
 #[ignore = "slow: run .ci/run"]
+fn demoted_manager_keeps_lost_writes_that_precede_a_reused_term() {
+    let nodes = nodes::<3>();
+    let managers = form_cluster(&nodes, &[]);
+    let leader_index = leader(&nodes.each_ref());
+    let [witness, restored, absent] = [0, 1, 2].map(|step| &managers[(leader_index + step) % 3]);
+    let witness_id = id(witness.node);
+    absent.kill();
+    wait_for_write(witness.node);
+    restored.signal(Signal::STOP);
+    let copy = restored.node.copy_disk();
+    restored.signal(Signal::CONT);
+    commit_secret(witness.node, "lost");
+    // The witness hands over, and then applies the entry that begins the next term.
+    witness.stop();
+    witness.restart(&[]);
+    wait_until("the witness has a leader", || has_secret(witness.node, "lost"));
+    witness.stop();
+
+    // The same manager leads that term again, and its first write gets the ID of that entry.
+    restored.kill();
+    restored.node.restore_disk(&copy);
+    restored.restart(&[]);
+    absent.restart(&[]);
+    wait_for_write(restored.node);
+    absent.node.coffer(&["node", "demote", &witness_id]).assert_success();
+    witness.restart(&[]);
+    assert_stays_stopped(witness);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
 fn manager_with_lost_writes_cannot_win_an_election() {
     let nodes = nodes::<3>();
     let managers = form_cluster(&nodes, &[]);
@@ -184,7 +222,7 @@ fn manager_with_lost_writes_cannot_win_an_election() {
     managers.iter().for_each(WatchedNode::kill);
     let copy = restored.node.copy_disk();
     elect_several_times([witness, restored]);
-    witness.node.create_secret("lost", b"value");
+    commit_secret(witness.node, "lost");
     witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
@@ -270,7 +308,7 @@ fn manager_stops_when_the_leaders_demotion_was_lost() {
     restored.restart(&[]);
     wait_for_write(witness.node);
     witness.node.coffer(&["node", "demote", &demoted_id]).assert_success();
-    witness.node.create_secret("lost", b"value");
+    commit_secret(witness.node, "lost");
     witness.stop();
     restored.kill();
     restored.node.restore_disk(&copy);
@@ -304,7 +342,7 @@ fn manager_keeps_its_data_when_its_promotion_was_lost() {
     (0..20).for_each(|_| wait_for_write(&nodes[0]));
     nodes[0].coffer(&["node", "promote", &id(promoted.node)]).assert_success();
     wait_for_write(promoted.node);
-    promoted.node.create_secret("lost", b"value");
+    commit_secret(promoted.node, "lost");
     let last_index = status(promoted.node).unwrap()["AppliedIndex"].as_u64().unwrap();
     promoted.stop();
     restored.iter().for_each(WatchedNode::kill);

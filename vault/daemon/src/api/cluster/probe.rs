@@ -85,7 +85,7 @@ impl Peers for Daemon {
             recovery_epoch: local.recovery_epoch,
             leader: manager.consensus().raft_status().leader,
             tip: view.tip().map(encode_tip),
-            contradicts_tip: tip.is_some_and(|tip| view.contradicts(tip)),
+            contradicts_tip: tip.is_some_and(|tip| view.contradicts(&tip)),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
             membership: caller.map(|_| encode_members(&membership)),
