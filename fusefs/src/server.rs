@@ -273,7 +273,9 @@ impl Filesystem for Server {
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let ino = self.node(ino);
-        match self.gate.listing(Caller::from_request(request), ino) {
+        let listing = self.gate.listing(Caller::from_request(request), ino);
+        match listing.and_then(|listing| self.gate.tree_mut().open_directory(ino).map(|()| listing))
+        {
             Ok(listing) => {
                 let handle = self.fresh_handle();
                 self.listings.lock().insert(handle, (ino, listing));
@@ -319,7 +321,10 @@ impl Filesystem for Server {
         _: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        self.listings.lock().remove(&handle.0);
+        let closed = self.listings.lock().remove(&handle.0);
+        if let Some((ino, _)) = closed {
+            self.gate.tree_mut().release_directory(ino);
+        }
         reply.ok();
     }
 

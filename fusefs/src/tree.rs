@@ -34,6 +34,12 @@ pub const SUBTREE_FILES_MAX: usize = 10_000;
 /// eight secrets of the maximum size.
 const OLD_BYTES_MAX: u64 = 4 << 20;
 
+/// The maximum number of old revisions that a subtree keeps because their directories are open.
+const OPEN_REVISIONS_MAX: usize = 16;
+
+/// The open count of a node that may have been opened under the previous daemon.
+const INHERITED_OPENS: u64 = u64::MAX / 2;
+
 /// Returns the memory used by a file of this size, rounded up to at least one whole page.
 pub(crate) fn round_up_to_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(rustix::param::page_size())
@@ -207,12 +213,31 @@ struct Subtree {
     set: Revision,
     /// The previous revision, kept for processes that are still in its directory.
     previous: Option<Revision>,
+    /// Earlier revisions whose directories are open, oldest first. Their files are superseded, so
+    /// that they count toward [`OLD_BYTES_MAX`], but can still be opened.
+    older: Vec<Revision>,
     scope: Option<AccessScope>,
     /// All leaves in the subtree, including those kept only for an open descriptor.
     leaves: BTreeSet<Ino>,
     /// The summary is cached until the next change, so that a task cannot slow other tasks down by
     /// requesting it repeatedly.
     summary: OnceLock<Summary>,
+}
+
+impl Subtree {
+    fn revisions(&self) -> impl Iterator<Item = &Revision> {
+        self.older.iter().chain(&self.previous).chain([&self.set])
+    }
+
+    fn revisions_mut(&mut self) -> impl Iterator<Item = &mut Revision> {
+        self.older.iter_mut().chain(&mut self.previous).chain([&mut self.set])
+    }
+
+    /// Returns the position in `older` of the revision that contains a leaf.
+    fn older_revision_of(&self, leaf: &Leaf) -> Option<usize> {
+        let LeafLocation::Set { digest } = leaf.identity.location else { return None };
+        self.older.iter().position(|revision| revision.digest == digest)
+    }
 }
 
 /// A summary of a subtree's files, for `..events` and `statfs`.
@@ -226,6 +251,7 @@ struct Summary {
 struct Revision {
     digest: u64,
     directory: Ino,
+    opens: u64,
 }
 
 struct Directory {
@@ -268,8 +294,8 @@ enum LeafLocation {
 enum LeafState {
     /// The file can be opened.
     Current(Arc<Guarded>),
-    /// The file is readable only through descriptors that are already open. The second field is the
-    /// subtree's change count at the time the file was superseded.
+    /// The file is readable only through open descriptors of it or of its revision. The second
+    /// field is the subtree's change count at the time the file was superseded.
     Superseded(Arc<Guarded>, u64),
     /// The file is unreadable. The node is kept so that its ID is not reused while descriptors are
     /// open.
@@ -496,9 +522,10 @@ impl Tree {
             return Err(FsError::IsADirectory);
         }
         let leaf = self.leaves.get(&ino).ok_or(FsError::Stale)?;
+        let revision = || self.subtrees.get(&leaf.subtree)?.older_revision_of(leaf);
         match leaf.state {
             LeafState::Current(_) => Ok(leaf),
-            LeafState::Superseded(..) if is_pinned => Ok(leaf),
+            LeafState::Superseded(..) if is_pinned || revision().is_some() => Ok(leaf),
             LeafState::Superseded(..) | LeafState::Revoked => Err(FsError::Stale),
         }
     }
@@ -515,10 +542,11 @@ impl Tree {
     /// Treats every file in a subtree as open for as long as it is published. This is used after a
     /// restart, when the tree cannot know which files were opened under the previous daemon.
     pub(crate) fn hold_open(&mut self, id: SubtreeId) {
-        let leaves = self.subtrees.get(&id).map(|subtree| &subtree.leaves);
-        for ino in leaves.into_iter().flatten() {
+        let Some(subtree) = self.subtrees.get_mut(&id) else { return };
+        subtree.set.opens = INHERITED_OPENS;
+        for ino in &subtree.leaves {
             if let Some(leaf) = self.leaves.get_mut(ino) {
-                leaf.opens = u64::MAX / 2;
+                leaf.opens = INHERITED_OPENS;
             }
         }
     }
@@ -533,10 +561,32 @@ impl Tree {
         }
         let is_paged = leaf.is_paged.swap(false, Ordering::Relaxed);
         let id = leaf.subtree;
-        if !matches!(leaf.state, LeafState::Current(_)) {
+        if self.openable_leaf(ino, false).is_err() {
             self.remove_leaf(id, ino);
         }
         is_paged
+    }
+
+    /// Counts an open of a directory. A revision stays readable while its directory is open.
+    pub(crate) fn open_directory(&mut self, ino: Ino) -> Result<(), FsError> {
+        self.listing(ino)?;
+        if let Some((_, revision)) = self.revision_mut(ino) {
+            revision.opens = revision.opens.saturating_add(1);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn release_directory(&mut self, ino: Ino) {
+        if let Some((id, revision)) = self.revision_mut(ino) {
+            revision.opens = revision.opens.saturating_sub(1);
+            self.drop_closed_revisions(id);
+        }
+    }
+
+    fn revision_mut(&mut self, directory: Ino) -> Option<(SubtreeId, &mut Revision)> {
+        let id = self.directories.get(&directory)?.subtree;
+        let mut revisions = self.subtrees.get_mut(&id)?.revisions_mut();
+        Some((id, revisions.find(|revision| revision.directory == directory)?))
     }
 
     /// Returns the contents of this node's exact version and the range to read. Reads that fill the

@@ -10,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 use super::listing::Entry;
 use super::{
     Directory, File, Leaf, LeafIdentity, LeafLocation, LeafState, Listing, NoSuchSubtree,
-    OLD_BYTES_MAX, PublishError, Revision, SUBTREE_FILES_MAX, Subtree, Tree, round_up_to_pages,
+    OLD_BYTES_MAX, OPEN_REVISIONS_MAX, PublishError, Revision, SUBTREE_FILES_MAX, Subtree, Tree,
+    round_up_to_pages,
 };
 use crate::name::{FileName, SubtreeId};
 use crate::namespace::AccessScope;
@@ -46,12 +47,17 @@ impl Tree {
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
         let set = self.find_or_create_revision(id, &files);
-        let changes = 0;
-        let previous = None;
-        let scope = None;
-        let leaves = BTreeSet::new();
-        let summary = OnceLock::new();
-        let subtree = Subtree { top, events, changes, set, previous, scope, leaves, summary };
+        let subtree = Subtree {
+            top,
+            events,
+            changes: 0,
+            set,
+            previous: None,
+            older: Vec::new(),
+            scope: None,
+            leaves: BTreeSet::new(),
+            summary: OnceLock::new(),
+        };
         self.subtrees.insert(id, subtree);
         self.install_files(id, &files);
         Ok(())
@@ -75,10 +81,9 @@ impl Tree {
         {
             subtree.changes = subtree.changes.saturating_add(1);
             let previous = std::mem::replace(&mut subtree.set, set);
-            let dropped = subtree.previous.replace(previous);
-            if let Some(dropped) = dropped.filter(|dropped| dropped.digest != set.digest) {
-                self.remove_directories([dropped.directory]);
-            }
+            subtree.older.extend(subtree.previous.replace(previous));
+            subtree.older.retain(|revision| revision.digest != set.digest);
+            self.drop_closed_revisions(id);
         }
         let mut change = Change { attributes: self.install_files(id, &files), pages: Vec::new() };
         let objects = files.values().map(|file| file.object.as_str()).collect();
@@ -130,7 +135,7 @@ impl Tree {
         let Some(subtree) = self.subtrees.remove(&id) else { return change };
         self.events.remove(&subtree.events);
         change.attributes.push(subtree.events);
-        let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
+        let sets = subtree.revisions().map(|set| set.directory);
         change.attributes.extend(self.remove_directories(sets.chain([subtree.top])));
         for ino in subtree.leaves {
             self.revoke_leaf(id, ino, &mut change);
@@ -150,17 +155,33 @@ impl Tree {
         change
     }
 
-    /// Returns the revision for a set of files, reusing the current or previous one if it matches.
+    /// Returns the revision for a set of files, reusing an existing one if it matches.
     fn find_or_create_revision(&mut self, id: SubtreeId, files: &Files) -> Revision {
         let digest = digest(&self.ids, files);
         let existing = self.subtrees.get(&id).and_then(|subtree| {
-            let revisions = subtree.previous.iter().chain([&subtree.set]);
-            revisions.copied().find(|revision| revision.digest == digest)
+            subtree.revisions().copied().find(|revision| revision.digest == digest)
         });
         existing.unwrap_or_else(|| {
             let directory = self.claim_directory(Domain::SetDirectory, id, digest);
-            Revision { digest, directory }
+            Revision { digest, directory, opens: 0 }
         })
+    }
+
+    /// Removes the old revisions that are not open, and the oldest ones beyond the limit.
+    pub(super) fn drop_closed_revisions(&mut self, id: SubtreeId) {
+        let Some(Subtree { older, .. }) = self.subtrees.get_mut(&id) else { return };
+        let mut dropped: Vec<_> = older.extract_if(.., |revision| revision.opens == 0).collect();
+        dropped.extend(older.drain(..older.len().saturating_sub(OPEN_REVISIONS_MAX)));
+        let roots = dropped.iter().map(|revision| revision.directory);
+        let is_unused =
+            |leaf: &Leaf| leaf.opens == 0 && matches!(leaf.state, LeafState::Superseded(..));
+        let files = self.files_below(roots.clone());
+        let unused: Vec<_> =
+            files.filter(|ino| self.leaves.get(ino).is_some_and(is_unused)).collect();
+        for ino in unused {
+            self.remove_leaf(id, ino);
+        }
+        self.remove_directories(roots);
     }
 
     /// Adds the files to both the top-level directory and their revision's directory. Returns the
@@ -281,7 +302,9 @@ impl Tree {
     fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
-        for ino in self.directories_below(subtree.previous.map(|previous| previous.directory)) {
+        let older = subtree.older.iter().map(|revision| revision.directory);
+        let previous = subtree.previous.map(|revision| revision.directory);
+        for ino in self.directories_below(older.clone().chain(previous)) {
             let Some(directory) = self.directories.get_mut(&ino) else { continue };
             let leaves = &self.leaves;
             let remaining =
@@ -291,10 +314,13 @@ impl Tree {
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
         let listed: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
         let unlisted: Vec<Ino> = subtree.leaves.difference(&listed).copied().collect();
+        let reachable: BTreeSet<Ino> = self.files_below(older).collect();
         let changes = subtree.changes;
         for ino in unlisted {
             match self.leaves.get_mut(&ino) {
-                Some(leaf) if is_granted(leaf) && leaf.opens > 0 => leaf.supersede(changes),
+                Some(leaf) if is_granted(leaf) && (leaf.opens > 0 || reachable.contains(&ino)) => {
+                    leaf.supersede(changes);
+                }
                 // No invalidation is needed, since the name now resolves to another node. Dropping
                 // the cached attributes would only cause a pointless request in the middle of an
                 // open.
@@ -332,10 +358,19 @@ impl Tree {
         let mut bytes: u64 = 0;
         for (_, ino, size) in newest_first {
             bytes = bytes.saturating_add(size);
-            if bytes > OLD_BYTES_MAX {
-                self.revoke_leaf(id, ino, change);
+            if bytes <= OLD_BYTES_MAX {
+                continue;
             }
+            // Drop the file's whole revision, so that no one lists an incomplete set.
+            if let Some((subtree, leaf)) = self.subtrees.get_mut(&id).zip(self.leaves.get(&ino))
+                && let Some(position) = subtree.older_revision_of(leaf)
+                && let Some(revision) = subtree.older.get_mut(position)
+            {
+                revision.opens = 0;
+            }
+            self.revoke_leaf(id, ino, change);
         }
+        self.drop_closed_revisions(id);
     }
 
     /// Revokes a leaf, including for open descriptors. Its ID stays reserved until they are closed.

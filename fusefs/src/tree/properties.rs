@@ -13,6 +13,8 @@ enum TreeOperation {
     Withdraw { subtree: u8 },
     Open { subtree: u8, name: u8, through_set: bool },
     Release { which: usize },
+    OpenRevision { subtree: u8 },
+    ReleaseRevision,
 }
 
 fn operation() -> impl Strategy<Value = TreeOperation> {
@@ -31,6 +33,8 @@ fn operation() -> impl Strategy<Value = TreeOperation> {
             TreeOperation::Open { subtree, name, through_set }
         }),
         (0..8_usize).prop_map(|index| TreeOperation::Release { which: index }),
+        (0..2_u8).prop_map(|subtree| TreeOperation::OpenRevision { subtree }),
+        Just(TreeOperation::ReleaseRevision),
     ]
 }
 
@@ -72,6 +76,7 @@ struct OpenDescriptor {
 #[derive(Default)]
 struct World {
     descriptors: Vec<OpenDescriptor>,
+    revisions: Vec<Ino>,
 }
 
 impl World {
@@ -94,6 +99,13 @@ impl World {
                 tree.release(self.descriptors.swap_remove(index).ino);
             }
             TreeOperation::Release { .. } => {}
+            TreeOperation::OpenRevision { subtree } => {
+                let ino = tree.subtrees.get(&id(subtree)).map(|subtree| subtree.set.directory);
+                self.revisions.extend(ino.inspect(|ino| tree.open_directory(*ino).unwrap()));
+            }
+            TreeOperation::ReleaseRevision => {
+                tree.release_directory(self.revisions.pop().unwrap_or(ROOT));
+            }
         }
     }
 }
@@ -138,15 +150,15 @@ fn assert_no_leaked_nodes(tree: &Tree) {
     let listed: BTreeSet<Ino> =
         tree.directories.values().flat_map(|directory| directory.listing.files()).collect();
     for (ino, leaf) in &tree.leaves {
-        let is_current = matches!(leaf.state, LeafState::Current(_));
-        assert_eq!(is_current, listed.contains(ino), "only listed files should be current");
-        assert!(is_current || leaf.opens > 0);
+        let can_open = tree.open_target(*ino, false).is_ok();
+        assert_eq!(can_open, listed.contains(ino), "only listed files can be opened");
+        assert!(can_open || leaf.opens > 0);
     }
     assert!(listed.iter().all(|ino| tree.leaves.contains_key(ino)));
-    let roots = tree.subtrees.values().flat_map(|subtree| {
-        let sets = subtree.previous.iter().chain([&subtree.set]);
-        sets.map(|set| set.directory).chain([subtree.top])
-    });
+    let roots = tree
+        .subtrees
+        .values()
+        .flat_map(|subtree| subtree.revisions().map(|set| set.directory).chain([subtree.top]));
     let reachable: BTreeSet<Ino> = tree.directories_below(roots).into_iter().collect();
     assert!(reachable.iter().eq(tree.directories.keys()), "a directory is missing or was leaked");
     let leaf_count: usize = tree.subtrees.values().map(|subtree| subtree.leaves.len()).sum();

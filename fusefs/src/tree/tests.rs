@@ -317,6 +317,45 @@ fn data_directory_holds_a_single_revision() {
     assert_eq!(lookup(&tree, second, SET_DIRECTORY), Err(FsError::NoEntry));
 }
 
+/// Publishes version 1 of a file, and returns its revision's directory.
+fn first_revision(tree: &mut Tree, value: &[u8]) -> Ino {
+    tree.publish(id(1), vec![file("a", "s1", 1, value)]).unwrap();
+    lookup(tree, top(tree, id(1)), SET_DIRECTORY).unwrap()
+}
+
+#[test]
+fn inherited_revision_stays_readable_until_its_secret_is_removed() {
+    let mut tree = tree();
+    let first = first_revision(&mut tree, b"old");
+    tree.hold_open(id(1));
+    for version in 2..50 {
+        tree.replace(id(1), vec![file("a", "s1", version, b"new")]).unwrap();
+    }
+    let ino = lookup(&tree, first, "a").unwrap();
+    tree.open(ino).unwrap();
+    assert_eq!(bytes(&tree, ino), Ok(b"old".to_vec()));
+    tree.replace(id(1), Vec::new()).unwrap();
+    assert_eq!(lookup(&tree, first, "a"), Err(FsError::NoEntry));
+    assert_eq!(bytes(&tree, ino), Err(FsError::Revoked));
+}
+
+#[test]
+fn open_revisions_are_limited_in_number_and_size() {
+    // Eight large versions fit in the limit, and the one that was superseded last does not count.
+    for (size, expected) in [(1, OPEN_REVISIONS_MAX), (500 << 10, 9)] {
+        let mut tree = tree();
+        let first = first_revision(&mut tree, b"old");
+        let template = file("a", "s1", 0, &vec![0; size]);
+        for version in 2..30 {
+            tree.open_directory(tree.subtrees[&id(1)].set.directory).unwrap();
+            tree.replace(id(1), vec![File { version, ..template.clone() }]).unwrap();
+        }
+        assert_eq!(tree.subtrees[&id(1)].older.len(), expected);
+        assert_eq!(tree.leaves.len(), expected + 3);
+        assert_eq!(tree.listing(first).err(), Some(FsError::Stale));
+    }
+}
+
 #[test]
 fn previous_revision_hides_removed_secrets() {
     let mut tree = tree();

@@ -155,6 +155,19 @@ fn data_directory_descriptor_gives_a_consistent_snapshot() {
     }
 }
 
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn open_data_directory_outlasts_many_rotations() {
+    needs_mounts();
+    let mount = MountedSubtree::with_files(vec![file("key", 1, b"old")]);
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let set = rustix::fs::openat(&mount.tree, "..data", flags, Mode::empty()).unwrap();
+    for version in 2..30 {
+        mount.system.replace(mount.id, vec![file("key", version, b"new")]).unwrap();
+        assert_eq!(fs::read(crate::path_in(&set, "key")).unwrap(), b"old", "{version}");
+    }
+}
+
 // Covers cases 64, D31 in docs/attacks.md.
 #[test]
 #[ignore = "needs root: run .ci/run"]
