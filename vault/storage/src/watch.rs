@@ -112,8 +112,14 @@ impl DiskWatch {
     ) -> std::io::Result<Self> {
         let (state_sender, state) = watch::channel(DiskState::Responsive);
         let (stop, stopped) = mpsc::channel();
-        let monitor =
-            Monitor { writers: writers.clone(), timeouts, state_sender, lost: Some(on_lost) };
+        let monitor = Monitor {
+            writers: writers.clone(),
+            timeouts,
+            state_sender,
+            lost: Some(on_lost),
+            checked_at: Instant::now(),
+            observed_hang: Duration::ZERO,
+        };
         let hangs_after = timeouts.hangs_after;
         let interval = hangs_after / CHECKS_PER_TIMEOUT;
         if simulation::simulation().is_some() {
@@ -123,7 +129,7 @@ impl DiskWatch {
         let mut monitor = monitor;
         let run = move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                monitor.check();
+                monitor.check(Instant::now());
             }
         };
         let thread = std::thread::Builder::new().name("disk-watch".into()).spawn(run)?;
@@ -166,7 +172,7 @@ impl Drop for DiskWatch {
 async fn watch_simulated(mut monitor: Monitor, interval: Duration, stopped: Receiver<()>) {
     while stopped.try_recv() == Err(TryRecvError::Empty) {
         sleep(interval).await;
-        monitor.check();
+        monitor.check(Instant::now());
     }
 }
 
@@ -175,26 +181,33 @@ struct Monitor {
     timeouts: DiskTimeouts,
     state_sender: watch::Sender<DiskState>,
     lost: Option<Box<dyn FnOnce(&'static str, Duration) + Send>>,
+    checked_at: Instant,
+    /// How long the current operation has hung while this process was running.
+    observed_hang: Duration,
 }
 
 impl Monitor {
-    fn check(&mut self) {
+    fn check(&mut self, now: Instant) {
+        // After a long gap, the whole process or machine was paused. That is not the disk's fault.
+        let gap = now.saturating_duration_since(std::mem::replace(&mut self.checked_at, now));
+        self.observed_hang += gap.min(self.timeouts.hangs_after);
         let busy =
             self.writers.iter().filter_map(|(name, pulse)| Some((pulse.busy_since()?, *name)));
         let Some((since, name)) = busy.min() else { return self.mark_responsive() };
-        let elapsed = since.elapsed();
+        let elapsed = now.saturating_duration_since(since);
         if elapsed < self.timeouts.hangs_after {
             return self.mark_responsive();
         }
         let state = DiskState::Hangs { since };
         if self.state_sender.send_replace(state) != state {
+            self.observed_hang = self.timeouts.hangs_after;
             tracing::warn!(
                 files = name,
                 "the disk has not responded for {} ms: new writes are rejected until it does",
                 elapsed.as_millis()
             );
         }
-        if elapsed >= self.timeouts.lost_after
+        if self.observed_hang >= self.timeouts.lost_after
             && let Some(on_lost) = self.lost.take()
         {
             on_lost(name, elapsed);
@@ -209,5 +222,30 @@ impl Monitor {
                 elapsed.as_millis()
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_during_a_write_does_not_count_against_the_disk() {
+        let activity = DiskActivity::default();
+        let _write = activity.begin();
+        let mut monitor = Monitor {
+            writers: vec![("log", activity.clone())],
+            timeouts: DiskTimeouts::default(),
+            state_sender: watch::channel(DiskState::Responsive).0,
+            lost: Some(Box::new(|_, _| ())),
+            checked_at: Instant::now(),
+            observed_hang: Duration::ZERO,
+        };
+        let resumed_at = Instant::now() + 2 * DISK_LOST_AFTER;
+        for seconds in 0..DISK_LOST_AFTER.as_secs() {
+            assert!(monitor.lost.is_some(), "gave up {seconds} s after the pause");
+            monitor.check(resumed_at + Duration::from_secs(seconds));
+        }
+        assert!(monitor.lost.is_none());
     }
 }
