@@ -179,8 +179,10 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     let membership = manager.membership();
     if !state.has_removed(membership.node, membership.raft_id) {
         // A new manager is stranded if all the managers that it knew were replaced while it was
-        // offline.
-        return manager.peers().iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
+        // offline. One that it has only heard of from a peer cannot vouch for new keys.
+        let mut peers = manager.peers();
+        peers.retain(|peer| manager.dialer().known_member(peer.id).is_some());
+        return peers.iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
     }
     // A manager that missed its demotion erases its state only if at least two peers, forming a
     // majority, confirm the demotion. A peer that was demoted and promoted again does not count,
