@@ -119,6 +119,13 @@ impl RaftStatus {
         self.member_by_raft_id(raft_id).is_some_and(|member| member.is_voter)
     }
 
+    /// Returns whether a manager's promotion is committed. Until then another leader can undo it,
+    /// and the others can change their keys without waiting for this manager.
+    pub fn is_confirmed_voter(&self, raft_id: u64) -> bool {
+        self.member_by_raft_id(raft_id)
+            .is_some_and(|member| member.is_voter && !member.is_gaining_vote)
+    }
+
     /// Looks up a member by node ID.
     pub fn member_by_node_id(&self, node_id: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node_id == node_id)
@@ -148,7 +155,7 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>, st
     let publish = move |metrics: ServerMetrics| {
         stamps.set_voters(metrics.id, metrics.membership_config.voter_ids().collect());
         let newest = member_list(&metrics.membership_config);
-        let committed = member_list(&metrics.committed_membership_config).members;
+        let committed = member_list(&metrics.committed_membership_config);
         dialer.update(|peers| peers.set_logged(newest, committed));
     };
     publish(metrics.borrow_watched().clone());

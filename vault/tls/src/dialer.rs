@@ -260,7 +260,7 @@ mod tests {
         let promoted =
             ListedManager { id, raft_id: 9, addr: "192.0.2.2:2377".into(), keys: vec![] };
         let list = MemberList { index: 10, members: vec![promoted] };
-        dialer.update(|peers| peers.set_logged(list, Vec::new()));
+        dialer.update(|peers| peers.set_logged(list.clone(), list));
         assert_eq!(dialer.address_of(id.as_str()).unwrap(), "192.0.2.2:2377");
     }
 }

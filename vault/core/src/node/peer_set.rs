@@ -21,6 +21,8 @@ pub struct MemberList {
 pub struct PeerSet {
     /// The members from both the newest membership in the log and the last committed membership.
     logged: MemberList,
+    /// The log index of the last committed membership. Another leader may have replaced a later one.
+    committed_index: u64,
     /// The member list that this manager received when it joined. It is used until the log contains
     /// a membership that is at least as recent.
     joined: MemberList,
@@ -35,8 +37,10 @@ pub struct PeerSet {
 
 impl PeerSet {
     /// Updates the peers from the memberships in the log.
-    pub fn set_logged(&mut self, mut newest: MemberList, committed: Vec<ListedManager>) {
+    pub fn set_logged(&mut self, mut newest: MemberList, committed: MemberList) {
+        self.committed_index = committed.index;
         let only_committed: Vec<_> = committed
+            .members
             .into_iter()
             .filter(|old| newest.members.iter().all(|new| new.raft_id != old.raft_id))
             .collect();
@@ -83,7 +87,8 @@ impl PeerSet {
     }
 
     fn merge_offers(&mut self) {
-        let MemberList { index, mut members } = self.known().clone();
+        let mut members = self.known().members.clone();
+        let index = self.committed_index.max(self.joined.index);
         let offers = self
             .offers
             .iter()

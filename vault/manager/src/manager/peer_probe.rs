@@ -235,7 +235,7 @@ impl Manager {
         let leader = members.iter().find(|member| Some(member.raft_id) == response.leader);
         let Some(leader) = leader else { return false };
         let local_keys = self.dialer.known_member(leader.id).map(|member| member.keys);
-        self.consensus.raft_status().is_voter(self.membership.raft_id)
+        self.consensus.raft_status().is_confirmed_voter(self.membership.raft_id)
             && *index > self.consensus.view().voter_sets().0
             && !local_keys.iter().flatten().any(|key| leader.keys.contains(key))
     }
@@ -257,7 +257,7 @@ impl Manager {
         }
         let hints = membership.members.iter().map(|member| (member.id, member.addr.clone()));
         self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
-        let is_voter = self.consensus.raft_status().is_voter(self.membership.raft_id);
+        let is_voter = self.consensus.raft_status().is_confirmed_voter(self.membership.raft_id);
         self.dialer.update(|peers| {
             peers.report_removals(peer, removed);
             if !is_voter {

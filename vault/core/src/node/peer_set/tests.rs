@@ -20,9 +20,9 @@ fn accepted(peers: &PeerSet) -> Vec<u8> {
 #[test]
 fn a_member_is_accepted_until_its_removal_is_committed() {
     let mut peers = PeerSet::default();
-    peers.set_logged(list(9, &[1]), list(8, &[1, 2]).members);
+    peers.set_logged(list(9, &[1]), list(8, &[1, 2]));
     assert_eq!(accepted(&peers), [1, 2]);
-    peers.set_logged(list(9, &[1]), list(9, &[1]).members);
+    peers.set_logged(list(9, &[1]), list(9, &[1]));
     assert_eq!(accepted(&peers), [1]);
 }
 
@@ -31,9 +31,9 @@ fn join_peer_list_is_used_until_log_catches_up() {
     let mut peers = PeerSet::default();
     peers.set_joined(list(7, &[2, 3]));
     assert_eq!(accepted(&peers), [2, 3]);
-    peers.set_logged(list(3, &[1, 2]), Vec::new());
+    peers.set_logged(list(3, &[1, 2]), list(3, &[1, 2]));
     assert_eq!(accepted(&peers), [2, 3], "old entries do not bring a removed manager back");
-    peers.set_logged(list(8, &[2, 3, 4]), Vec::new());
+    peers.set_logged(list(8, &[2, 3, 4]), list(8, &[2, 3, 4]));
     assert_eq!(accepted(&peers), [2, 3, 4]);
 }
 
@@ -43,8 +43,16 @@ fn list_from_peer_is_used_until_log_catches_up() {
     peers.set_joined(list(5, &[1, 2]));
     peers.record_offer(2, list(8, &[2, 3, 4]));
     assert_eq!(accepted(&peers), [1, 2, 3, 4]);
-    peers.set_logged(list(9, &[2, 3]), Vec::new());
+    peers.set_logged(list(9, &[2, 3]), list(9, &[2, 3]));
     assert_eq!(accepted(&peers), [2, 3]);
+}
+
+#[test]
+fn uncommitted_membership_does_not_outdate_a_list_from_a_peer() {
+    let mut peers = PeerSet::default();
+    peers.set_logged(list(9, &[1, 2]), list(5, &[1, 2]));
+    peers.record_offer(2, list(7, &[1, 2, 3]));
+    assert_eq!(accepted(&peers), [1, 2, 3]);
 }
 
 #[test]
@@ -60,7 +68,7 @@ fn member_list_from_a_removed_peer_is_discarded() {
     let mut informed = poisoned.clone();
     informed.report_removals(1, [3].into());
     assert_eq!(accepted(&informed), [1, 2]);
-    poisoned.set_logged(list(6, &[1, 2]), Vec::new());
+    poisoned.set_logged(list(6, &[1, 2]), list(6, &[1, 2]));
     assert_eq!(accepted(&poisoned), [1, 2]);
 }
 
@@ -79,7 +87,7 @@ fn reply_from_an_unknown_key_is_not_trusted() {
 #[test]
 fn removed_manager_is_rejected_regardless_of_its_reports() {
     let mut peers = PeerSet::default();
-    peers.set_logged(list(5, &[1, 2, 3, 4]), Vec::new());
+    peers.set_logged(list(5, &[1, 2, 3, 4]), list(5, &[1, 2, 3, 4]));
     peers.report_removals(2, [4].into());
     assert_eq!((accepted(&peers), peers.dispute()), (vec![1, 2, 3], None));
     peers.report_removals(4, [2, 3].into());
@@ -91,7 +99,7 @@ fn removed_manager_is_rejected_regardless_of_its_reports() {
 #[test]
 fn two_removed_managers_cannot_outvote_an_honest_one() {
     let mut peers = PeerSet::default();
-    peers.set_logged(list(5, &[1, 2, 3, 4, 5]), Vec::new());
+    peers.set_logged(list(5, &[1, 2, 3, 4, 5]), list(5, &[1, 2, 3, 4, 5]));
     peers.report_removals(2, [4, 5].into());
     for liar in [4, 5] {
         peers.report_removals(liar, [2, 3].into());
@@ -102,9 +110,9 @@ fn two_removed_managers_cannot_outvote_an_honest_one() {
 #[test]
 fn removal_reports_from_former_members_are_ignored() {
     let mut peers = PeerSet::default();
-    peers.set_logged(list(5, &[1, 2, 3]), Vec::new());
+    peers.set_logged(list(5, &[1, 2, 3]), list(5, &[1, 2, 3]));
     peers.report_removals(3, [2].into());
-    peers.set_logged(list(6, &[1, 2]), Vec::new());
+    peers.set_logged(list(6, &[1, 2]), list(6, &[1, 2]));
     assert_eq!(accepted(&peers), [1, 2]);
 }
 

@@ -49,7 +49,7 @@ impl Peers for Daemon {
         // If this manager is not a voter, it may have missed both the caller's new key and its new
         // address. Authenticate the caller by its key rollovers instead.
         let successor = || {
-            let is_voter = manager.consensus().raft_status().is_voter(local.raft_id);
+            let is_voter = manager.consensus().raft_status().is_confirmed_voter(local.raft_id);
             let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
             let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
             (!manager.dialer().is_reported_removed(raft_id)).then_some((id, raft_id))
