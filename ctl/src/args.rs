@@ -76,7 +76,9 @@ pub(crate) use settings::SettingArgs;
 pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
 pub(crate) use stream::{EventsArgs, Since};
 pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
-pub(crate) use volume::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
+pub(crate) use volume::{
+    CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs,
+};
 pub(crate) use words::{Words, parse as parse_words};
 
 /// A clustered vault that delivers secrets to your services
@@ -264,12 +266,15 @@ pub(crate) enum ClusterCommand {
     JoinToken(JoinTokenArgs),
     /// Leave the cluster
     #[command(
-        after_help = "Stops this node's tasks, empties its volumes (even those that containers are using) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
+        after_help = "Stops this node's tasks, empties its volumes (after asking, if they are in use) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine), serve-volumes (if the volume driver is on) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
     )]
     Leave {
         /// Leave even if this node is a manager
         #[arg(short, long)]
         force: bool,
+        /// Do not ask, even if containers or units use this node's volumes
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Update cluster-wide settings
     #[command(arg_required_else_help = true)]

@@ -25,6 +25,7 @@ mod streams;
 mod tokens;
 mod trash;
 mod trust;
+mod volumes;
 mod waiting;
 mod webhook;
 mod workload;
@@ -64,8 +65,7 @@ pub(crate) use access::{
 };
 pub(crate) use backup::{BackupKey, RestoreResult, SendError};
 pub(crate) use coffer_proto::v1::{
-    BackupHeader, BackupState, ControllerState, ManagerState, RollbackStep, StatusResponse,
-    VolumeConsumer, VolumeStatus, Warning,
+    BackupHeader, BackupState, ControllerState, ManagerState, RollbackStep, StatusResponse, Warning,
 };
 pub(crate) use login::{LoginClient, LoginRequest, LoginResponse, ManagerResponse};
 pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};

@@ -154,7 +154,7 @@ async fn cluster_command(
         }
         ClusterCommand::Init { yes, .. } => cluster::force_new_cluster(host, dialect, yes).await,
         ClusterCommand::Join(args) => cluster::join(host, dialect, args).await,
-        ClusterCommand::Leave { force } => cluster::leave(host, dialect, force).await,
+        ClusterCommand::Leave { force, yes } => cluster::leave(host, dialect, force, yes).await,
         ClusterCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {
             token::run(host, command).await
         }

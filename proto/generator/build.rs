@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "coffer/v1/public.proto",
     "coffer/v1/registration.proto",
     "coffer/v1/rollout.proto",
+    "coffer/v1/volume.proto",
     "coffer/v1/rotation.proto",
     "coffer/v1/spec.proto",
     "coffer/v1/stored.proto",

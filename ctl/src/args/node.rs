@@ -128,6 +128,9 @@ pub(crate) struct UpdateNodeArgs {
     /// Remove a label
     #[arg(long, value_name = "KEY")]
     pub(crate) label_rm: Vec<String>,
+    /// Change the labels even if that takes a volume from containers or units that use it
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Node ID, unique ID prefix, hostname, or 'self'
     #[arg(value_name = "NODE")]
     pub(crate) reference: String,

@@ -99,6 +99,9 @@ pub(crate) enum SharedCommand {
         /// Secrets to activate, each with an optional version number or label
         #[arg(value_name = "SECRET[@VERSION]", required = true)]
         targets: Vec<String>,
+        /// Activate the versions even if they break a volume's template
+        #[arg(long)]
+        force: bool,
         /// Try the pending versions on N tasks per service first. If one of them fails, the
         /// versions stay pending and the command exits with 1
         #[arg(long, value_name = "N")]
@@ -249,7 +252,7 @@ pub(crate) struct RotateArgs {
     /// Rotate only if the secret still has this version index, as shown by 'inspect'
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<NonZeroU64>,
-    /// Create a new version even if the value has not changed
+    /// Create a new version even if the value has not changed, or breaks a volume's template
     #[arg(long)]
     pub(crate) force: bool,
     /// Get the new values from the secrets' drivers

@@ -3,26 +3,47 @@
 use clap::{Args, Subcommand};
 use coffer_core::service::CertificateGrant;
 
-use super::WaitArgs;
 use super::cert_grant::{self, ChangeCertGrantArgs};
 use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Create a volume of secrets that any container can mount
+    /// Create a volume of secrets for containers and systemd units
     ///
-    /// The volume is created on all nodes. For Docker, enable the driver on each node with 'coffer
-    /// cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts
-    /// the volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
+    /// Choose its nodes with --node, --constraint or --all-nodes, unless the cluster has only one.
+    /// Anyone with root or Docker access on one of them can read the volume. For Docker, enable the
+    /// driver there with 'coffer cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1.
     #[command(
         after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
     )]
     Create(CreateVolumeArgs),
-    /// Add or remove a volume's secrets, configs and certificates
+    /// Change a volume's files or nodes
     #[command(
-        after_help = "Running containers see the change immediately.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
+        after_help = "Running containers see the change immediately. --node, --constraint and --all-nodes replace the whole placement.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
     )]
     Update(UpdateVolumeArgs),
+    /// Show a volume's files, its placement, and its state on each node
+    #[command(after_help = "Example:\n  coffer volume inspect --pretty shop")]
+    Inspect {
+        /// Print a readable summary instead of JSON
+        #[arg(long, conflicts_with = "format")]
+        pretty: bool,
+        /// Format output: 'json', or a template such as '{{.State}}'
+        #[arg(short, long)]
+        format: Option<String>,
+        #[arg(value_name = "VOLUME", required = true)]
+        references: Vec<String>,
+    },
+    /// Take a volume's files from nodes that its placement no longer includes
+    #[command(
+        after_help = "Such a node keeps the files for its containers and units. This removes them at once.\n\nExample:\n  coffer volume evict shop host-3"
+    )]
+    Evict {
+        #[arg(value_name = "VOLUME")]
+        reference: String,
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
     /// List volumes
     #[command(visible_alias = "list", after_help = "Example:\n  coffer volume ls")]
     Ls {
@@ -60,12 +81,12 @@ pub(crate) enum VolumeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateVolumeArgs {
-    /// Name of the volume, and of the service that keeps its secrets on the nodes
+    /// Name of the volume. A systemd unit reads the volume that has its name
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
     /// Secret to include (same syntax as for services, without env=; repeatable)
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse_for_volume)]
-    #[arg(required_unless_present_any = ["configs", "certificates"])]
+    #[arg(required_unless_present_any = ["configs", "certificates", "ca"])]
     pub(crate) secrets: Vec<GrantRequest>,
     /// Config to include alongside the secrets (repeatable)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
@@ -74,11 +95,13 @@ pub(crate) struct CreateVolumeArgs {
     /// and exec=; repeatable)
     #[arg(long = "cert", value_name = "CERT", value_parser = cert_grant::parse)]
     pub(crate) certificates: Vec<CertificateGrant>,
-    /// Limit the volume to matching nodes, such as node.labels.tier==web [default: all nodes]
-    #[arg(long = "constraint", value_name = "CONSTRAINT")]
-    pub(crate) constraints: Vec<String>,
+    /// Include the workload roots as ca.pem, for a client that needs no certificate of its own
+    #[arg(long)]
+    pub(crate) ca: bool,
     #[command(flatten)]
-    pub(crate) wait: WaitArgs,
+    pub(crate) placement: VolumePlacementArgs,
+    #[command(flatten)]
+    pub(crate) wait: VolumeWaitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -97,8 +120,40 @@ pub(crate) struct UpdateVolumeArgs {
     pub(crate) config_rm: Vec<String>,
     #[command(flatten)]
     pub(crate) certificates: ChangeCertGrantArgs,
+    /// Add the workload roots as ca.pem, or remove them with --ca=false
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    pub(crate) ca: Option<bool>,
     #[command(flatten)]
-    pub(crate) wait: WaitArgs,
+    pub(crate) placement: VolumePlacementArgs,
+    /// Take the volume from nodes that use it. They keep their files, but get no new versions
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: VolumeWaitArgs,
     #[arg(value_name = "VOLUME")]
     pub(crate) reference: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VolumePlacementArgs {
+    /// Put the volume on this node: a host name, an ID or 'self' (repeatable)
+    #[arg(long = "node", value_name = "NODE", conflicts_with = "constraints")]
+    pub(crate) nodes: Vec<String>,
+    /// Put the volume on the nodes that match, such as node.labels.tier==web (repeatable)
+    #[arg(long = "constraint", value_name = "CONSTRAINT")]
+    pub(crate) constraints: Vec<String>,
+    /// Put the volume on every node, including those that join later
+    #[arg(long, conflicts_with_all = ["nodes", "constraints"])]
+    pub(crate) all_nodes: bool,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct VolumeWaitArgs {
+    /// Exit immediately instead of waiting until the nodes have the files
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Suppress progress output
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
 }

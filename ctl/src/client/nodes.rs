@@ -51,14 +51,13 @@ impl Client {
         .0)
     }
 
-    /// Leaves the cluster. Returns `true` if this manager could not reach the other managers, so
-    /// they still count it as a member.
-    pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
-        let mut swarm = self.swarm();
-        let response = self
-            .request_within(ROLE_CHANGE_DEADLINE, swarm.leave(v1::LeaveRequest { force }))
-            .await?;
-        Ok(response.is_still_listed)
+    pub(crate) async fn leave(
+        &self,
+        force: bool,
+        unless_in_use: bool,
+    ) -> Result<v1::LeaveResponse, CallError> {
+        let request = v1::LeaveRequest { force, unless_in_use };
+        self.request_within(ROLE_CHANGE_DEADLINE, self.swarm().leave(request)).await
     }
 
     pub(crate) async fn rotate_token(

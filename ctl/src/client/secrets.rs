@@ -64,6 +64,8 @@ pub(crate) struct Rotation {
     pub(crate) expected: Option<NonZeroU64>,
     /// Whether to skip values that match the current version.
     pub(crate) only_changed: bool,
+    /// Whether the values may break a volume's template.
+    pub(crate) force: bool,
     pub(crate) content: Content,
     /// When the new versions expire, in Unix nanoseconds. 0 confirms that they have no date.
     pub(crate) expires: Option<u64>,
@@ -157,6 +159,7 @@ impl Client {
             keep_pending: !rotation.is_active || rotation.canary > 0,
             canary: rotation.canary.into(),
             only_changed: rotation.only_changed,
+            force: rotation.force,
             merge: rotation.content == Content::Patch,
             label: rotation.label,
             request_id: random::bytes::<16>().to_vec(),
@@ -228,10 +231,11 @@ impl Client {
         class: Class,
         values: Vec<(String, String)>,
         canary: u32,
+        force: bool,
     ) -> Result<(), CallError> {
         let to_activation = |(reference, version)| v1::ActivateSecret { reference, version };
         let values = values.into_iter().map(to_activation).collect();
-        self.change(class, "Activate", v1::ActivateSecretsRequest { values, canary }).await
+        self.change(class, "Activate", v1::ActivateSecretsRequest { values, canary, force }).await
     }
 
     /// Rolls back the objects atomically, and returns the old and new version of each.

@@ -10,7 +10,6 @@ use coffer_service_spec::message::encode_spec;
 use super::{
     CallError, Channel, Client, ResponseStream, all_pages, invalid_response, non_empty, require,
 };
-use crate::client::VolumeStatus;
 use crate::random;
 
 /// A stream of task log lines.
@@ -72,15 +71,9 @@ impl Client {
         non_empty(response.id, "the service's ID")
     }
 
-    /// Lists all services, including volumes.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let fetch_page = async |after| {
-            let request = v1::ListServicesRequest {
-                limit: 0,
-                after,
-                with_volumes: true,
-                only_volumes: false,
-            };
+            let request = v1::ListServicesRequest { limit: 0, after };
             let page = self.request(self.services().list_services(request)).await?;
             Ok((page.services, page.next))
         };
@@ -91,12 +84,6 @@ impl Client {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
         let response = self.request(self.services().inspect_service(request)).await?;
         decode_service(response.service.ok_or_else(|| invalid_response("the service is missing"))?)
-    }
-
-    /// Returns a volume's status, including the containers and systemd units that use it.
-    pub(crate) async fn volume_status(&self, reference: &str) -> Result<VolumeStatus, CallError> {
-        let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-        Ok(self.request(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
     }
 
     /// Streams a service and its tasks, starting with their current state.
@@ -152,17 +139,7 @@ impl Client {
     }
 
     pub(crate) async fn remove_service(&self, reference: &str) -> Result<(), CallError> {
-        self.remove_volume(reference, false).await
-    }
-
-    /// Removes a volume, or any other service. A volume that is in use is removed only if `force`
-    /// is set.
-    pub(crate) async fn remove_volume(
-        &self,
-        reference: &str,
-        force: bool,
-    ) -> Result<(), CallError> {
-        let request = v1::RemoveServiceRequest { reference: reference.to_owned(), force };
+        let request = v1::RemoveServiceRequest { reference: reference.to_owned() };
         self.request(self.services().remove(request)).await.map(|_| ())
     }
 

@@ -69,7 +69,7 @@ async fn show_reads(
 ) -> Result<(), Failure> {
     // Also include the calls that give the value to a service, because a service can print the
     // value and not every file open is recorded.
-    const READ_CALLS: [&str; 8] = [
+    const READ_CALLS: [&str; 10] = [
         "Secrets/Read",
         "Secrets/Copy",
         "Kv/Get",
@@ -78,6 +78,8 @@ async fn show_reads(
         "open",
         "Services/CreateService",
         "Services/UpdateService",
+        "Volumes/CreateVolume",
+        "Volumes/UpdateVolume",
     ];
     args.object.push(name);
     if args.call.is_empty() {

@@ -1,6 +1,6 @@
 //! `coffer cluster`: creating, joining, updating and leaving a cluster.
 
-use std::io::{IsTerminal, Read};
+use std::io::{IsTerminal, IsTerminal as _, Read};
 
 use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
 use serde_json::json;
@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::args::{ClusterSettingsArgs, ExternalCa, JoinArgs, JsonArgs, UpdateClusterArgs};
 use crate::client::{Client, StatusResponse};
 use crate::commands::secret::confirm;
+use crate::commands::secret::confirm::is_confirmed;
 use crate::commands::{api_port, lock, role_progress, root};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
@@ -83,9 +84,7 @@ pub(crate) async fn init(
         }
         response.worker_token = client.join_tokens().await?.worker;
     }
-    // The volume driver is enabled separately on each node.
-    let join = if volumes { "join --volumes --token" } else { "join --token" };
-    out::progress(init_text(dialect, &response).replace("join --token", join))?;
+    out::progress(with_driver(init_text(dialect, &response), volumes))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
         lock::print_and_activate(&client, dialect, "\n", key).await?;
@@ -207,8 +206,27 @@ fn read_token() -> Result<String, Failure> {
 }
 
 /// Leaves the cluster and deletes this node's cluster data.
-pub(crate) async fn leave(host: &Host, dialect: Dialect, force: bool) -> Result<(), Failure> {
-    if Client::connect(host).await?.leave(force).await? {
+pub(crate) async fn leave(
+    host: &Host,
+    dialect: Dialect,
+    force: bool,
+    yes: bool,
+) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let mut response = client.leave(force, !yes).await?;
+    if !response.consumers.is_empty() {
+        out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
+        for consumer in &response.consumers {
+            out::error_line(format_args!("  {}", out::printable(consumer)));
+        }
+        if !std::io::stdin().is_terminal() || !is_confirmed(host, "Leave anyway?") {
+            return Err(Failure::new(
+                "this node has not left: stop those consumers, or pass --yes",
+            ));
+        }
+        response = client.leave(force, false).await?;
+    }
+    if response.is_still_listed {
         out::error_line(
             "No other manager was notified. If the cluster has any, run 'coffer node demote' and \
              then 'coffer node rm' for this node on one of them.",
@@ -245,7 +263,13 @@ pub(crate) async fn join_token(
     if rotate {
         out::line(format_args!("Successfully rotated {} join token.\n", role.word()))?;
     }
-    Ok(out::line(join_text(dialect, role, token, &tokens.advertise_addr))?)
+    let text = join_text(dialect, role, token, &tokens.advertise_addr);
+    Ok(out::line(with_driver(text, tokens.serves_docker))?)
+}
+
+/// Adds `--volumes` to a join command, because the driver is enabled separately on each node.
+pub(crate) fn with_driver(text: String, serves_docker: bool) -> String {
+    if serves_docker { text.replace("join --token", "join --volumes --token") } else { text }
 }
 
 /// Updates cluster-wide settings. If any change would be rejected, none is applied.

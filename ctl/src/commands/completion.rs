@@ -78,9 +78,12 @@ async fn names(host: &Host, kind: Kind, prefix: &str) -> Result<Vec<String>, Fai
         Kind::Node => {
             Ok(client.nodes().await?.nodes.into_iter().map(|node| node.hostname).collect())
         }
-        Kind::Service | Kind::Volume => {
-            let mut services = client.list_services().await?;
-            services.retain(|service| service.spec.is_volume() == (kind == Kind::Volume));
+        Kind::Volume => {
+            let volumes = client.list_volumes().await?.into_iter();
+            Ok(volumes.map(|volume| volume.spec.unwrap_or_default().name).collect())
+        }
+        Kind::Service => {
+            let services = client.list_services().await?;
             Ok(services.into_iter().map(|service| service.spec.name.to_string()).collect())
         }
         Kind::Cert => {

@@ -13,7 +13,7 @@ use crate::limits::EVENTS_IDLE_TIMEOUT;
 use crate::lines::LineFormat;
 use crate::{clock, human, out};
 
-const KINDS: &[&str] = &["secret", "config", "service", "node", "swarm", "token"];
+const KINDS: &[&str] = &["secret", "config", "service", "volume", "node", "swarm", "token"];
 const ACTIONS: &[&str] = &["create", "update", "remove"];
 
 /// An error from `coffer events`.
@@ -295,8 +295,8 @@ mod tests {
             ("bogus", "x", "invalid filter 'bogus'; use type= or event="),
             (
                 "type",
-                "volume",
-                "invalid filter 'type=volume'; use secret, config, service, node, swarm, token",
+                "image",
+                "invalid filter 'type=image'; use secret, config, service, volume, node, swarm, token",
             ),
             ("event", "", "invalid filter 'event='; use create, update, remove"),
         ] {

@@ -167,12 +167,13 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
         }
         label_add.insert(key.to_owned(), value.to_owned());
     }
-    let UpdateNodeArgs { label_rm, reference, .. } = args;
+    let UpdateNodeArgs { label_rm, reference, force, .. } = args;
     let change = UpdateNodeRequest {
         role,
         availability,
         label_add,
         label_rm,
+        force,
         ..UpdateNodeRequest::default()
     };
     let client = Client::connect(host).await?;

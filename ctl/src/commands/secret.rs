@@ -93,8 +93,9 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
         SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
         SharedCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         SharedCommand::Edit { reference } => edit::edit(host, class, &reference).await,
-        SharedCommand::Activate { targets, canary, detach, timeout } => {
-            change::activate(host, class, &targets, canary, (!detach).then_some(timeout)).await
+        SharedCommand::Activate { targets, force, canary, detach, timeout } => {
+            change::activate(host, class, &targets, force, canary, (!detach).then_some(timeout))
+                .await
         }
         SharedCommand::Rollback { wait, timeout, references } => {
             Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await

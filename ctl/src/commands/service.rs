@@ -45,7 +45,6 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     Format::parse(args.format.as_deref(), args.quiet)?;
     parse_filters(&filter.filters, FILTERS)?;
     let mut services = Client::connect(host).await?.list_services().await?;
-    services.retain(|service| !service.spec.is_volume());
     services.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
     show(services, args, filter)
 }

@@ -1,304 +1,171 @@
-//! `coffer volume`: provides secrets to containers that Coffer does not run. A volume is
-//! implemented as a service of the same name whose tasks do nothing. Each node that has one of
-//! these tasks makes the task's secrets available to its Docker Engine.
+//! `coffer volume`: provides secrets to containers and systemd units that Coffer does not run.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod show;
 
-use coffer_core::labels::Labels;
-use coffer_core::name::ServiceName;
+use std::time::Duration;
+
+use coffer_core::name::{Folded, ServiceName};
 use coffer_core::secret::Class;
-use coffer_core::service::volume::{VOLUME_COMMAND, VOLUME_LABEL};
-use coffer_core::service::{Mode, Placement, ServiceSpec, TaskSpec, UpdateRules};
-use coffer_service_spec::Service;
+use coffer_core::service::{ServiceSpec, TaskSpec};
+use coffer_proto::v1::{Volume, VolumePlacement, VolumeSpec};
+use coffer_service_spec::message::{decode_volume, encode_volume};
+use tokio::time::{Instant, timeout_at};
 
-use crate::args::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
-use crate::client::{CallError, Client, VolumeConsumer, VolumeStatus};
-use crate::commands::service;
-use crate::exit::{self, Failure};
+use crate::args::{
+    CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs,
+};
+use crate::client::Client;
+use crate::commands::{for_each, service};
+use crate::exit::Failure;
 use crate::host::Host;
-use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
-use crate::{grant, natural_order, out};
+use crate::progress::ProgressLine;
+use crate::{grant, out};
 
-const COLUMNS: &[Column] = &[
-    shown("Name", "NAME"),
-    shown("Secrets", "SECRETS"),
-    shown("Certificates", "CERTIFICATES"),
-    shown("Nodes", "NODES"),
-    hidden("Configs", "CONFIGS"),
-    hidden("Labels", "LABELS"),
-];
-
-const READER_COLUMNS: &[Column] = &[
-    shown("Volume", "VOLUME"),
-    shown("Node", "NODE"),
-    shown("Kind", "KIND"),
-    shown("Name", "NAME"),
-    shown("Secrets", "SECRETS"),
-    shown("OnRotation", "ON ROTATION"),
-];
-
-/// How long each new volume task is monitored during an update. The period is short because these
-/// tasks do nothing, so they cannot fail once they have started.
-const MONITOR_NS: u64 = 1_000_000_000;
-
-/// The maximum number of nodes listed in a hint.
-const NODES_NAMED_MAX: usize = 5;
-
-/// An error from a volume command.
-#[derive(Debug, thiserror::Error)]
-enum VolumeError {
-    #[error(transparent)]
-    Call(#[from] CallError),
-    #[error("{0} is a service, not a volume: use 'coffer service'")]
-    Service(String),
-}
+/// How long to wait for one more node to get its files. A connected node takes under a second.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs a `coffer volume` subcommand.
 pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failure> {
     match command {
         VolumeCommand::Create(args) => Box::pin(create(host, args)).await,
         VolumeCommand::Update(args) => Box::pin(update(host, args)).await,
-        VolumeCommand::Ls { quiet, format } => list(host, quiet, format.as_deref()).await,
-        VolumeCommand::Ps { format, references } => {
-            list_readers(host, format.as_deref(), &references).await
+        VolumeCommand::Inspect { pretty, format, references } => {
+            show::inspect(host, pretty, format.as_deref(), &references).await
         }
-        VolumeCommand::Rm { force, references } => remove(host, force, &references).await,
+        VolumeCommand::Ls { quiet, format } => show::list(host, quiet, format.as_deref()).await,
+        VolumeCommand::Ps { format, references } => {
+            show::list_consumers(host, format.as_deref(), references).await
+        }
+        VolumeCommand::Evict { reference, nodes } => {
+            let client = Client::connect(host).await?;
+            for_each::run_and_print(&nodes, async |node| {
+                client.evict_volume(&reference, node).await
+            })
+            .await
+        }
+        VolumeCommand::Rm { force, references } => {
+            let client = Client::connect(host).await?;
+            for_each::run_and_print(&references, async |name| {
+                client.remove_volume(name, force).await
+            })
+            .await
+        }
     }
 }
 
-/// Creates the volume's service and prints how to mount it.
+fn placement(
+    VolumePlacementArgs { nodes, constraints, all_nodes }: VolumePlacementArgs,
+) -> Option<VolumePlacement> {
+    (all_nodes || !nodes.is_empty() || !constraints.is_empty())
+        .then_some(VolumePlacement { nodes, constraints })
+}
+
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
-    let CreateVolumeArgs { name, secrets, configs, certificates, constraints, wait } = args;
+    let CreateVolumeArgs { name, secrets, configs, certificates, ca, wait, .. } = args;
+    ServiceName::parse(&name)?;
     service::refuse_duplicates(&secrets, &configs)?;
     // In a volume, secrets and configs share one directory, so their file names must not collide.
-    let requests = [secrets.as_slice(), configs.as_slice()].concat();
-    grant::refuse_duplicates(Class::Config, &requests)?;
-    let task = TaskSpec {
-        command: VOLUME_COMMAND.map(str::to_owned).into(),
-        certificates,
-        ..TaskSpec::default()
-    };
-    let update = UpdateRules { parallelism: 0, monitor_ns: MONITOR_NS, ..UpdateRules::default() };
-    let mut spec = ServiceSpec {
-        labels: Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into())?,
-        replicas: 0,
-        mode: Mode::Global,
-        placement: Placement::parse(&constraints, &[])?,
-        update,
-        ..ServiceSpec::of(ServiceName::parse(&name)?, task)
-    };
+    grant::refuse_duplicates(Class::Config, &[secrets.as_slice(), configs.as_slice()].concat())?;
+    let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
     let client = Client::connect(host).await?;
-    service::grant_files(&client, Arc::make_mut(&mut spec.task), [secrets, configs]).await?;
-    let id = client.create_service(&spec).await?;
+    service::grant_files(&client, &mut contents, [secrets, configs]).await?;
+    client
+        .create_volume(VolumeSpec {
+            placement: placement(args.placement),
+            ..encode_volume(&name, &contents)
+        })
+        .await?;
     out::line(&name)?;
-    if !constraints.is_empty() && client.inspect_service(&id).await?.desired_tasks == 0 {
-        out::error_line(format_args!(
-            "warning: no node matches the constraints, so volume {name} is not available yet. To \
-             see a node's labels, run 'coffer node inspect --pretty NODE'."
-        ));
-        return Ok(());
+    let volume = wait_for_nodes(&client, wait, &name).await?;
+    if !wait.quiet && volume.total_nodes > 0 {
+        out::line(format_args!(
+            "To use it: docker run --volume-driver coffer -v {name}:/run/secrets IMAGE"
+        ))?;
+        show::print_driver_hint(&[volume]);
     }
-    service::wait(&client, wait, &id).await?;
-    if wait.quiet {
-        return Ok(());
-    }
-    out::line(format_args!(
-        "To use it: docker service create --mount type=volume,volume-driver=coffer,source={name},target=/run/secrets IMAGE"
-    ))?;
-    print_driver_hint(&[client.volume_status(&id).await?]);
     Ok(())
 }
 
 async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let volume = find(&client, &args.reference).await?;
-    let mut spec = volume.spec.clone();
-    let task = Arc::make_mut(&mut spec.task);
+    let Volume { spec, version_index, is_hidden, .. } =
+        client.inspect_volume(&args.reference).await?;
+    let spec = spec.unwrap_or_default();
+    let name = spec.name.clone();
+    if is_hidden {
+        return Err(Failure::new(format_args!(
+            "you may not read or change volume {name}: ask for the role deployer on that name"
+        )));
+    }
+    let placement = placement(args.placement).or_else(|| spec.placement.clone());
+    let mut contents = TaskSpec::clone(&ServiceSpec::from(decode_volume(spec)?).task);
+    for (class, removed) in [(Class::Secret, &args.secret_rm), (Class::Config, &args.config_rm)] {
+        let is_granted = |text: &str| {
+            contents
+                .files_of(class)
+                .any(|grant| grant.name.folded() == Folded::of(grant::split_field(text).0))
+        };
+        if let Some(missing) = removed.iter().find(|text| !is_granted(text)) {
+            return Err(Failure::new(format_args!(
+                "volume {name} has no {class} {missing}: see 'coffer volume inspect --pretty {name}'"
+            )));
+        }
+    }
     let added = [args.secret_add, args.config_add];
-    service::change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
-    args.certificates.apply(&mut task.certificates, None)?;
-    client.update_service(&volume, &spec).await?;
+    service::change_files(&client, &mut contents, [&args.secret_rm, &args.config_rm], added)
+        .await?;
+    args.certificates.apply(&mut contents.certificates, None)?;
+    contents.has_roots = args.ca.unwrap_or(contents.has_roots);
+    let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
+    client.update_volume(spec, version_index, args.force).await?;
     out::line(&args.reference)?;
-    service::wait(&client, args.wait, &volume.id).await
+    wait_for_nodes(&client, args.wait, &name).await.map(drop)
 }
 
-async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Failure> {
-    let format = Format::parse(format, quiet)?;
-    let client = Client::connect(host).await?;
-    let volumes = volumes(&client).await?;
-    let rows = volumes.iter().map(row).collect();
-    Listing { columns: COLUMNS, rows }.print(&format)?;
-    if matches!(format, Format::Table) {
-        print_driver_hint(&statuses(&client, &volumes).await?);
-    }
-    Ok(())
-}
-
-async fn statuses(client: &Client, volumes: &[Service]) -> Result<Vec<VolumeStatus>, CallError> {
-    let mut statuses = Vec::new();
-    for volume in volumes {
-        statuses.push(client.volume_status(&volume.id).await?);
-    }
-    Ok(statuses)
-}
-
-/// Prints a hint that lists the nodes on which Docker's volume driver is disabled. This is not an
-/// error, because systemd units can use volumes without the driver.
-fn print_driver_hint(statuses: &[VolumeStatus]) {
-    let nodes: BTreeSet<&String> =
-        statuses.iter().flat_map(|status| &status.unserved_nodes).collect();
-    if nodes.is_empty() {
-        return;
-    }
-    let mut names: Vec<String> =
-        nodes.iter().take(NODES_NAMED_MAX).map(|node| out::printable(node)).collect();
-    names.extend(
-        (nodes.len() > NODES_NAMED_MAX).then(|| format!("{} more", nodes.len() - NODES_NAMED_MAX)),
-    );
-    out::error_line(format_args!(
-        "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
-        names.join(", ")
-    ));
-}
-
-fn row(volume: &Service) -> Row {
-    let spec = &volume.spec;
-    let labels = volume.spec.labels.as_map();
-    let names = |class| {
-        let names = spec.task.files_of(class).map(|grant| match &grant.field {
-            Some(field) => format!("{} (field {field})", grant.name),
-            None => grant.name.to_string(),
-        });
-        names.collect::<Vec<_>>().join(", ")
+/// Waits until every node that is up has the new files, and fails if one cannot build them.
+async fn wait_for_nodes(
+    client: &Client,
+    wait: VolumeWaitArgs,
+    name: &str,
+) -> Result<Volume, Failure> {
+    let is_pending = |volume: &Volume| {
+        volume.nodes.iter().any(|node| ["updating", "removing"].contains(&node.state.as_str()))
     };
-    // A task on a node that is down counts as running but not as desired, so `running` can exceed
-    // `desired`. Always show the smaller number first.
-    let running = volume.running_tasks;
-    let desired = volume.desired_tasks;
-    let cells = vec![
-        spec.name.to_string(),
-        names(Class::Secret),
-        spec.task
-            .certificates
-            .iter()
-            .map(|grant| grant.target.as_str())
-            .collect::<Vec<_>>()
-            .join(", "),
-        format!("{}/{}", running.min(desired), running.max(desired)),
-        names(Class::Config),
-        labels_cell(labels),
-    ];
-    Row { cells, labels: labels.clone(), mark: "" }
-}
-
-/// Lists the containers and systemd units that use volumes, and warns if the list may be
-/// incomplete.
-async fn list_readers(
-    host: &Host,
-    format: Option<&str>,
-    references: &[String],
-) -> Result<(), Failure> {
-    let format = Format::parse(format, false)?;
-    let client = Client::connect(host).await?;
-    let mut selected = Vec::new();
-    for reference in references {
-        selected.push(find(&client, reference).await?);
+    let summary = |volume: &Volume| {
+        format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
+    };
+    let mut changes = client.watch_volume(name).await?;
+    let mut volume = changes.changed().await?;
+    let mut deadline = Instant::now() + STALL_TIMEOUT;
+    let mut max_ready = 0;
+    let mut progress = ProgressLine::on_stdout();
+    while !wait.detach && is_pending(&volume) {
+        if !wait.quiet && progress.is_on_terminal() {
+            progress.show(&summary(&volume))?;
+        }
+        let Ok(next) = timeout_at(deadline, changes.changed()).await else { break };
+        volume = next?;
+        if volume.ready_nodes > max_ready {
+            max_ready = volume.ready_nodes;
+            deadline = Instant::now() + STALL_TIMEOUT;
+        }
     }
-    if references.is_empty() {
-        selected = volumes(&client).await?;
-    }
-    let statuses = statuses(&client, &selected).await?;
-    let named_statuses = || selected.iter().map(|volume| volume.spec.name.as_str()).zip(&statuses);
-    let rows = named_statuses().flat_map(|(volume, status)| reader_rows(volume, status)).collect();
-    Listing { columns: READER_COLUMNS, rows }.print(&format)?;
-    let blind_spots: BTreeSet<&String> =
-        statuses.iter().flat_map(|status| &status.blind_spots).collect();
-    for text in blind_spots {
-        out::error_line(format_args!("warning: {}", out::printable(text)));
-    }
-    for (volume, status) in
-        named_statuses().filter(|(_, status)| !status.restart_failure.is_empty())
-    {
-        let reason = out::printable(&status.restart_failure);
+    drop(progress);
+    if volume.total_nodes == 0 {
         out::error_line(format_args!(
-            "warning: restarts for volume {volume} have stopped: {reason}"
+            "warning: no node matches the constraints, so volume {name} is not available yet. To \
+             see a node's labels, run 'coffer node inspect --pretty NODE'."
         ));
-    }
-    if matches!(format, Format::Table) {
-        print_driver_hint(&statuses);
-    }
-    Ok(())
-}
-
-fn reader_rows(volume: &str, status: &VolumeStatus) -> Vec<Row> {
-    let mut consumers: Vec<_> = status.consumers.iter().collect();
-    consumers.sort_by(|a, b| {
-        natural_order::compare(&a.node_hostname, &b.node_hostname)
-            .then_with(|| natural_order::compare(&a.name, &b.name))
-    });
-    let row = |consumer: &VolumeConsumer| {
-        let versions = consumer.held.iter().map(|secret| {
-            format!(
-                "{}@{}",
-                if secret.name.is_empty() { &secret.id } else { &secret.name },
-                secret.version
-            )
-        });
-        let mut versions: Vec<_> = versions.collect::<BTreeSet<_>>().into_iter().collect();
-        if !consumer.certificates.is_empty() {
-            versions.push(format!("{} certificate", consumer.certificates));
+    } else if !wait.detach {
+        if !wait.quiet {
+            out::progress(summary(&volume))?;
         }
-        let versions = versions.join(", ");
-        let cells = [
-            volume,
-            &consumer.node_hostname,
-            &consumer.kind,
-            &consumer.name,
-            &versions,
-            &consumer.on_rotation,
-        ];
-        Row {
-            cells: cells.map(str::to_owned).into(),
-            labels: crate::client::Labels::new(),
-            mark: "",
-        }
-    };
-    consumers.into_iter().map(row).collect()
-}
-
-/// Removes the volumes, and prints the name or ID of each one that was removed. A volume that is in
-/// use is removed only if `force` is set.
-async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
-    let client = Client::connect(host).await?;
-    let mut errors = Vec::new();
-    for reference in references {
-        match remove_one(&client, force, reference).await {
-            Ok(()) => out::progress(reference)?,
-            Err(error) => errors.push(error),
+        show::warn_about_nodes(&volume);
+        if volume.state == "failed" || is_pending(&volume) {
+            return Err(Failure::new(format_args!(
+                "the change was saved, and the nodes keep trying: see 'coffer volume inspect --pretty {name}'"
+            )));
         }
     }
-    exit::combine_errors(errors)
-}
-
-async fn remove_one(client: &Client, force: bool, reference: &str) -> Result<(), VolumeError> {
-    find(client, reference).await?;
-    Ok(client.remove_volume(reference, force).await?)
-}
-
-/// Returns all volumes by name, in natural sort order.
-async fn volumes(client: &Client) -> Result<Vec<Service>, CallError> {
-    let mut volumes = client.list_services().await?;
-    volumes.retain(|service| service.spec.is_volume());
-    volumes.sort_by(|a, b| natural_order::compare(a.spec.name.as_str(), b.spec.name.as_str()));
-    Ok(volumes)
-}
-
-async fn find(client: &Client, reference: &str) -> Result<Service, VolumeError> {
-    let service = client.inspect_service(reference).await?;
-    if service.spec.is_volume() {
-        Ok(service)
-    } else {
-        Err(VolumeError::Service(service.spec.name.to_string()))
-    }
+    Ok(volume)
 }

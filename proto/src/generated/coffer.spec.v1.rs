@@ -77,6 +77,13 @@ pub struct ServiceSpec {
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
     #[prost(message, repeated, tag = "27")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateGrant>,
+    /// The remaining fields are for stored volumes. The `Services` API rejects them.
+    #[prost(bool, tag = "28")]
+    pub is_volume: bool,
+    #[prost(string, repeated, tag = "29")]
+    pub node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "30")]
+    pub has_roots: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Platform {

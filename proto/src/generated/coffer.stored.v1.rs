@@ -77,7 +77,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 180, 200, 430, 165, 450, 480, 481, 482"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 800, 180, 200, 430, 165, 450, 480, 481, 482"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -202,6 +202,8 @@ pub mod command {
         Rotation(super::RotationAction),
         #[prost(message, tag = "161")]
         ReportVolumes(super::NodeVolumes),
+        #[prost(message, tag = "800")]
+        EvictVolume(super::Eviction),
         #[prost(message, tag = "180")]
         Cert(super::CertAction),
         #[prost(message, tag = "200")]
@@ -402,6 +404,13 @@ pub struct NodeVolumes {
     pub report: ::core::option::Option<VolumeReport>,
 }
 /// The containers and systemd units that hold secrets on one node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Eviction {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeReport {
     #[prost(bool, tag = "1")]
@@ -414,6 +423,8 @@ pub struct VolumeReport {
     pub blind_spot: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub volumes: ::prost::alloc::vec::Vec<VolumeUse>,
+    #[prost(bool, tag = "6")]
+    pub needs_driver: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeUse {

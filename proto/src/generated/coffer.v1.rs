@@ -1474,12 +1474,18 @@ pub struct JoinResponse {
 pub struct LeaveRequest {
     #[prost(bool, tag = "1")]
     pub force: bool,
+    /// Stays in the cluster if containers or units use this node's volumes.
+    #[prost(bool, tag = "2")]
+    pub unless_in_use: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveResponse {
     /// Set if this manager left without reaching the others, so they still count it as a member.
     #[prost(bool, tag = "1")]
     pub is_still_listed: bool,
+    /// The containers and units that kept the node from leaving.
+    #[prost(string, repeated, tag = "2")]
+    pub consumers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateTokenRequest {
@@ -1663,6 +1669,9 @@ pub struct UpdateNodeRequest {
     pub label_rm: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "6")]
     pub expected: ::core::option::Option<u64>,
+    /// Changes the labels even if that takes a volume from its containers or units.
+    #[prost(bool, tag = "7")]
+    pub force: bool,
 }
 /// Carries the host name and labels that the operator reviewed. If the node has since reported
 /// different values, the new values are not confirmed.
@@ -1729,6 +1738,9 @@ pub struct JoinTokensResponse {
     /// The reason why the manager token was withheld.
     #[prost(string, tag = "30")]
     pub manager_withheld: ::prost::alloc::string::String,
+    /// Whether any node serves volumes to Docker.
+    #[prost(bool, tag = "5")]
+    pub serves_docker: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenRequest {
@@ -2561,6 +2573,9 @@ pub struct RotateSecretsRequest {
     /// merge patch (RFC 7386).
     #[prost(bool, tag = "220")]
     pub merge: bool,
+    /// Writes the values even if a volume's template cannot be rendered with them.
+    #[prost(bool, tag = "7")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateSecretsResponse {
@@ -2606,6 +2621,9 @@ pub struct ActivateSecretsRequest {
     /// If not 0, this many tasks of each service try the versions first. They must be pending.
     #[prost(uint32, tag = "310")]
     pub canary: u32,
+    /// Activates the versions even if a volume's template cannot be rendered with them.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollbackSecretsRequest {
@@ -2942,12 +2960,6 @@ pub struct ListServicesRequest {
     pub limit: u32,
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
-    /// Also lists the services that only back a volume.
-    #[prost(bool, tag = "3")]
-    pub with_volumes: bool,
-    /// Lists the volumes instead of the other services, unless `with_volumes` is set.
-    #[prost(bool, tag = "390")]
-    pub only_volumes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListServicesResponse {
@@ -2969,42 +2981,6 @@ pub struct InspectServiceResponse {
     pub service: ::core::option::Option<Service>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Set for a volume.
-    #[prost(message, optional, tag = "3")]
-    pub volume: ::core::option::Option<VolumeStatus>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct VolumeStatus {
-    /// At most 10,000 entries.
-    #[prost(message, repeated, tag = "1")]
-    pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
-    /// Reasons why the list of consumers may be incomplete or out of date.
-    #[prost(string, repeated, tag = "2")]
-    pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The nodes that have the volume, but do not serve it to Docker.
-    #[prost(string, repeated, tag = "3")]
-    pub unserved_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The failure that stopped the restarts after a rotation, if any.
-    #[prost(string, tag = "4")]
-    pub restart_failure: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct VolumeConsumer {
-    #[prost(string, tag = "1")]
-    pub node_hostname: ::prost::alloc::string::String,
-    /// "container" or "unit".
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "4")]
-    pub held: ::prost::alloc::vec::Vec<HeldVersion>,
-    /// "nothing", "signal" or "restart".
-    #[prost(string, tag = "5")]
-    pub on_rotation: ::prost::alloc::string::String,
-    /// "current" or "outdated", or empty if the consumer holds no certificate.
-    #[prost(string, tag = "6")]
-    pub certificates: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldVersion {
@@ -3082,17 +3058,11 @@ pub struct ServiceAndTasks {
     pub service: ::core::option::Option<Service>,
     #[prost(message, repeated, tag = "2")]
     pub tasks: ::prost::alloc::vec::Vec<Task>,
-    /// Set for a volume.
-    #[prost(message, optional, tag = "390")]
-    pub volume: ::core::option::Option<VolumeStatus>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveServiceRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// Removes a volume even if it is in use.
-    #[prost(bool, tag = "2")]
-    pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveServiceResponse {
@@ -9108,6 +9078,320 @@ pub mod rollouts_server {
                 "/coffer.v1.Rollouts/WatchConfig" => {
                     call.server_streaming(|request| async move {
                         server::erase_stream(T::watch_config(&handler, request).await)
+                    })
+                }
+                _ => call.unimplemented(),
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeSpec {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub grants: ::prost::alloc::vec::Vec<super::spec::v1::Grant>,
+    #[prost(message, repeated, tag = "3")]
+    pub certificates: ::prost::alloc::vec::Vec<super::spec::v1::CertificateGrant>,
+    /// Adds the workload roots as `ca.pem`.
+    #[prost(bool, tag = "4")]
+    pub has_roots: bool,
+    /// May be absent in a request on a cluster of one node, and then means that node.
+    #[prost(message, optional, tag = "5")]
+    pub placement: ::core::option::Option<VolumePlacement>,
+}
+/// A node must be listed, unless `nodes` is empty, and meet every constraint.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumePlacement {
+    /// Node IDs. A request may also use host names, ID prefixes and "self".
+    #[prost(string, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Volume {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version_index: u64,
+    #[prost(int64, tag = "3")]
+    pub created_at: i64,
+    #[prost(int64, tag = "4")]
+    pub updated_at: i64,
+    #[prost(message, optional, tag = "5")]
+    pub spec: ::core::option::Option<VolumeSpec>,
+    /// Whether the contents and errors are omitted, because the caller may not read the volume.
+    #[prost(bool, tag = "6")]
+    pub is_hidden: bool,
+    /// The most serious state of any node, or "unplaced".
+    #[prost(string, tag = "7")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "8")]
+    pub ready_nodes: u32,
+    #[prost(uint32, tag = "9")]
+    pub total_nodes: u32,
+    /// A listing omits the remaining fields. The nodes with the most serious state come first.
+    #[prost(message, repeated, tag = "10")]
+    pub nodes: ::prost::alloc::vec::Vec<VolumeNode>,
+    /// At most 10,000 entries.
+    #[prost(message, repeated, tag = "11")]
+    pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
+    /// Reasons why the list of consumers may be incomplete or out of date.
+    #[prost(string, repeated, tag = "12")]
+    pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The failure that stopped the restarts after a rotation, if any.
+    #[prost(string, tag = "13")]
+    pub restart_failure: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeNode {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    /// "failed", "retained", "down", "updating", "removing" or "ready".
+    #[prost(string, tag = "3")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(bool, tag = "5")]
+    pub serves_docker: bool,
+    #[prost(message, repeated, tag = "6")]
+    pub held: ::prost::alloc::vec::Vec<HeldVersion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeConsumer {
+    #[prost(string, tag = "1")]
+    pub node_hostname: ::prost::alloc::string::String,
+    /// "container" or "unit".
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub held: ::prost::alloc::vec::Vec<HeldVersion>,
+    /// "nothing", "signal" or "restart".
+    #[prost(string, tag = "5")]
+    pub on_rotation: ::prost::alloc::string::String,
+    /// "current" or "outdated", or empty if the consumer holds no certificate.
+    #[prost(string, tag = "6")]
+    pub certificates: ::prost::alloc::string::String,
+    /// The number of versions that are not the desired ones. The certificates count as one.
+    #[prost(uint32, tag = "7")]
+    pub outdated: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateVolumeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<VolumeSpec>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub request_id: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateVolumeRequest {
+    /// The name identifies the volume.
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<VolumeSpec>,
+    /// The version index that the caller last saw.
+    #[prost(uint64, optional, tag = "2")]
+    pub expected: ::core::option::Option<u64>,
+    /// Changes the placement even if that takes the volume from its containers or units.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVolumesRequest {
+    #[prost(uint32, tag = "1")]
+    pub limit: u32,
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVolumesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub volumes: ::prost::alloc::vec::Vec<Volume>,
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InspectVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EvictVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveVolumeRequest {
+    #[prost(string, tag = "1")]
+    pub reference: ::prost::alloc::string::String,
+    /// Removes the volume even if it is in use.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+pub mod volumes_client {
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
+    /// Volumes and services share their names, and a binding covers both alike.
+    #[derive(Debug, Clone)]
+    pub struct VolumesClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> VolumesClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
+        }
+        /// Limits the size of a response. The default is 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
+        }
+        /// Limits the size of a request. By default, there is no limit.
+        #[must_use]
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
+        }
+        /// Both of these fail if a template cannot be rendered.
+        pub async fn create_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateVolumeRequest>,
+        ) -> Reply<super::ChangeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/CreateVolume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+        pub async fn update_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateVolumeRequest>,
+        ) -> Reply<super::ChangeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/UpdateVolume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+        pub async fn list_volumes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVolumesRequest>,
+        ) -> Reply<super::ListVolumesResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/ListVolumes");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+        pub async fn inspect_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectVolumeRequest>,
+        ) -> Reply<super::Volume> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/InspectVolume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+        /// Sends the volume immediately, and again after each change.
+        pub async fn watch_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InspectVolumeRequest>,
+        ) -> Reply<tonic::Streaming<super::Volume>> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/WatchVolume");
+            client::server_streaming(&mut self.0, path, request.into_request()).await
+        }
+        /// Removes the files from a node that has kept them for its consumers.
+        pub async fn evict_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EvictVolumeRequest>,
+        ) -> Reply<super::ChangeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/EvictVolume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+        pub async fn remove_volume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveVolumeRequest>,
+        ) -> Reply<super::ChangeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Volumes/RemoveVolume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
+    }
+}
+pub mod volumes_server {
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "coffer.v1.Volumes";
+    /// Volumes and services share their names, and a binding covers both alike.
+    pub trait Volumes: Send + Sync + 'static {
+        /// Both of these fail if a template cannot be rendered.
+        fn create_volume(
+            &self,
+            request: tonic::Request<super::CreateVolumeRequest>,
+        ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
+        fn update_volume(
+            &self,
+            request: tonic::Request<super::UpdateVolumeRequest>,
+        ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
+        fn list_volumes(
+            &self,
+            request: tonic::Request<super::ListVolumesRequest>,
+        ) -> impl Future<Output = Reply<super::ListVolumesResponse>> + Send;
+        fn inspect_volume(
+            &self,
+            request: tonic::Request<super::InspectVolumeRequest>,
+        ) -> impl Future<Output = Reply<super::Volume>> + Send;
+        type WatchVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::Volume, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Sends the volume immediately, and again after each change.
+        fn watch_volume(
+            &self,
+            request: tonic::Request<super::InspectVolumeRequest>,
+        ) -> impl Future<Output = Reply<Self::WatchVolumeStream>> + Send;
+        /// Removes the files from a node that has kept them for its consumers.
+        fn evict_volume(
+            &self,
+            request: tonic::Request<super::EvictVolumeRequest>,
+        ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
+        fn remove_volume(
+            &self,
+            request: tonic::Request<super::RemoveVolumeRequest>,
+        ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
+    }
+    pub type VolumesServer<T> = Server<T, VolumesRoutes>;
+    pub struct VolumesRoutes;
+    impl<T: Volumes> Routes<T> for VolumesRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
+                "/coffer.v1.Volumes/CreateVolume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::create_volume(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/UpdateVolume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::update_volume(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/ListVolumes" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::list_volumes(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/InspectVolume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::inspect_volume(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/WatchVolume" => {
+                    call.server_streaming(|request| async move {
+                        server::erase_stream(T::watch_volume(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/EvictVolume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::evict_volume(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Volumes/RemoveVolume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::remove_volume(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),

@@ -864,6 +864,15 @@ pub struct Task {
     /// When one of the granted values last changed, in Unix nanoseconds.
     #[prost(uint64, tag = "1005")]
     pub coffer_changed_at: u64,
+    /// Set if this is a volume's copy on the node, which has no process.
+    #[prost(message, optional, tag = "1006")]
+    pub coffer_volume: ::core::option::Option<CofferVolume>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CofferVolume {
+    /// The workload roots in PEM, if the volume holds them.
+    #[prost(string, tag = "1")]
+    pub roots: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {

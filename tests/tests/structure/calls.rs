@@ -28,7 +28,7 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 19] = [
+const PROTO_FILES: [&str; 20] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
     "proto/proto/coffer/v1/kv.proto",
@@ -43,6 +43,7 @@ const PROTO_FILES: [&str; 19] = [
     "proto/proto/coffer/v1/consul.proto",
     "proto/proto/coffer/v1/registration.proto",
     "proto/proto/coffer/v1/rollout.proto",
+    "proto/proto/coffer/v1/volume.proto",
     "proto/proto/coffer/v1/webhook.proto",
     "proto/proto/coffer/v1/workload.proto",
     "proto/proto/docker/swarmkit/v1/ca.proto",

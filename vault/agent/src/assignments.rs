@@ -6,7 +6,7 @@ use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
-use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey};
+use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey, VolumeAssignment};
 use coffer_core::service::task::TaskState;
 use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::TaskReport;
@@ -110,6 +110,7 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
         desired: parse_state(task.desired_state)?,
         reached: parse_state(task.status.as_ref().map_or(0, |status| status.state))?,
         versions: versions.collect(),
+        volume: task.coffer_volume.clone().map(|volume| VolumeAssignment { roots: volume.roots }),
         seen: task.coffer_seen,
         changed_at: Timestamp::from_nanos(task.coffer_changed_at),
         certificates_revision: task.coffer_certificates_revision,

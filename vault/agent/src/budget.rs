@@ -165,6 +165,13 @@ pub(super) fn task_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
     RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES + certificate_bytes
 }
 
+/// Returns the cost of a volume without its files. It has no output, and no copy in the supervisor.
+pub(super) fn volume_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
+    let spec_bytes = usize::try_from(spec.memory_bytes()).unwrap_or(usize::MAX);
+    (spec_bytes + value_bytes) * FILE_COPIES
+        + spec.certificates.len() * 2 * CERTIFICATE_HEADROOM_BYTES
+}
+
 /// Returns the memory cost of files. A FUSE file shares its value's bytes, unless it was rendered
 /// from a template. `copies` is the number of in-memory file systems that hold their own copy of
 /// each file.

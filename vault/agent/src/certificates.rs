@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use coffer_core::id::ServiceId;
 use coffer_core::service::CertificateGrant;
+use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::{File, FileName};
 use coffer_memory::{GuardError, Guarded};
@@ -20,6 +21,7 @@ use ring::digest::{SHA256, digest};
 use crate::task_start::RunError;
 pub(crate) use client::CertificateClient;
 use client::FetchedCertificate;
+pub(crate) use notifier::Notifier;
 pub(crate) use renewer::{Renewer, RenewerHandle, Update};
 
 /// The mode of `cert.pem` and `ca.pem`.
@@ -38,7 +40,7 @@ pub(crate) enum SetError {
 pub(crate) struct CertificateSet {
     serial: Serial,
     expires_at_secs: u64,
-    /// A hash of the contents, so that a replacement task with the same certificate does not make
+    /// A hash of the contents, so that a restarted daemon with the same certificate does not make
     /// a volume's consumers outdated.
     pub version: u32,
     pub created_at: Timestamp,
@@ -74,11 +76,10 @@ impl CertificateSet {
             str::from_utf8(key).is_ok_and(|key| key_matches(key, chain, &entropy::source()));
         let leaf = Summary::from_pem(chain).filter(|_| is_pair && !roots.is_empty());
         let leaf = leaf.ok_or(SetError::Invalid)?;
-        let hash = digest(&SHA256, [chain, roots].concat().as_bytes());
         Ok(Self {
             serial: leaf.serial.ok_or(SetError::Invalid)?,
             expires_at_secs: leaf.not_after_secs,
-            version: hash.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes),
+            version: version_of(&[chain, roots].concat()),
             created_at,
             key: concat_guarded(key, "")?,
             chain: concat_guarded(&[], chain)?,
@@ -127,6 +128,25 @@ impl CertificateSet {
 }
 
 impl HeldCertificate {
+    /// Reads a certificate back from its directory among a volume's files.
+    pub(crate) fn from_files(files: &[File], target: &str) -> Option<Self> {
+        let [key, chain, roots] = ["key.pem", "cert.pem", "ca.pem"].map(|name| {
+            let path = format!("{target}/{name}");
+            files.iter().find(|file| file.name.as_str() == path)
+        });
+        let chain = str::from_utf8(chain?.content.expose()).ok()?;
+        let roots = str::from_utf8(roots?.content.expose()).ok()?;
+        let created_at = Timestamp::from_nanos(key?.inputs_hash);
+        let set = CertificateSet::parse(key?.content.expose(), chain, roots, created_at).ok()?;
+        Some(Self {
+            current: Arc::new(set),
+            previous: None,
+            revision: 0,
+            loaded_revision: 0,
+            is_loaded: false,
+        })
+    }
+
     fn first(
         FetchedCertificate { set, revision, .. }: FetchedCertificate,
         is_loaded: bool,
@@ -159,6 +179,27 @@ impl HeldCertificate {
     fn mark_loaded(&mut self) {
         (self.is_loaded, self.loaded_revision) = (true, self.revision);
     }
+}
+
+/// Builds the file of a volume that holds the workload roots.
+pub(crate) fn roots_file(volume: ServiceId, roots: &str) -> Result<File, RunError> {
+    let content = concat_guarded(&[], roots);
+    Ok(File {
+        name: FileName::parse(ROOTS_FILE).expect("the name is valid"),
+        uid: 0,
+        gid: 0,
+        mode: PUBLIC_MODE,
+        object: volume.to_string(),
+        version: version_of(roots).into(),
+        inputs_hash: 0,
+        modified_ns: i64::try_from(coffer_os::clock::now().nanos()).unwrap_or(i64::MAX),
+        content: content
+            .map_err(|error| RunError::Certificate(ROOTS_FILE.to_owned(), error.to_string()))?,
+    })
+}
+
+fn version_of(pem: &str) -> u32 {
+    digest(&SHA256, pem.as_bytes()).as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
 }
 
 /// Concatenates a key and certificates in guarded memory.

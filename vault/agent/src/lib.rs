@@ -25,6 +25,7 @@ mod task_files;
 mod task_start;
 mod task_versions;
 pub mod templates;
+mod volume_copies;
 pub mod volumes;
 mod work;
 pub mod worker;
@@ -99,6 +100,8 @@ struct Agent {
     /// Every task that this process has started and that the cluster still lists. If such a task is
     /// no longer running, its final report is on its way, so it must not be reported as lost.
     started: BTreeSet<TaskId>,
+    /// The volumes that are assigned to this node.
+    copies: BTreeMap<TaskId, volume_copies::LocalCopy>,
     users: run::Users,
     /// Tasks from a previous daemon that have not been adopted yet.
     inherited: BTreeMap<TaskId, (HandedOverTask, run::UserLease)>,
@@ -142,6 +145,7 @@ async fn serve(
         setup: Arc::new(setup),
         running: BTreeMap::new(),
         started: BTreeSet::new(),
+        copies: BTreeMap::new(),
         users: run::Users::default(),
         inherited: BTreeMap::new(),
         is_confirmed: false,
@@ -186,16 +190,18 @@ impl Agent {
         loop {
             let work = Arc::clone(&works.borrow_and_update());
             self.works.send_replace(Arc::clone(&work));
+            self.reconcile_volumes(&work);
             self.reconcile(&role, &work);
-            let volumes_due = self.reconcile_volumes(&work);
             drop(work);
-            let deadline = volumes_due.unwrap_or_else(Instant::now);
             tokio::select! {
-                () = sleep_until(deadline), if volumes_due.is_some() => {}
-                () = &mut confirmation, if !self.is_confirmed => self.is_confirmed = true,
+                () = volumes::wait_for_release(self.setup.volumes.as_deref()) => {}
+                () = &mut confirmation, if !self.is_confirmed => {
+                    self.is_confirmed = true;
+                    // A manager's earlier assignments may come from an old part of its log.
+                    works = role.works();
+                }
+                // This fails if the manager has stopped. The daemon then decides about the tasks.
                 Ok(()) = works.changed() => {}
-                // The manager has stopped; the daemon decides what becomes of the tasks.
-                else => return std::future::pending().await,
             }
         }
     }
@@ -205,7 +211,7 @@ impl Agent {
         self.running.retain(|_, order| !order.is_closed());
         let tasks = &work.assignments;
         self.started.retain(|id| tasks.contains_key(id));
-        for (id, task) in tasks {
+        for (id, task) in tasks.iter().filter(|(_, task)| task.volume.is_none()) {
             self.reconcile_task(role, work, *id, task);
         }
         if self.is_confirmed {
@@ -221,19 +227,6 @@ impl Agent {
             }
         }
         self.setup.logs.retain(|id| tasks.contains_key(&id));
-    }
-
-    /// Updates the volumes to match the assignments. Returns when to check them again.
-    fn reconcile_volumes(&self, work: &Work) -> Option<Instant> {
-        // Do not remove anything until the cluster has confirmed the assignments.
-        let volumes = self.setup.volumes.as_ref().filter(|_| self.is_confirmed)?;
-        let task_facts = work.assignments.values().filter_map(|task| task.facts.as_ref());
-        volumes.assign(task_facts.map(|facts| facts.service_name.clone()).collect());
-        let live = work.assignments.values().filter(|task| {
-            !task.reached.has_ended() && TaskCommand::of(task) != TaskCommand::Revoke
-        });
-        let services = live.filter_map(|task| task.facts.as_ref());
-        volumes.expire_orphans(&services.map(|facts| facts.service_name.as_str()).collect())
     }
 
     fn reconcile_task(
@@ -268,9 +261,6 @@ impl Agent {
         if !self.setup.starts_tasks {
             let reason = "this node's cofferd was started with --no-tasks";
             return self.reports.report_ended(id, TaskState::Rejected, reason, None);
-        }
-        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(task.facts.as_ref()) {
-            volumes.task_starting(&facts.service_name, id);
         }
         let job = self.new_job(id, Arc::clone(spec), task.facts.clone(), self.users.allocate());
         let job = run::Job { node_ports: role.node_ports(), api_ports: role.api_ports(), ..job };
@@ -334,6 +324,7 @@ impl Agent {
     /// Stops all tasks and waits for them to exit. The wait is bounded regardless of their grace
     /// periods.
     async fn stop_all(mut self) {
+        self.copies.clear();
         // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
         for (_, inherited) in std::mem::take(&mut self.inherited) {
             self.adopt(inherited, TaskCommand::Stop);

@@ -175,6 +175,18 @@ impl Reports {
         self.send(TaskReport { task, status, held: Some(held), seen });
     }
 
+    /// Reports the versions in a volume's files, and why they are not the assigned ones, if so.
+    pub(super) fn report_volume(
+        &self,
+        task: TaskId,
+        held: Vec<HeldVersion>,
+        seen: u64,
+        error: &str,
+    ) {
+        let status = status(TaskState::Running, error, None);
+        self.send(TaskReport { task, status, held: Some(held), seen });
+    }
+
     /// Reports that a task is being prepared. The task has no files yet, so the managers keep the
     /// versions that they recorded when they created it.
     pub(super) fn report_preparing(&self, task: TaskId) {

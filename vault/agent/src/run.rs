@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::AgentSetup;
 use super::budget::Charge;
-use super::certificates::{CertificateClient, Renewer, RenewerHandle};
+use super::certificates::{CertificateClient, Notifier, Renewer, RenewerHandle};
 use super::containers::Containers;
 use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
 use super::health::{self, HealthState};
@@ -140,8 +140,6 @@ pub(super) enum TaskOrigin {
 /// A task that was started or adopted.
 pub(super) struct StartedTask {
     pub delivered: DeliveredFiles,
-    /// The contents of the delivered files, if the task was just started.
-    pub files: Option<Files>,
     pub running: RunningTask,
     /// The descriptors to save with the supervisor, if there is one.
     pub task_fds: Option<TaskDescriptors>,
@@ -164,10 +162,11 @@ impl Job {
         let mut versions = TaskVersions::new(&self.spec.grants);
         let _claim =
             self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
-        let mut renewer = Renewer::new(&self, works.clone());
+        let mut renewer =
+            Renewer::new(&self.recipient(), &self.charge, &self.certificates, works.clone());
         let started =
             self.start_or_adopt(origin, &mut versions, &mut renewer, &works, &mut commands).await;
-        let Some(mut started) = started else { return self.leave_volumes() };
+        let Some(mut started) = started else { return };
         self.reports.set_container(started.container.take());
         self.record_gap_if_unaudited(&started.delivered, &versions);
         if let Some(health) = started.image_health.take() {
@@ -175,7 +174,8 @@ impl Job {
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
         }
-        let renewals = renewer.start(&self, &versions.certificates, started.running.prober());
+        let renewals =
+            renewer.start(&versions.certificates, Notifier::for_program(started.running.prober()));
         self.supervise(started, versions, renewals, works, commands).await;
     }
 
@@ -251,7 +251,6 @@ impl Job {
         outputs.await;
         drop((renewals, delivered));
         self.setup.logs.end(id, self.setup.budget.finished_task_reserve());
-        self.leave_volumes();
         self.report_end(
             &exit,
             last_command > TaskCommand::Run,
@@ -297,6 +296,7 @@ impl Job {
         commands: &mut watch::Receiver<TaskCommand>,
     ) -> Option<StartedTask> {
         let id = self.task;
+        let is_inherited = matches!(origin, TaskOrigin::Held(_));
         let started = match origin {
             TaskOrigin::New(work) => {
                 let Some(started) =
@@ -313,13 +313,9 @@ impl Job {
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
         };
         let error = match started {
-            Ok(mut started) => {
-                let files = match started.files.take() {
-                    Some(files) => Some(files),
-                    None => self.resume_files(versions).await,
-                };
-                if let Some(files) = files.filter(|_| *commands.borrow() == TaskCommand::Run) {
-                    self.publish_to_volumes(files, versions);
+            Ok(started) => {
+                if is_inherited {
+                    self.charge_inherited(versions).await;
                 }
                 return Some(started);
             }
@@ -451,7 +447,6 @@ impl Job {
         tracing::info!(task = %self.task, "adopted a running task from the previous daemon");
         Ok(StartedTask {
             delivered,
-            files: None,
             running,
             task_fds: Some(task_fds),
             image_health: None,

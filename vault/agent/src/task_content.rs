@@ -1,12 +1,10 @@
-//! The lifecycle of a task's file contents: rendering, memory accounting, rotation, sharing with
-//! volumes and revocation.
+//! The lifecycle of a task's file contents: rendering, memory accounting, rotation and revocation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::task::HeldVersion;
-use coffer_core::service::volume::VOLUME_LABEL;
 use coffer_core::service::{Delivery, Follow, Signal};
 use coffer_os::error_chain::chain;
 
@@ -53,14 +51,13 @@ impl Job {
         Ok(files)
     }
 
-    /// Charges a task inherited from the previous daemon to the budget, and returns its files.
-    pub(super) async fn resume_files(&self, versions: &TaskVersions) -> Option<Files> {
+    /// Charges a task inherited from the previous daemon to the budget.
+    pub(super) async fn charge_inherited(&self, versions: &TaskVersions) {
         let headroom = versions.certificates.len() * CERTIFICATE_HEADROOM_BYTES;
         self.charge.force_charge(self.decrypted_cost(versions) + headroom);
-        self.render_files(versions)
-            .await
-            .ok()
-            .inspect(|files| self.charge.force_charge(self.cost_of(files)))
+        if let Ok(files) = self.render_files(versions).await {
+            self.charge.force_charge(self.cost_of(&files));
+        }
     }
 
     /// Returns the cost of a task whose values are already decrypted, not including its files.
@@ -87,8 +84,7 @@ impl Job {
     fn cost_of(&self, files: &Files) -> usize {
         let is_in_memory =
             self.spec.delivery == Delivery::Memory || self.setup.delivery.is_in_memory();
-        let is_volume = self.facts.as_deref().is_some_and(is_volume);
-        files_cost(files.iter(), usize::from(is_in_memory) + usize::from(is_volume))
+        files_cost(files.iter(), usize::from(is_in_memory))
     }
 
     /// Revokes the files of a removed task that has not stopped yet.
@@ -97,46 +93,6 @@ impl Job {
         delivered.revoke();
         versions.values.clear();
         versions.certificates.clear();
-        self.leave_volumes();
-    }
-
-    pub(super) fn leave_volumes(&self) {
-        if let Some((volumes, facts)) = self.setup.volumes.as_ref().zip(self.facts.as_ref()) {
-            volumes.task_ended(&facts.service_name, self.task);
-        }
-    }
-
-    /// Publishes the task's files to the volume named after its service.
-    pub(super) fn publish_to_volumes(
-        &self,
-        Files { mut secrets, configs }: Files,
-        versions: &TaskVersions,
-    ) {
-        let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
-        if self.spec.delivery == Delivery::Strict {
-            return volumes.unpublish(&facts.service_name);
-        }
-        // Secrets and configs share one directory. If names collide, the secret wins.
-        let secret_names: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
-        let configs = configs.into_iter().flatten();
-        secrets.extend(configs.filter(|file| !secret_names.contains(&file.name)));
-        let owner = self.owner();
-        for file in &mut secrets {
-            // The task's user ID has no meaning inside a container, so make root the owner instead.
-            file.uid = Some(file.uid).filter(|uid| *uid != owner.0).unwrap_or(0);
-            file.gid = Some(file.gid).filter(|gid| *gid != owner.1).unwrap_or(0);
-        }
-        let sets = versions.certificates.iter().map(HeldCertificate::previous);
-        let previous_certificates =
-            task_files::certificate_files(&self.spec, Some(facts), owner, sets).unwrap_or_default();
-        let source = Source {
-            task: self.task,
-            service: facts.service,
-            files: secrets,
-            standby_files: task_files::standby_files(&self.spec),
-            previous_certificates,
-        };
-        volumes.publish(&facts.service_name, source);
     }
 
     /// Records an audit gap if the task's files are plain in-memory files, because opens of those
@@ -153,9 +109,7 @@ impl Job {
 
     /// Records that the audit log may be missing opens of the task's versions.
     pub(super) fn record_audit_gap(&self, versions: &TaskVersions, reason: &str) {
-        // Skip tasks that exist only to supply a volume, because they never read the files
-        // themselves.
-        if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
+        if let Some(facts) = self.facts.as_deref() {
             let mut held_versions = versions.held();
             let object = facts.service.object();
             held_versions.extend(
@@ -205,17 +159,12 @@ impl Job {
             // Save the new versions with the supervisor before publishing them. Otherwise the next
             // daemon could restore the old versions.
             save(&next);
-            delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
+            delivered.replace(files).map(|()| next).map_err(|error| chain(&error))
         });
-        let volume = self.setup.volumes.as_ref().zip(self.facts.as_ref());
         let signal_to_send = match result {
-            Ok((next, files)) => {
-                if let Some((volumes, facts)) = volume {
-                    volumes.mark_lost(&facts.service_name, &versions.reused_numbers());
-                }
+            Ok(next) => {
                 *versions = next;
                 self.record_gap_if_unaudited(delivered, versions);
-                self.publish_to_volumes(files, versions);
                 tracing::info!(task = %id, "the task's secrets changed");
                 signal
             }
@@ -226,9 +175,6 @@ impl Job {
                 None
             }
         };
-        if let Some((volumes, facts)) = volume {
-            volumes.wait_for_usage_report(&facts.service_name).await;
-        }
         self.report(versions);
         signal_to_send
     }
@@ -267,14 +213,9 @@ impl Job {
         let files = self.build_files(cost, next).await.map_err(|error| chain(&error))?;
         // Save first, or the next daemon could restore the old certificate.
         save(next);
-        delivered.secrets.replace(files.secrets.clone()).map_err(|error| chain(&error))?;
+        delivered.secrets.replace(files.secrets).map_err(|error| chain(&error))?;
         self.record_gap_if_unaudited(delivered, next);
-        self.publish_to_volumes(files, next);
         tracing::info!(task = %self.task, "the task's certificates changed");
         Ok(())
     }
-}
-
-pub(super) fn is_volume(facts: &TaskMetadata) -> bool {
-    facts.labels.as_map().contains_key(VOLUME_LABEL)
 }

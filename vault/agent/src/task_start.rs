@@ -130,7 +130,7 @@ impl Job {
         drop(work);
         // Do not spend signatures on a task that cannot fit.
         self.charge.raise(task_cost(&self.spec, 0))?;
-        versions.certificates = renewer.fetch_first(self).await?;
+        versions.certificates = renewer.fetch_first(true, |_| None).await?;
         let is_assigned = |work: &Arc<Work>| work.assignments.contains_key(&self.task);
         let Ok(work) = works.wait_for(is_assigned).await.map(|work| Arc::clone(&work)) else {
             return std::future::pending().await;
@@ -160,7 +160,7 @@ impl Job {
 
     pub(super) async fn start(
         &self,
-        RenderedTask { texts: settings, mut files, registry }: RenderedTask,
+        RenderedTask { texts: settings, files, registry }: RenderedTask,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
     ) -> Result<StartedTask, RunError> {
@@ -169,10 +169,10 @@ impl Job {
         let identity = TaskIdentity { task: self.task, service, user: self.owner() };
         let delivery = &self.setup.delivery;
         let method = self.spec.delivery;
-        let (secrets, mount) = delivery.deliver(method, files.secrets.clone(), identity)?;
+        let (secrets, mount) = delivery.deliver(method, files.secrets, identity)?;
         // Configs are not sensitive, so they do not need a private file system.
         let method = if method == Delivery::Strict { Delivery::Shared } else { method };
-        let configs = files.configs.clone().map(|files| delivery.deliver(method, files, identity));
+        let configs = files.configs.map(|files| delivery.deliver(method, files, identity));
         let configs = configs.transpose()?;
         let (configs, config_mount) = configs.unzip();
         versions.mark_delivered();
@@ -188,7 +188,7 @@ impl Job {
                 image_health = health::parse_image_check(container.health_check());
                 // Pulling the image may have taken an hour, so check for newer versions.
                 let work = Arc::clone(&works.borrow());
-                files = self.catch_up(work, &delivered, versions).await?.unwrap_or(files);
+                self.catch_up(work, &delivered, versions).await?;
                 let id = container.id().to_owned();
                 let running = self.start_container(container, &delivered).await?;
                 container_status =
@@ -202,14 +202,7 @@ impl Job {
             tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
             None
         });
-        Ok(StartedTask {
-            delivered,
-            files: Some(files),
-            running,
-            task_fds,
-            image_health,
-            container: container_status,
-        })
+        Ok(StartedTask { delivered, running, task_fds, image_health, container: container_status })
     }
 
     async fn start_command(
@@ -348,17 +341,17 @@ impl Job {
         work: Arc<Work>,
         delivered: &DeliveredFiles,
         versions: &mut TaskVersions,
-    ) -> Result<Option<Files>, RunError> {
+    ) -> Result<(), RunError> {
         let assignment = work.assignments.get(&self.task);
         if !assignment.is_some_and(|assignment| versions.set_desired(assignment)) {
-            return Ok(None);
+            return Ok(());
         }
         let cost = self.decrypt_versions(&work.values, versions)?;
         drop(work);
         let files = self.build_files(cost, versions).await?;
-        delivered.replace(files.clone()).map_err(RunError::Replace)?;
+        delivered.replace(files).map_err(RunError::Replace)?;
         versions.mark_delivered();
-        Ok(Some(files))
+        Ok(())
     }
 
     /// Returns the labels that Docker puts on a task's container.

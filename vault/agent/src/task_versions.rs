@@ -93,7 +93,7 @@ impl TaskVersions {
 
     /// Returns whether an assignment is outdated, because its manager has just started or the
     /// cluster has lost writes. The task then keeps its files, which may be the only copy.
-    fn is_ahead_of(&self, assignment: &Assignment) -> bool {
+    pub(super) fn is_ahead_of(&self, assignment: &Assignment) -> bool {
         assignment.seen < self.seen && assignment.changed_at <= self.changed_at
     }
 
@@ -112,10 +112,17 @@ impl TaskVersions {
         }
     }
 
-    /// Returns the desired versions that are about to replace a renumbered one.
-    pub(super) fn reused_numbers(&self) -> Vec<HeldVersion> {
-        let files = self.files.iter().filter(|file| file.current == Some(LOST_VERSION));
-        files.filter_map(|file| Some(file.grant.held(file.desired?))).collect()
+    /// Switches to other grants. Those that remain keep their versions.
+    pub(super) fn set_grants(&mut self, grants: &[Grant]) {
+        if self.files.iter().map(|file| &file.grant).eq(grants) {
+            return;
+        }
+        let previous = std::mem::replace(&mut self.files, Self::new(grants).files);
+        for file in &mut self.files {
+            if let Some(unchanged) = previous.iter().find(|old| old.grant == file.grant) {
+                file.clone_from(unchanged);
+            }
+        }
     }
 
     /// Updates the wanted versions from an assignment, keeping the current version wherever the

@@ -1,13 +1,13 @@
 //! A volume plugin that provides secrets to containers that are not tasks, such as those started by
-//! `docker run` or Compose. A volume mirrors the files of a local task of the service with the same
-//! name. The files live in kernel memory, so readers are unaffected when the daemon or the task
-//! restarts.
+//! `docker run` or Compose. The files live in kernel memory, so readers are unaffected when the
+//! daemon restarts.
 //!
 //! The `credentials` module serves the same files to systemd units over a socket.
 
 mod containers;
 pub mod credentials;
 mod ledger;
+mod manifest;
 mod mount_points;
 mod observer;
 mod plugin;
@@ -25,9 +25,10 @@ use std::time::Duration;
 use std::{fs, io};
 
 use coffer_audit::secret_access::{OpenDetails, OpenLog};
-use coffer_core::id::TaskId;
+use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::name::ServiceName;
-use coffer_core::service::task::HeldVersion;
+use coffer_core::service::assignment::Assignment;
+use coffer_core::service::task::{HeldVersion, TaskMetadata, TaskState};
 use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
 use coffer_os::clock;
@@ -39,10 +40,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use ledger::Ledger;
+use manifest::Manifest;
 use observer::{Observer, PendingOpens};
 pub use plugin::ListenerGuard;
 pub use source::Source;
 use source::Volume;
+use survey::Survey;
 pub(super) use watch::watch;
 
 /// The driver name that container engines use.
@@ -50,14 +53,13 @@ const DRIVER: &str = "coffer";
 /// The name of a subdirectory of the run directory, which holds the mounts, and of the state
 /// directory, which records the volumes that exist.
 const VOLUMES_DIR: &str = "volumes";
-/// How long a volume keeps its files after its service's last local task is gone, in case a
-/// replacement is about to start.
-const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(15);
-/// How long a mount request waits for a task that is about to start. The engine itself times out
+/// How long a volume that is no longer placed on this node keeps its files for stopped consumers.
+const RETENTION: Duration = Duration::from_mins(10);
+/// How long a mount request waits for files that are about to arrive. The engine itself times out
 /// after 30 seconds.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The shorter timeout that applies if this node has not been assigned a task of the service. A
-/// newly created task may still be on its way.
+/// The shorter timeout that applies if this node has not been assigned the volume. A new one
+/// may still be on its way.
 const UNASSIGNED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file in the run directory that records which secret versions are in use by containers and
@@ -76,19 +78,19 @@ const RESTART_CHECK_EVERY: Duration = Duration::from_millis(250);
 /// An error from the volume driver.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
-    #[error("invalid volume name {0:?}: it must be a valid service name")]
+    #[error("invalid volume name {0:?}: use letters, digits, '-' and '_'")]
     Name(String),
     #[error(
-        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or change its constraints to include this node. Compose prefixes a volume's name with the project name unless it sets `name:`"
+        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or place it on this node with `coffer volume update`. Compose prefixes a volume's name with the project name unless it sets `name:`"
     )]
-    NoTask(String),
+    NotPlaced(String),
     #[error(
-        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or is still starting the volume (see `coffer status`). Containers with the restart policy always or unless-stopped will start once the volume is ready"
+        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or cannot build the files (see `coffer status` and `coffer volume inspect --pretty {0}`). Containers with the restart policy always or unless-stopped will start once the volume is ready"
     )]
     NotYet(String),
     #[error("secrets volume {0} not found")]
     NotFound(String),
-    #[error("a volume takes no options: its service defines its contents")]
+    #[error("a volume takes no options: `coffer volume create` defines its contents")]
     Options,
     #[error("unsupported plugin call {0}")]
     Call(String),
@@ -106,8 +108,10 @@ pub struct Volumes {
     inner: Mutex<Inner>,
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
     mount_lock: Mutex<()>,
-    /// Notified when a local task publishes its files, or the managers accept a report.
+    /// Notified when a volume gets its files, or the managers accept a report.
     published: Notify,
+    /// Notified when a volume's files are removed.
+    released: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
     /// The plugin's listener and the job that records opens. `None` while the driver is off.
@@ -125,20 +129,18 @@ pub struct Volumes {
 
 #[derive(Default)]
 struct Inner {
-    /// The files of this node's tasks, by service, with the newest task last.
-    sources: BTreeMap<String, Vec<Source>>,
-    /// The volumes that have been mounted into a container.
+    /// The files of each volume.
+    sources: BTreeMap<String, Source>,
+    /// The volumes that a container or a unit has used.
     volumes: BTreeMap<String, Volume>,
-    /// The services that no longer have a task on this node, and when their last task stopped.
-    orphans: BTreeMap<String, Instant>,
-    /// Services with tasks assigned to this node. Finished tasks count, because they may be about
-    /// to be replaced. `None` until the first assignment arrives.
-    assigned: Option<BTreeSet<String>>,
-    /// Tasks that started before their service switched to strict delivery. Their files are no
-    /// longer published to volumes.
-    refused: BTreeSet<TaskId>,
-    /// Tasks that are starting, with their services.
-    starting: BTreeMap<TaskId, String>,
+    /// The sources from the previous daemon that the cluster may be about to replace.
+    inherited: BTreeSet<String>,
+    /// The volumes that are no longer placed on this node, and when their last consumer stopped.
+    idle_since: BTreeMap<String, Instant>,
+    /// The volumes that are placed on this node. `None` until the first assignment arrives.
+    assigned: Option<BTreeMap<String, TaskId>>,
+    /// Whether the driver is off, although the engine has containers that use it.
+    needs_driver: bool,
     ledger: Ledger,
     /// The volumes that are certain to be listed in the managers' copy of this node's report.
     reported: BTreeSet<String>,
@@ -157,27 +159,26 @@ pub struct Directories<'a> {
     pub plugins: &'a Path,
 }
 
-/// A predicate that checks whether the named service's files are available.
+/// A predicate that checks whether the named volume's files are available.
 type AvailabilityCheck = fn(&Inner, &str) -> bool;
 
 impl Inner {
-    /// Returns whether a task of this service has published its files.
+    /// Returns whether a volume has the files that a starting unit should get.
     fn has_source(&self, name: &str) -> bool {
-        self.sources.contains_key(name)
+        self.sources.contains_key(name) && (!self.inherited.contains(name) || self.is_absent(name))
     }
 
     fn has(&self, name: &str) -> bool {
         self.has_source(name) || self.volumes.get(name).is_some_and(|volume| !volume.is_empty)
     }
 
-    /// Returns `true` if the assignments have arrived and include no task of this service.
+    /// Returns `true` if the assignments have arrived, and do not place this volume here.
     fn is_absent(&self, name: &str) -> bool {
-        self.assigned.as_ref().is_some_and(|services| !services.contains(name))
+        self.assigned.as_ref().is_some_and(|placed| !placed.contains_key(name))
     }
 
-    /// Returns the files of a service's newest task.
     fn source(&self, name: &str) -> Option<&Source> {
-        self.sources.get(name)?.last()
+        self.sources.get(name)
     }
 
     /// Returns the versions that a container or systemd unit would get if it started now.
@@ -187,41 +188,33 @@ impl Inner {
         mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
     }
 
-    /// Fills the volume with the files of its service's newest task.
-    fn fill_volume(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
-        let newest = self.sources.get(name).and_then(|tasks| tasks.last());
-        let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
-        volume.fill(source, self.observer.as_ref(), opens)?;
-        let versions = self.ledger.shown.entry(name.to_owned()).or_default();
-        versions.change(source.held(), clock::now().secs());
-        Ok(())
-    }
-
-    /// Revokes a volume's secrets, even from processes that have its files open.
-    fn revoke(&mut self, name: &str) {
-        self.sources.remove(name);
-        self.orphans.remove(name);
-        let Some(volume) = self.volumes.get_mut(name).filter(|volume| !volume.is_empty) else {
+    /// Records which files the kernel has of a volume, and observes them if containers can.
+    fn record_files(&mut self, name: &str, opens: &OpenLog) {
+        let Some((source, volume)) = self.sources.get(name).zip(self.volumes.get_mut(name)) else {
             return;
         };
-        volume.files.truncate_all();
-        volume.is_empty = true;
-        self.ledger.shown.remove(name);
-        match volume.files.replace(&[]) {
-            Ok(()) => tracing::info!(
-                name,
-                "emptied a volume because its service has no task on this node"
-            ),
-            Err(error) => {
-                tracing::warn!(name, %error, "emptied a volume's files but cannot remove them");
-            }
+        self.ledger.manifests.insert(name.to_owned(), Manifest::of(source));
+        if volume.is_shared {
+            volume.observe(source, self.observer.as_ref(), opens);
+            let versions = self.ledger.shown.entry(name.to_owned()).or_default();
+            versions.change(source.held(), clock::now().secs());
         }
+    }
+
+    /// Returns the volumes that have files on this node.
+    fn names(&self) -> BTreeSet<String> {
+        self.volumes
+            .keys()
+            .chain(self.sources.keys())
+            .filter(|name| self.has(name))
+            .cloned()
+            .collect()
     }
 }
 
 impl Volumes {
-    /// Takes over the volumes left by the previous daemon. They are available to systemd units
-    /// immediately, and to Docker once the driver is running.
+    /// Takes over the volumes left by the previous daemon. They are available to Docker once the
+    /// driver is running, and to systemd units once the cluster has confirmed them.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
         let dir = directories.run.join(VOLUMES_DIR);
         let ledger_path = directories.run.join(LEDGER);
@@ -236,7 +229,25 @@ impl Volumes {
                 Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
             }
         }
+        for (name, volume) in &mut inner.volumes {
+            volume.is_shared = directories.state.join(VOLUMES_DIR).join(name).exists();
+            let manifest = ledger.manifests.get(name).filter(|_| !volume.is_empty);
+            let Some(source) =
+                manifest.and_then(|manifest| manifest.read_files(volume.files.root()))
+            else {
+                continue;
+            };
+            if volume.is_shared {
+                source.record_audit_gap(
+                    &opens,
+                    "the volume stayed readable while cofferd was not running",
+                );
+            }
+            inner.sources.insert(name.clone(), source);
+            inner.inherited.insert(name.clone());
+        }
         Ok(Self {
+            released: Notify::new(),
             mount_dir: dir,
             registry_dir: directories.state.join(VOLUMES_DIR),
             inner: Mutex::new(inner),
@@ -258,7 +269,7 @@ impl Volumes {
         self.registry_dir.with_file_name(ENABLED).exists()
     }
 
-    /// Turns the driver on, now and after restarts.
+    /// Turns the driver on, now, after restarts, and in any cluster that this node joins later.
     pub fn enable(self: &Arc<Self>) -> io::Result<()> {
         let marker = self.registry_dir.with_file_name(ENABLED);
         fs::File::create(&marker)?.sync_all()?;
@@ -266,18 +277,16 @@ impl Volumes {
         self.serve_docker()
     }
 
-    /// Disables the driver as of the next daemon start.
-    pub fn disable(&self) {
-        fs::remove_file(self.registry_dir.with_file_name(ENABLED)).ok();
-    }
-
-    /// Starts recording opens. Must be called before any task publishes files to a volume.
+    /// Starts recording opens.
     pub fn observe(self: &Arc<Self>) {
-        let observer = &mut self.inner.lock().observer;
-        if observer.is_none() {
+        let inner = &mut *self.inner.lock();
+        if inner.observer.is_none() {
             let result = Observer::start(Arc::downgrade(self));
             let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
-            *observer = result.inspect_err(warn).ok();
+            inner.observer = result.inspect_err(warn).ok();
+            for name in inner.names() {
+                inner.record_files(&name, &self.opens);
+            }
         }
     }
 
@@ -296,75 +305,132 @@ impl Volumes {
 
     pub fn stop_serving(&self) {
         self.serving.lock().take();
+        self.save_ledger();
     }
 
     fn serves_docker(&self) -> bool {
         self.serving.lock().is_some()
     }
 
-    /// Permanently empties the previous daemon's volumes, because the driver is now disabled.
-    pub fn abandon(&self) {
-        let mut inner = self.inner.lock();
-        for name in inner.volumes.keys().cloned().collect::<Vec<_>>() {
-            inner.revoke(&name);
-        }
-        inner.volumes.clear();
-        inner.ledger.containers.clear();
+    /// Returns the files that this node has of a volume.
+    pub(crate) fn source(&self, facts: &TaskMetadata) -> Option<Source> {
+        self.inner
+            .lock()
+            .source(&facts.service_name)
+            .filter(|source| source.service == facts.service)
+            .cloned()
     }
 
-    /// Records that a task is starting.
-    pub fn task_starting(&self, service: &str, task: TaskId) {
-        self.inner.lock().starting.insert(task, service.to_owned());
+    /// Atomically replaces a volume's files, unless it has been taken from this node meanwhile.
+    pub(crate) fn publish(&self, name: &str, source: Source) -> io::Result<()> {
+        let inner = &mut *self.inner.lock();
+        if inner.assigned.as_ref().is_some_and(|placed| placed.get(name) != Some(&source.task)) {
+            return Ok(());
+        }
+        self.replace_files(inner, name, source)
     }
 
-    /// Records that a volume is about to get other values under these version numbers.
-    pub(crate) fn mark_lost(&self, service: &str, versions: &[HeldVersion]) {
-        for version in versions {
-            self.inner.lock().ledger.mark_lost(service, *version);
+    fn replace_files(&self, inner: &mut Inner, name: &str, source: Source) -> io::Result<()> {
+        let previous = inner.sources.get(name);
+        let is_unchanged = previous.is_some_and(|previous| previous.has_same_files(&source));
+        if let Some(volume) = inner.volumes.get_mut(name) {
+            if !is_unchanged {
+                volume.files.replace(&source.files)?;
+            }
+            volume.is_empty = false;
         }
-    }
-
-    /// Publishes a task's current files.
-    pub fn publish(&self, service: &str, source: Source) {
-        let mut inner = self.inner.lock();
-        inner.starting.remove(&source.task);
-        if inner.refused.contains(&source.task) {
-            return;
+        for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {
+            inner.ledger.mark_lost(name, version);
         }
-        let tasks = inner.sources.entry(service.to_owned()).or_default();
-        match tasks.iter_mut().find(|existing| existing.task == source.task) {
-            Some(existing) => *existing = source,
-            None => tasks.push(source),
-        }
-        self.update_volume(&mut inner, service);
-        drop(inner);
-        self.published.notify_waiters();
-    }
-
-    fn update_volume(&self, inner: &mut Inner, name: &str) {
-        if let Err(error) = inner.fill_volume(name, &self.opens) {
-            tracing::error!(name, %error, "cannot update a volume; keeping its current secrets");
-        }
-        let Ledger { loads, failures, .. } = &inner.ledger;
-        let has_units = loads.values().any(|load| load.name == name) || failures.contains_key(name);
-        if has_units || inner.volumes.contains_key(name) || self.registry_dir.join(name).exists() {
+        inner.sources.insert(name.to_owned(), source);
+        inner.inherited.remove(name);
+        inner.record_files(name, &self.opens);
+        if inner.volumes.contains_key(name)
+            || inner.ledger.unit_volumes.contains(name)
+            || self.registry_dir.join(name).exists()
+        {
             self.changed.notify_one();
         }
+        self.published.notify_waiters();
+        Ok(())
     }
 
-    /// Records that a task has exited. The last task's files stay in the volume for a while, in
-    /// case a replacement is about to start.
-    pub fn task_ended(&self, service: &str, task: TaskId) {
-        let mut inner = self.inner.lock();
-        inner.refused.remove(&task);
-        inner.starting.remove(&task);
-        let Some(tasks) = inner.sources.get_mut(service) else { return };
-        tasks.retain(|source| source.task != task);
-        if tasks.is_empty() {
-            inner.sources.remove(service);
-        } else {
-            self.update_volume(&mut inner, service);
+    /// Applies the assignment of a volume that is no longer placed here, which can only remove
+    /// files. Returns the versions that remain, or `None` if the volume is gone.
+    pub(crate) fn retain(
+        &self,
+        facts: &TaskMetadata,
+        assignment: &Assignment,
+    ) -> Option<Vec<HeldVersion>> {
+        let name = &facts.service_name;
+        let mut source = self.source(facts)?;
+        let inner = &mut *self.inner.lock();
+        let was_used = inner.volumes.contains_key(name) || inner.ledger.unit_volumes.contains(name);
+        if !was_used || assignment.desired >= TaskState::Remove {
+            self.remove_files(inner, name);
+            return None;
         }
+        if assignment.spec.as_ref().is_some_and(|spec| source.remove_ungranted(spec))
+            && let Err(error) = self.replace_files(inner, name, source)
+        {
+            tracing::error!(name, %error, "cannot remove a file from a volume");
+        }
+        inner.source(name).map(Source::held)
+    }
+
+    /// Removes the files of a volume that was removed from the cluster.
+    pub(crate) fn revoke(&self, volume: ServiceId) {
+        let inner = &mut *self.inner.lock();
+        let source = inner.sources.iter().find(|(_, source)| source.service == volume);
+        if let Some(name) = source.map(|(name, _)| name.clone()) {
+            self.remove_files(inner, &name);
+        }
+    }
+
+    /// Removes a volume's files, even from processes that have them open.
+    fn remove_files(&self, inner: &mut Inner, name: &str) {
+        inner.sources.remove(name);
+        inner.inherited.remove(name);
+        inner.ledger.shown.remove(name);
+        inner.ledger.manifests.remove(name);
+        inner.ledger.unit_volumes.remove(name);
+        self.released.notify_one();
+        let Some(volume) = inner.volumes.get_mut(name) else { return };
+        self.changed.notify_one();
+        volume.files.truncate_all();
+        volume.is_empty = true;
+        match volume.files.replace(&[]) {
+            Ok(()) => tracing::info!(name, "removed a volume's files from this node"),
+            Err(error) => {
+                tracing::warn!(name, %error, "emptied a volume's files but cannot remove them")
+            }
+        }
+        if !volume.is_shared {
+            inner.volumes.remove(name);
+            mount_points::unmount_volume(&self.mount_dir, name);
+        }
+    }
+
+    /// Describes the running containers and units that use this node's volumes.
+    pub fn consumer_names(&self) -> Vec<String> {
+        let inner = self.inner.lock();
+        let containers = inner
+            .ledger
+            .containers
+            .iter()
+            .map(|((_, volume), record)| ("container", &record.name, volume));
+        let units = inner.ledger.loads.iter().map(|((unit, _), load)| ("unit", unit, &load.name));
+        let consumers = containers.chain(units).filter(|(.., volume)| inner.has(volume));
+        let mut names: Vec<_> = consumers
+            .map(|(kind, name, volume)| format!("{kind} {name} (volume {volume})"))
+            .collect();
+        names.dedup();
+        names
+    }
+
+    /// Returns whether the driver is off, although the engine has containers that use it.
+    pub fn needs_driver(&self) -> bool {
+        self.inner.lock().needs_driver
     }
 
     /// Returns whether all consumers of a volume are known to have loaded its current certificates.
@@ -373,9 +439,9 @@ impl Volumes {
         let inner = self.inner.lock();
         let Some(source) = inner.source(name) else { return true };
         let current = source.held();
-        let service = source.service.object();
+        let volume = source.service.object();
         let is_current =
-            |version: &HeldVersion| version.object != service || current.contains(version);
+            |version: &HeldVersion| version.object != volume || current.contains(version);
         let mut units = inner.ledger.loads.values().filter(|load| load.name == name);
         let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);
         units.all(|load| load.held.iter().all(is_current))
@@ -398,7 +464,7 @@ impl Volumes {
 
     fn record_lost_opens(&self) {
         let inner = self.inner.lock();
-        for source in inner.volumes.keys().filter_map(|name| inner.source(name)) {
+        for source in inner.ledger.shown.keys().filter_map(|name| inner.source(name)) {
             source.record_audit_gap(
                 &self.opens,
                 "the kernel did not report all opens through volumes",
@@ -419,49 +485,53 @@ impl Volumes {
         }
     }
 
-    /// Stops publishing a service's files, so that only its own tasks can read them.
-    pub(crate) fn unpublish(&self, service: &str) {
+    /// Sets the volumes that are placed on this node.
+    pub(crate) fn assign(&self, placed: BTreeMap<String, TaskId>) {
+        let assigned = &mut self.inner.lock().assigned;
+        if assigned.as_ref() != Some(&placed) {
+            *assigned = Some(placed);
+            self.changed.notify_one();
+            self.published.notify_waiters();
+        }
+    }
+
+    /// Removes the volumes that are no longer placed on this node, once their consumers are gone or
+    /// have been stopped for a while. Returns whether any such volume remains.
+    fn release_unused(&self, survey: &Survey) -> bool {
         let inner = &mut *self.inner.lock();
-        let starting = inner.starting.extract_if(.., |_, name| name == service);
-        inner.refused.extend(starting.map(|(task, _)| task));
-        let sources = inner.sources.remove(service).into_iter().flatten();
-        inner.refused.extend(sources.map(|source| source.task));
-        inner.revoke(service);
-    }
-
-    /// Sets the services that have tasks assigned to this node.
-    pub(crate) fn assign(&self, services: BTreeSet<String>) {
-        self.inner.lock().assigned = Some(services);
-    }
-
-    /// Empties the volumes whose services have had no local task for a while. Returns when to check
-    /// again.
-    pub fn expire_orphans(&self, services: &BTreeSet<&str>) -> Option<Instant> {
-        let mut inner = self.inner.lock();
-        let names: BTreeSet<String> = inner.volumes.keys().cloned().collect();
-        let is_orphan = |name: &String| !services.contains(name.as_str());
-        let mut orphans = std::mem::take(&mut inner.orphans);
-        orphans.retain(|name, _| is_orphan(name) && inner.has(name));
-        for name in names.into_iter().filter(|name| is_orphan(name) && inner.has(name)) {
-            orphans.entry(name).or_insert_with(Instant::now);
+        let idle_since = std::mem::take(&mut inner.idle_since);
+        let mut retained = inner.names();
+        retained.retain(|name| inner.is_absent(name));
+        for name in retained {
+            let Ledger { containers, loads, shown, unit_volumes, .. } = &inner.ledger;
+            let may_be_running = containers.keys().any(|(_, volume)| *volume == name)
+                || loads.values().any(|load| load.name == name)
+                || survey.engine_error.is_some() && shown.contains_key(&name);
+            let may_restart = unit_volumes.contains(&name)
+                || survey.containers.values().any(|user| user.volumes.contains(&name));
+            let since = idle_since
+                .get(&name)
+                .copied()
+                .filter(|_| !may_be_running)
+                .unwrap_or_else(Instant::now);
+            if may_be_running || may_restart && since.elapsed() < RETENTION {
+                inner.idle_since.insert(name, since);
+            } else {
+                self.remove_files(inner, &name);
+            }
         }
-        for orphan in orphans.extract_if(.., |_, since| since.elapsed() >= ORPHAN_GRACE_PERIOD) {
-            inner.revoke(&orphan.0);
-        }
-        let next_check = orphans.values().map(|since| *since + ORPHAN_GRACE_PERIOD).min();
-        inner.orphans = orphans;
-        next_check
+        !inner.idle_since.is_empty()
     }
 
-    /// Empties all volumes. Called when the node has left its cluster or does not serve volumes.
+    /// Empties all volumes, because this node is no longer in a cluster.
     pub fn clear(&self) {
         let mut inner = self.inner.lock();
-        inner.assigned = Some(BTreeSet::new());
-        let names: Vec<String> =
-            inner.volumes.keys().chain(inner.sources.keys()).cloned().collect();
-        for name in names {
-            inner.revoke(&name);
+        inner.assigned = Some(BTreeMap::new());
+        for name in inner.names() {
+            self.remove_files(&mut inner, &name);
         }
+        drop(inner);
+        self.save_ledger();
     }
 
     /// Mounts a volume in the engine's mount namespace, and returns the directory to give to the
@@ -473,19 +543,20 @@ impl Volumes {
             inner.has_refused_mount = true;
             inner.ledger.failed_mounts.insert(name.to_owned());
             let error =
-                if inner.is_absent(name) { VolumeError::NoTask } else { VolumeError::NotYet };
+                if inner.is_absent(name) { VolumeError::NotPlaced } else { VolumeError::NotYet };
             drop(inner);
             self.save_ledger();
             self.changed.notify_one();
             return Err(error(name.to_owned()));
         }
         let tree = self.open_tree(name)?;
+        self.save_ledger();
         let _guard = self.mount_lock.lock();
         Ok(mount_points::mount_for_engine(&self.mount_dir, name, &tree, engine_pid)?)
     }
 
-    /// Waits for a service's files, and returns whether they became available. Waits only briefly
-    /// if no task of the service is assigned to this node.
+    /// Waits for a volume's files, and returns whether they became available. Waits only briefly
+    /// if the volume is not assigned to this node.
     async fn wait_for_files(
         &self,
         name: &str,
@@ -512,37 +583,45 @@ impl Volumes {
     }
 
     fn open_tree(&self, name: &str) -> Result<OwnedFd, VolumeError> {
-        let mut inner = self.inner.lock();
-        if let Some(volume) = inner.volumes.get(name) {
-            // A container must never start with an empty directory.
-            let tree = (!volume.is_empty).then(|| volume.files.tree());
-            return Ok(tree.ok_or_else(|| VolumeError::NotYet(name.to_owned()))??);
+        let inner = &mut *self.inner.lock();
+        self.copy_to_kernel(inner, name)?;
+        // A container must never start with an empty directory.
+        let volume = inner.volumes.get_mut(name).filter(|volume| !volume.is_empty);
+        let volume = volume.ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
+        let tree = volume.files.tree()?;
+        if !std::mem::replace(&mut volume.is_shared, true) {
+            inner.record_files(name, &self.opens);
         }
-        // The service's last task may have just exited.
-        inner.source(name).ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
-        let files = RamFiles::publish(&[])?;
-        mount_points::mount_for_daemon(&self.mount_dir, name, files.root())?;
-        let tree = files.tree()?;
-        inner.volumes.insert(name.to_owned(), Volume::new(files)?);
-        inner.fill_volume(name, &self.opens)?;
         Ok(tree)
+    }
+
+    /// Puts a volume's files where they outlive this daemon, unless they are already there.
+    fn copy_to_kernel(&self, inner: &mut Inner, name: &str) -> io::Result<()> {
+        let Some(source) = inner.source(name).filter(|_| !inner.volumes.contains_key(name)) else {
+            return Ok(());
+        };
+        let files = RamFiles::publish(&source.files)?;
+        mount_points::mount_for_daemon(&self.mount_dir, name, files.root())?;
+        inner.volumes.insert(name.to_owned(), Volume::new(files)?);
+        inner.record_files(name, &self.opens);
+        Ok(())
     }
 
     /// Handles the engine's request to create a volume.
     fn create(&self, name: &str) -> Result<(), VolumeError> {
-        let service = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
+        let volume = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
         fs::create_dir_all(&self.registry_dir)?;
-        fs::File::create(self.registry_dir.join(service.as_str()))?.sync_all()?;
+        fs::File::create(self.registry_dir.join(volume.as_str()))?.sync_all()?;
         Ok(fs::File::open(&self.registry_dir)?.sync_all()?)
     }
 
     /// Returns the path at which the engine finds the mounted volume.
     fn path(&self, name: &str) -> Result<PathBuf, VolumeError> {
         // The engine asks every driver about volumes whose driver it does not know yet.
-        let service = ServiceName::parse(name).ok();
-        let service = service.filter(|name| self.registry_dir.join(name.as_str()).exists());
-        let service = service.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
-        Ok(mount_points::engine_path(&self.mount_dir, service.as_str()))
+        let volume = ServiceName::parse(name).ok();
+        let volume = volume.filter(|name| self.registry_dir.join(name.as_str()).exists());
+        let volume = volume.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
+        Ok(mount_points::engine_path(&self.mount_dir, volume.as_str()))
     }
 
     fn names(&self) -> Vec<String> {
@@ -564,11 +643,23 @@ impl Volumes {
         // another volume may be about to use.
         let mut inner = self.inner.lock();
         inner.ledger.shown.remove(name);
+        inner.ledger.manifests.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {
             volume.files.truncate_all();
             mount_points::unmount_volume(&self.mount_dir, name);
         }
+        if inner.ledger.unit_volumes.contains(name) {
+            self.copy_to_kernel(&mut inner, name)?;
+        }
         Ok(())
+    }
+}
+
+/// Waits until a volume's files have been removed from this node.
+pub(super) async fn wait_for_release(volumes: Option<&Volumes>) {
+    match volumes {
+        Some(volumes) => volumes.released.notified().await,
+        None => std::future::pending().await,
     }
 }
 

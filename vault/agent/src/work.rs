@@ -21,12 +21,14 @@ pub(crate) struct Work {
     /// Whether the assignments have been received from the cluster. Until then, a worker does not
     /// know its tasks.
     pub is_synced: bool,
+    /// Whether a manager has said that this node was removed from the cluster.
+    pub is_removed: bool,
 }
 
 impl Default for Work {
     fn default() -> Self {
         let values = Values::Opened(BTreeMap::new());
-        Self { assignments: Assignments::new(), values, is_synced: false }
+        Self { assignments: Assignments::new(), values, is_synced: false, is_removed: false }
     }
 }
 
@@ -133,7 +135,8 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
     let assignments = initial_view.state.assignments(manager.node_id());
     drop(initial_view);
     let values = Values::Sealed(Arc::clone(&manager));
-    let (sender, works) = watch::channel(Arc::new(Work { assignments, values, is_synced: true }));
+    let (sender, works) =
+        watch::channel(Arc::new(Work { assignments, values, is_synced: true, is_removed: false }));
     tokio::spawn(async move {
         loop {
             let next = async {
@@ -155,7 +158,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
             sender.send_if_modified(|work| {
                 let has_changed = work.assignments != assignments;
                 let values = Values::Sealed(Arc::clone(&manager));
-                *work = Arc::new(Work { assignments, values, is_synced: true });
+                *work = Arc::new(Work { assignments, values, is_synced: true, is_removed: false });
                 has_changed
             });
             // Without throttling, thousands of changing tasks would monopolize the agent's thread.

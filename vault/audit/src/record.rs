@@ -27,8 +27,13 @@ const NAMES_BYTES_MAX: usize = 64 << 10;
 /// the change cannot fill the log.
 const REFUSED_OBJECTS_MAX: usize = 10;
 /// The kinds of objects that can be removed. The index in this list is stored on disk.
-const KINDS: [ObjectKind; 4] =
-    [ObjectKind::Secret, ObjectKind::Config, ObjectKind::Service, ObjectKind::Node];
+const KINDS: [ObjectKind; 5] = [
+    ObjectKind::Secret,
+    ObjectKind::Config,
+    ObjectKind::Service,
+    ObjectKind::Node,
+    ObjectKind::Volume,
+];
 
 /// A record of one call, its caller and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use coffer_pki::validity::Validity;
 
+use crate::words::truncated_list;
 use crate::audit::{Finding, Loss, SinkFacts};
 use crate::cluster::backups::Backups;
 use crate::cluster::clocks::{ClockOffset, relative_to_median};
@@ -35,6 +36,7 @@ use crate::time::format_approximate_duration;
 use crate::webhook::DeliveryStatus;
 
 pub use certificates::local_expiry_warning;
+pub use delivery::driver_warning;
 pub use divergence::StateDigest;
 pub use time::TimeFacts;
 pub use topic::Topic;
@@ -552,12 +554,6 @@ fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) 
     }
 }
 
-/// Lists up to `max` names, followed by a count of the rest.
-pub(crate) fn truncated_list(names: &[String], max: usize) -> String {
-    let omitted = names.len().saturating_sub(max);
-    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
-    names.iter().take(max).map(String::as_str).collect::<Vec<_>>().join(", ") + &suffix
-}
 
 /// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
 /// not depend on them.

@@ -11,6 +11,7 @@ mod rejected;
 mod resources;
 mod restart;
 mod rollout;
+mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub struct Plan {
 /// Computes the next plan. `new_id` generates an ID for each new task.
 pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -> Plan {
     let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
+    let live = live.filter(|task| state.volume_of(task).is_none());
     let accepts_tasks = |node: &&Arc<Node>| {
         let status = node.status;
         let availability = node.availability;
@@ -68,6 +70,7 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
     services.rotate_left(first);
     for service in services {
         match service {
+            Some(volume) if volume.spec.is_volume() => planner.plan_volume(volume),
             Some(service) => planner.plan_service(service),
             None => planner.discard_orphans(),
         }

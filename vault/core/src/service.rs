@@ -93,6 +93,10 @@ pub enum SpecError {
         "a service needs an image, or a command: coffer service create --name NAME -- COMMAND [ARG...]"
     )]
     CommandMissing,
+    #[error("{name} must be a file in the volume: use a relative target, without env=")]
+    NotAFile { name: SecretName },
+    #[error("the volume would contain {path} twice: change one of the targets")]
+    PathTwice { path: String },
     #[error(transparent)]
     Place(#[from] TargetPathError),
     #[error(
@@ -206,8 +210,15 @@ impl ServiceSpec {
         if let Some((field, count)) = oversized {
             return Err(SpecError::EntriesTooMany { what: field, count });
         }
+        let has_command = self.task.command.first().is_some_and(|program| !program.is_empty());
+        if !self.is_volume() && self.task.image.is_none() && !has_command {
+            return Err(SpecError::CommandMissing);
+        }
         self.task.validate()?;
         self.validate_certificates()?;
+        if self.is_volume() {
+            self.validate_volume()?;
+        }
         self.validate_durations()?;
         if self.replicas > REPLICAS_MAX {
             return Err(SpecError::ReplicasTooMany { requested: self.replicas });
@@ -342,9 +353,6 @@ impl TaskSpec {
     }
 
     fn validate(&self) -> Result<(), SpecError> {
-        if self.image.is_none() && self.command.first().is_none_or(String::is_empty) {
-            return Err(SpecError::CommandMissing);
-        }
         if self.image.is_some() && self.delivery == Delivery::Strict {
             return Err(SpecError::StrictImage);
         }

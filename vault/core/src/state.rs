@@ -499,7 +499,7 @@ impl State {
         if status.state == TaskState::Running && has_advanced {
             after.started = Some(stamp.at);
         }
-        if has_advanced {
+        if has_advanced || self.changes_volume_error(before, &status) {
             let container = self.container_of(before, &status);
             let container = container.or_else(|| before.status.container.clone());
             after.status = TaskStatus { at: stamp.at, container, ..status };

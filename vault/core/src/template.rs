@@ -88,7 +88,7 @@ pub enum Fault {
         "invalid 'printf' format: %s %v %d %x %X %q %t %c and %% are supported, and each verb needs one matching value"
     )]
     Format,
-    #[error("the task has no {0} with this target")]
+    #[error("no granted {0} has this target")]
     Target(Class),
     #[error("'secret', 'config' and 'env' can only be used in secrets and configs")]
     LookupNotAllowed,

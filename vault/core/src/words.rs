@@ -28,6 +28,14 @@ pub fn split(
     })
 }
 
+
+/// Lists up to `max` names, followed by a count of the rest.
+pub fn truncated_list(names: &[String], max: usize) -> String {
+    let omitted = names.len().saturating_sub(max);
+    let suffix = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
+    names.iter().take(max).map(String::as_str).collect::<Vec<_>>().join(", ") + &suffix
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -252,8 +252,6 @@ fn create_volume_service(
     let serves_docker = args.volumes || volumes.is_enabled();
     if serves_docker {
         volumes.observe();
-    } else {
-        volumes.abandon();
     }
     Ok((Some(volumes), serves_docker))
 }

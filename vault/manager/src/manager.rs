@@ -38,6 +38,7 @@ mod services;
 pub mod stored_certificates;
 mod time;
 pub mod unlock_command;
+mod volumes;
 pub mod webhook;
 pub(crate) mod workload;
 
@@ -194,9 +195,16 @@ pub struct RequestContext {
     pub actor: Option<Actor>,
     pub request: Option<RequestId>,
     pub audited: Option<Arc<AuditContext>>,
+    /// Whether the caller accepts that the change keeps a volume from being updated.
+    pub is_forced: bool,
 }
 
 impl RequestContext {
+    #[must_use]
+    pub fn forced_if(self, is_forced: bool) -> Self {
+        Self { is_forced, ..self }
+    }
+
     /// Adds caller-supplied text to this call's audit record, even if the call is later rejected.
     pub fn add_audit_note(&self, text: &str) {
         self.audited.iter().for_each(|audited| *audited.note.lock() = Note::new(text));
@@ -474,7 +482,10 @@ impl Manager {
             }
             None => None,
         };
-        let RequestContext { actor, request, audited } = context;
+        if context.actor.is_some() && self.may_affect_volumes(&action) {
+            Box::pin(self.protect_volumes(&context, &action)).await?;
+        }
+        let RequestContext { actor, request, audited, .. } = context;
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let times = self.times();

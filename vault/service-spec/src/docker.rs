@@ -96,7 +96,7 @@ fn endpoint(spec: &ServiceSpec) -> Value {
 pub fn spec(spec: &ServiceSpec) -> Value {
     let mode = match spec.mode {
         Mode::Replicated => json!({ "Replicated": { "Replicas": spec.replicas } }),
-        Mode::Global => json!({ "Global": {} }),
+        Mode::Global | Mode::Volume => json!({ "Global": {} }),
         Mode::ReplicatedJob => json!({
             "ReplicatedJob": { "MaxConcurrent": spec.concurrency(), "TotalCompletions": spec.replicas },
         }),

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use coffer_core::id::ObjectId;
+use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionRef};
+use coffer_core::service::volume::VolumeSpec;
 use coffer_core::service::{
     Cause, Follow, Grant, Health, Hostname, Image, ImageRef, ImageUser, Keyword, Limits, Mode,
     Order, Placement, Platform, Progress, Purpose, RestartPolicy, RunAs, ServiceSpec, Signal, Stop,
     TaskSpec, Update, UpdateRules, Workdir,
 };
 use coffer_core::time::Timestamp;
-use coffer_proto::{bound, spec};
+use coffer_proto::{bound, spec, v1};
 use prost::Message;
 
 pub use crate::container::{decode_container, encode_container, port_from_message, port_message};
@@ -53,6 +54,8 @@ pub fn encode_spec(spec: &ServiceSpec) -> spec::ServiceSpec {
         replicas: *replicas,
         is_global: mode.is_global(),
         is_job: mode.is_job(),
+        is_volume: spec.is_volume(),
+        node_ids: placement.nodes.iter().map(ToString::to_string).collect(),
         max_concurrent: spec.max_concurrent,
         constraints: placement.constraints.iter().map(ToString::to_string).collect(),
         preferences: placement.preferences.iter().map(ToString::to_string).collect(),
@@ -76,10 +79,15 @@ pub fn decode_spec(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError>
         name: ServiceName::parse(&spec.name)?,
         labels: Labels::parse(spec.labels.clone())?,
         replicas: spec.replicas,
-        mode: Mode::from_flags(spec.is_global, spec.is_job),
+        mode: if spec.is_volume {
+            Mode::Volume
+        } else {
+            Mode::from_flags(spec.is_global, spec.is_job)
+        },
         max_concurrent: spec.max_concurrent,
         placement: Placement {
             max_per_node: spec.max_per_node,
+            nodes: spec.node_ids.iter().map(|id| NodeId::parse(id)).collect::<Result<_, _>>()?,
             ..Placement::parse(&spec.constraints, &spec.preferences)?
                 .with_platforms(platforms.collect())?
         },
@@ -123,6 +131,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
         health: health.as_ref().map(encode_health),
         delivery: delivery.number(),
         forced: *forced,
+        has_roots: task.has_roots,
         limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
             nano_cpus,
             memory_bytes,
@@ -152,6 +161,7 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         health: spec.health.map(decode_health),
         delivery: decode_keyword("the secret delivery mode", spec.delivery)?,
         forced: spec.forced,
+        has_roots: spec.has_roots,
         limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| decode_image(*image)).transpose()?,
     })
@@ -171,6 +181,24 @@ fn decode_image(image: spec::Image) -> Result<Image, MessageError> {
     let user = ImageUser::parse(&user)?;
     let options = options.map(container::from_message).transpose()?.unwrap_or_default();
     Ok(Image { reference, entrypoint, user, options })
+}
+
+/// Encodes a volume's name and contents, without a placement.
+pub fn encode_volume(name: &str, contents: &TaskSpec) -> v1::VolumeSpec {
+    let spec::ServiceSpec { grants, certificates, has_roots, .. } = encode_task(contents);
+    v1::VolumeSpec { name: name.to_owned(), grants, certificates, has_roots, placement: None }
+}
+
+/// Decodes a volume, except for its list of nodes, which only a manager can resolve.
+pub fn decode_volume(spec: v1::VolumeSpec) -> Result<VolumeSpec, MessageError> {
+    let certificates = spec.certificates.into_iter().map(certificate::from_message);
+    Ok(VolumeSpec {
+        name: ServiceName::parse(&spec.name)?,
+        grants: spec.grants.into_iter().map(decode_grant).collect::<Result<_, _>>()?,
+        certificates: certificates.collect::<Result<_, _>>()?,
+        has_roots: spec.has_roots,
+        placement: Placement::parse(&spec.placement.unwrap_or_default().constraints, &[])?,
+    })
 }
 
 pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {

@@ -48,6 +48,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
     };
     stored::VolumeReport {
         serves_docker: report.serves_docker,
+        needs_driver: report.needs_driver,
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot.clone(),
@@ -58,6 +59,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
 pub fn decode_report(report: stored::VolumeReport) -> Result<VolumeReport, MessageError> {
     Ok(VolumeReport {
         serves_docker: report.serves_docker,
+        needs_driver: report.needs_driver,
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot,

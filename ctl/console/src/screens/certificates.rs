@@ -138,7 +138,7 @@ fn holder(entry: &v1::TimelineEntry) -> (&str, &str) {
 fn link(entry: &v1::TimelineEntry) -> Option<String> {
     match holder(entry) {
         ("", _) => Some(url("certificates", &[("show", &entry.kind)])),
-        ("service" | "volume", name) => Some(url("service", &[("name", name)])),
+        (kind @ ("service" | "volume"), name) => Some(url(kind, &[("name", name)])),
         (page @ ("secret" | "config"), name) => Some(url(page, &[("name", name)])),
         _ => None,
     }

@@ -171,7 +171,9 @@ impl Row {
         };
         Self {
             name: name.to_owned(),
-            link: has_page.then(|| url("service", &[("name", name)])),
+            link: has_page.then(|| {
+                url(if group.is_volume { "volume" } else { "service" }, &[("name", name)])
+            }),
             icon,
             tally,
             blocks: group.recipients.iter().map(to_block).collect(),

@@ -1,6 +1,7 @@
 //! The lists of services and volumes.
 
 mod detail;
+mod volumes;
 
 use askama::Template;
 use axum::Router;
@@ -37,7 +38,7 @@ const VOLUMES: Kind = Kind {
     icon: "volume",
     members: "Nodes",
     purpose: "Secrets for the containers and systemd units that you run yourself.",
-    example: "coffer volume create --secret db-password shop",
+    example: "coffer volume create --node NODE --secret db-password shop",
 };
 
 /// The words that differ between services and volumes.
@@ -67,6 +68,8 @@ struct ServiceList {
 
 struct Summary {
     spec: ServiceSpec,
+    /// Whether the manager redacted the spec, because the caller may not read it.
+    is_hidden: bool,
     status: Badge,
     progress: String,
     updated: Moment,
@@ -74,8 +77,10 @@ struct Summary {
 
 pub(super) fn routes() -> Router<Cluster> {
     Router::new()
-        .route("/services", get(|cluster, paging| list(cluster, paging, false)))
-        .route("/volumes", get(|cluster, paging| list(cluster, paging, true)))
+        .route("/services", get(list))
+        .route("/volumes", get(volumes::list))
+        .route("/volume", get(volumes::page))
+        .route("/live-volume", get(volumes::feed))
         .route("/service", get(detail::page))
         .route("/live-service", get(detail::feed))
 }
@@ -83,16 +88,17 @@ pub(super) fn routes() -> Router<Cluster> {
 async fn list(
     State(cluster): State<Cluster>,
     Query(Paging { after }): Query<Paging>,
-    only_volumes: bool,
 ) -> Result<Page, ConsoleError> {
-    let kind = if only_volumes { VOLUMES } else { SERVICES };
     let is_first = after.is_empty();
-    let request =
-        v1::ListServicesRequest { limit: PAGE_ROWS, after, with_volumes: false, only_volumes };
+    let request = v1::ListServicesRequest { limit: PAGE_ROWS, after };
     let v1::ListServicesResponse { services, next, .. } =
         call!(cluster, ServicesClient::list_services(request)).await?;
     let rows = services.into_iter().map(|service| Summary::new(service, cluster.now())).collect();
-    Ok(Page::new(Section::Services, kind.title, &ServiceList { kind, rows, is_first, next }))
+    Ok(Page::new(
+        Section::Services,
+        SERVICES.title,
+        &ServiceList { kind: SERVICES, rows, is_first, next },
+    ))
 }
 
 impl Summary {
@@ -107,13 +113,9 @@ impl Summary {
                 number(service.desired_tasks)
             ),
             updated: Moment::new(now, service.updated_at),
+            is_hidden: service.spec.as_ref().is_some_and(|spec| spec.command == ["(hidden)"]),
             spec: service.spec.unwrap_or_default(),
         }
-    }
-
-    /// Returns whether the manager redacted the spec, because the caller may not read it.
-    fn is_hidden(&self) -> bool {
-        self.spec.command == ["(hidden)"]
     }
 
     fn grant_names(&self) -> Vec<String> {
@@ -125,6 +127,7 @@ impl Summary {
                 .iter()
                 .map(|certificate| format!("{} certificate", certificate.profile)),
         );
+        names.extend(self.spec.has_roots.then(|| "workload roots".to_owned()));
         names.dedup();
         examples(&names)
     }

@@ -60,8 +60,13 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         client.renew_certs(service).await?;
         return Ok(out::progress(service)?);
     }
-    let spec = client.inspect_service(service).await?.spec;
-    let grants = spec.task.certificates.clone();
+    let (grants, is_volume) = match client.inspect_service(service).await {
+        Ok(service) => (service.spec.task.certificates.clone(), false),
+        // The grants matter only for their signals and commands, which a volume does not have.
+        Err(error) => {
+            client.inspect_volume(service).await.map(|_| (Vec::new(), true)).or(Err(error))?
+        }
+    };
     let before = client.task_certs(service).await?.certs;
     client.renew_certs(service).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
@@ -79,9 +84,9 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.
     let renewed = if failed.is_empty() { total } else { switched.len() };
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
-    if spec.is_volume() {
+    if is_volume {
         out::progress(format_args!(
-            "This covers only nodes that are up; see 'coffer volume ps {service}'."
+            "To see which consumers have reloaded, run 'coffer volume ps {service}'."
         ))?;
     } else if switched.iter().any(|cert| !cert.is_loaded) {
         out::progress(format_args!(

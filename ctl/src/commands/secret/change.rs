@@ -36,6 +36,7 @@ pub(super) async fn activate(
     host: &Host,
     class: Class,
     targets: &[String],
+    force: bool,
     canary: Option<NonZeroU8>,
     wait_ns: Option<u64>,
 ) -> Result<(), Failure> {
@@ -43,7 +44,7 @@ pub(super) async fn activate(
         targets.iter().map(|target| parse_target(target)).collect::<Result<_, _>>()?;
     let client = Client::connect(host).await?;
     client
-        .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into())
+        .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into(), force)
         .await?;
     print(targets)?;
     let Some(timeout) = canary.and(wait_ns).map(Duration::from_nanos) else { return Ok(()) };

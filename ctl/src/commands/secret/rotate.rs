@@ -61,6 +61,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         expires: expiry::date_ns(&client, args.expires).await?,
         expected: args.if_version,
         only_changed: !args.force && !is_named,
+        force: args.force,
     };
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();

@@ -151,7 +151,7 @@ async fn rotate_back(
         }
         versions.push((id.clone(), before.to_string()));
     }
-    Ok(client.activate_versions(class, versions, 0).await?)
+    Ok(client.activate_versions(class, versions, 0, true).await?)
 }
 
 async fn roll_back(client: &Client, before: &Service) -> Result<(), UndoError> {

@@ -44,7 +44,7 @@ impl Services for FakeService {
         request: Request<v1::InspectServiceRequest>,
     ) -> RpcResult<v1::InspectServiceResponse> {
         let service = self.service(&request.into_inner().reference)?;
-        respond(v1::InspectServiceResponse { service: Some(service), index: 13, volume: None })
+        respond(v1::InspectServiceResponse { service: Some(service), index: 13 })
     }
 
     async fn tasks(
@@ -83,7 +83,7 @@ impl Services for FakeService {
         let service = Some(self.service(&reference)?);
         let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
         let tasks = self.tasks(request).await?.into_inner().tasks;
-        let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks, volume: None })]);
+        let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks })]);
         respond(Box::pin(first.chain(stream::pending())))
     }
 

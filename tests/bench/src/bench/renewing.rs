@@ -75,7 +75,7 @@ pub async fn measure(
         let end_ns = last_switch_ns(&out_dir, managers.len(), start_ns).await?;
         latencies.push(Duration::from_nanos((end_ns - start_ns).try_into()?));
     }
-    services.remove(RemoveServiceRequest { reference: service, ..Default::default() }).await?;
+    services.remove(RemoveServiceRequest { reference: service }).await?;
     Ok(latencies)
 }
 

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::health;
 use crate::run::Job;
-use crate::task_content::is_volume;
 use crate::volumes::Volumes;
 
 /// The time limit for a certificate's command.
@@ -21,13 +20,13 @@ const STARTUP_PERIOD: Duration = Duration::from_mins(1);
 /// and the key one after the other, and do not report when they are done.
 const READ_PERIOD: Duration = Duration::from_secs(1);
 
-pub(super) enum Notifier {
+pub(crate) enum Notifier {
     Program(Program),
     /// A volume, by name. It runs no command, and its consumers choose their own notifications.
     Volume(Option<Arc<Volumes>>, String),
 }
 
-pub(super) struct Program {
+pub(crate) struct Program {
     prober: Prober,
     started_at: Instant,
     reading_since: Instant,
@@ -41,12 +40,9 @@ pub(super) enum ReloadError {
 }
 
 impl Notifier {
-    pub(super) fn new(job: &Job, prober: Prober) -> Self {
+    pub(crate) fn for_program(prober: Prober) -> Self {
         let now = Instant::now();
-        match job.facts.as_deref().filter(|facts| is_volume(facts)) {
-            Some(facts) => Self::Volume(job.setup.volumes.clone(), facts.service_name.clone()),
-            None => Self::Program(Program { prober, started_at: now, reading_since: now }),
-        }
+        Self::Program(Program { prober, started_at: now, reading_since: now })
     }
 
     /// Returns whether a renewed certificate can be loaded without restarting the task.

@@ -18,9 +18,10 @@ use super::client::FetchedCertificate;
 use super::notifier::{Notifier, ReloadError};
 use super::schedule::{RETRY_FIRST, Schedule};
 use super::{CertificateClient, HeldCertificate};
+use crate::budget::Charge;
 use crate::run::Job;
-use crate::task_content::is_volume;
 use crate::task_start::RunError;
+use crate::templates::Recipient;
 use crate::work::Work;
 
 /// How often to read the wall clock, in order to notice a suspend or a clock step.
@@ -69,10 +70,20 @@ impl RenewerHandle {
     pub(crate) fn stop(&mut self) {
         self.running.abort_all();
     }
+
+    /// Stops the renewer, and waits until it has discarded its reports.
+    pub(crate) async fn shut_down(mut self) {
+        self.running.shutdown().await;
+    }
 }
 
 impl Renewer {
-    pub(crate) fn new(job: &Job, works: watch::Receiver<Arc<Work>>) -> Self {
+    pub(crate) fn new(
+        recipient: &Recipient,
+        charge: &Charge,
+        client: &Arc<CertificateClient>,
+        works: watch::Receiver<Arc<Work>>,
+    ) -> Self {
         let to_slot = |(grant, position)| Slot {
             position,
             grant,
@@ -80,31 +91,35 @@ impl Renewer {
             notification: Schedule::default(),
             reported: None,
         };
-        let assigned_revision = revision_of(&works.borrow(), job.task);
+        let assigned_revision = revision_of(&works.borrow(), recipient.task);
         Self {
-            task: job.task,
-            service: job
+            task: recipient.task,
+            service: recipient
                 .facts
                 .as_ref()
-                .map_or_else(|| job.task.to_string(), |facts| facts.service_name.clone()),
-            team: job.charge.prefix().to_owned(),
-            client: Arc::clone(&job.certificates),
+                .map_or_else(|| recipient.task.to_string(), |facts| facts.service_name.clone()),
+            team: charge.prefix().to_owned(),
+            client: Arc::clone(client),
             works,
             assigned_revision,
-            slots: job.spec.certificates.iter().cloned().zip(0..).map(to_slot).collect(),
+            slots: recipient.spec.certificates.iter().cloned().zip(0..).map(to_slot).collect(),
             held: Vec::new(),
             sent: Vec::new(),
         }
     }
 
-    /// Fetches a new task's certificates, retrying until the managers issue or refuse them.
+    /// Fetches the certificates that `find_held` does not supply, retrying until the managers issue
+    /// or refuse them. `is_loaded` is set if no program can have an earlier certificate.
     pub(crate) async fn fetch_first(
         &mut self,
-        job: &Job,
+        is_loaded: bool,
+        find_held: impl Fn(&CertificateGrant) -> Option<HeldCertificate>,
     ) -> Result<Vec<HeldCertificate>, RunError> {
-        // A volume's consumers may still have the certificate of an earlier task.
-        let is_loaded = !job.facts.as_deref().is_some_and(is_volume);
         while let Some(slot) = self.slots.get(self.held.len()) {
+            if let Some(held) = find_held(&slot.grant) {
+                self.held.push(held);
+                continue;
+            }
             let fetched = self.fetch(slot).await;
             let slot = &mut self.slots[self.held.len()];
             let status = match fetched {
@@ -129,15 +144,14 @@ impl Renewer {
     /// Starts renewing the certificates of a task that was started or adopted.
     pub(crate) fn start(
         mut self,
-        job: &Job,
         certificates: &[HeldCertificate],
-        prober: Prober,
+        notifier: Notifier,
     ) -> RenewerHandle {
         let (sender, updates) = mpsc::channel(1);
         let mut running = JoinSet::new();
         if !certificates.is_empty() {
             self.held = certificates.to_vec();
-            running.spawn(self.run(Notifier::new(job, prober), sender));
+            running.spawn(self.run(notifier, sender));
         }
         RenewerHandle { updates, running }
     }

@@ -1,6 +1,5 @@
 //! Secrets for systemd units. With `LoadCredential=`, systemd reads them from a socket before it
-//! starts a unit. The unit gets the files of the newest local task of the service with the same
-//! name.
+//! starts a unit. The unit gets the files of the volume with the same name.
 //!
 //! Any process can give its socket a name that looks like a unit's, so the kernel's peer
 //! credentials are used to check that the client is root.
@@ -34,7 +33,7 @@ const REFUSAL: &[u8] = b"refused: journalctl -u coffer says why\n";
 /// The maximum number of units served concurrently. Further connections wait in the kernel's
 /// backlog.
 const UNITS_MAX: usize = 64;
-/// How long a unit waits for a task that is about to start. Most units have a 90 s start timeout.
+/// How long a unit waits for files that are on their way. Most units have a 90 s start timeout.
 const TASK_WAIT_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long to wait for the reader if the response does not fit in the socket buffer.
 const WRITE_DEADLINE: Duration = Duration::from_secs(1);
@@ -48,18 +47,20 @@ enum CredentialError {
     NotRoot(u32),
     #[error("the client's socket address does not name a systemd unit")]
     NoUnit,
-    #[error("the unit's name is not a valid service name")]
+    #[error("the unit's name is not a valid volume name")]
     Name(#[from] NameError),
-    #[error("this node has not received its tasks yet: see coffer status")]
-    Unknown,
     #[error(
-        "no task of service {0} runs on this node. If the service does not exist, run: coffer volume create {0} --secret NAME"
+        "volume {0} has no files on this node yet: see coffer status, and coffer volume inspect --pretty {0}"
     )]
-    NoTask(String),
+    NotReady(String),
     #[error(
-        "the tasks of service {service} have no secret {id}. To add it, run: coffer service update --secret-add {id} {service}"
+        "volume {0} is not placed on this node. If it does not exist, run: coffer volume create {0} --secret NAME"
     )]
-    NoSecret { service: String, id: String },
+    NotPlaced(String),
+    #[error(
+        "volume {volume} has no file {id}. To add it, run: coffer volume update --secret-add {id} {volume}"
+    )]
+    NoSecret { volume: String, id: String },
     #[error("the certificate was replaced while the unit was starting: start the unit again")]
     Replaced,
 }
@@ -68,7 +69,7 @@ enum CredentialError {
 #[derive(Debug, PartialEq, Eq)]
 struct CredentialRequest {
     unit: String,
-    /// The credential's name, which is also the file name in the task.
+    /// The credential's name, which is also the file name in the volume.
     id: String,
 }
 
@@ -153,7 +154,7 @@ pub fn refuse_inherited(saved: &mut Vec<SavedDescriptors>, supervisor: &Supervis
     }
 }
 
-/// Serves the local tasks' files as credentials, if `volumes` is available. If the socket cannot be
+/// Serves the volumes' files as credentials, if `volumes` is available. If the socket cannot be
 /// created, the node runs without it.
 pub fn serve(
     run_dir: &RunDir,
@@ -223,7 +224,7 @@ async fn respond(
 }
 
 impl Volumes {
-    /// Returns the requested file from the service's newest task, along with its audit record. From
+    /// Returns the requested file from the unit's volume, along with its audit record. From
     /// then on, the unit counts as holding that version.
     async fn credential(
         &self,
@@ -234,22 +235,20 @@ impl Volumes {
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let inner = &mut *self.inner.lock();
-        // No task started in time, or it has just exited.
-        let Some(sources @ [.., source]) = inner.sources.get(name).map(Vec::as_slice) else {
-            return Err(match inner.assigned {
-                Some(_) => CredentialError::NoTask(name.to_owned()),
-                None => CredentialError::Unknown,
+        if !inner.has_source(name) {
+            return Err(match inner.is_absent(name) {
+                true => CredentialError::NotPlaced(name.to_owned()),
+                false => CredentialError::NotReady(name.to_owned()),
             });
-        };
+        }
+        let source = &inner.sources[name];
         let missing =
-            || CredentialError::NoSecret { service: name.to_owned(), id: request.id.clone() };
+            || CredentialError::NoSecret { volume: name.to_owned(), id: request.id.clone() };
         let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
         if source.is_certificate(file) {
             let start = inner.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
-            let pinned = sources
-                .iter()
-                .find_map(|source| source.certificate_credential(&request.id, version));
+            let pinned = source.certificate_credential(&request.id, version);
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
         }
         let details = OpenDetails {
@@ -260,6 +259,10 @@ impl Volumes {
         let load = Record { name: name.to_owned(), held, note: String::new() };
         inner.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
         *inner.loads_counted.entry(request.unit.clone()).or_default() += 1;
+        inner.ledger.unit_volumes.insert(name.to_owned());
+        if let Err(error) = self.copy_to_kernel(inner, name) {
+            tracing::warn!(name, %error, "cannot keep a volume's files for the next daemon");
+        }
         Ok((details, file))
     }
 }

@@ -11,6 +11,8 @@ use coffer_core::id::ObjectId;
 use coffer_core::service::task::HeldVersion;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::manifest::Manifest;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// The versions in each mounted volume.
@@ -27,6 +29,10 @@ pub(super) struct Ledger {
     pub failures: BTreeMap<String, Record>,
     /// Volumes that have failed to mount since this host booted.
     pub failed_mounts: BTreeSet<String>,
+    /// The files of each volume that is in the kernel's memory.
+    pub manifests: BTreeMap<String, Manifest>,
+    /// The volumes from which a unit has loaded a credential, whether or not it is still running.
+    pub unit_volumes: BTreeSet<String>,
 }
 
 /// The versions in a volume's files.

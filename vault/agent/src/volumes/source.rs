@@ -1,11 +1,15 @@
-//! The task files that a volume is filled from, and the volume's own copy of them.
+//! A volume's files in this daemon's memory, and their copy in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::sync::Arc;
 
 use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::service::task::HeldVersion;
+use coffer_core::service::volume::ROOTS_FILE;
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_core::time::Timestamp;
 use coffer_fusefs::File;
 use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
@@ -16,7 +20,7 @@ use super::observer::Observer;
 /// are reported with a short delay.
 const REVISIONS_KNOWN: usize = 16;
 
-/// The files of one task.
+/// The files of one volume.
 #[derive(Clone)]
 pub struct Source {
     pub task: TaskId,
@@ -26,13 +30,17 @@ pub struct Source {
     pub standby_files: BTreeSet<(ObjectId, String)>,
     /// The previous files of each certificate, for a unit that was starting during a renewal.
     pub previous_certificates: Vec<File>,
+    /// The log index and the time of the latest change that the files reflect.
+    pub last_change: (u64, Timestamp),
 }
 
-/// The in-memory files that containers mount.
+/// The in-memory files that containers mount, and that outlive the daemon.
 pub(super) struct Volume {
     pub files: RamFiles,
     pub is_empty: bool,
-    /// Whether opens are recorded. `None` until this daemon has filled the volume.
+    /// Whether the engine has the volume. Otherwise only the next daemon reads these files.
+    pub is_shared: bool,
+    /// Whether opens are recorded. `None` until this daemon has tried to observe them.
     pub is_observed: Option<bool>,
     device: u64,
     /// The recent revisions, newest first. Each maps a file's device and inode numbers to the audit
@@ -41,19 +49,58 @@ pub(super) struct Volume {
 }
 
 impl Source {
+    /// Removes the files that the volume no longer has. A path that was given to another secret or
+    /// config keeps its contents. Returns whether anything changed.
+    pub(crate) fn remove_ungranted(&mut self, spec: &TaskSpec) -> bool {
+        let mut paths: BTreeSet<_> =
+            spec.grants.iter().filter_map(Grant::name_in_directory).collect();
+        paths.extend(spec.has_roots.then_some(ROOTS_FILE));
+        let count = self.files.len();
+        self.files.retain(|file| {
+            let directory = file.name.directories().next();
+            paths.contains(file.name.as_str())
+                || spec.certificates.iter().any(|grant| directory == Some(grant.target.as_str()))
+        });
+        self.files.len() < count
+    }
+
+    /// Returns whether two sources have the same files, without comparing their contents.
+    pub(super) fn has_same_files(&self, other: &Self) -> bool {
+        let is_same = |(a, b): (&File, &File)| {
+            (&a.name, a.uid, a.gid, a.mode) == (&b.name, b.uid, b.gid, b.mode)
+                && Arc::ptr_eq(&a.content, &b.content)
+        };
+        self.files.len() == other.files.len() && self.files.iter().zip(&other.files).all(is_same)
+    }
+
+    /// Returns the versions whose number has another value in `next`, as happens after the cluster
+    /// has lost writes.
+    pub(super) fn reused_numbers(&self, next: &Self) -> Vec<HeldVersion> {
+        let times: BTreeMap<_, _> = next
+            .files
+            .iter()
+            .map(|file| ((&file.object, file.version, file.inputs_hash), file.modified_ns))
+            .collect();
+        let reused = self.files.iter().filter(|file| {
+            let time = times.get(&(&file.object, file.version, file.inputs_hash));
+            !self.is_certificate(file) && time.is_some_and(|time| *time != file.modified_ns)
+        });
+        reused.filter_map(|file| self.version_of(file)).collect()
+    }
+
     /// Returns the files' versions, sorted.
-    pub(super) fn held(&self) -> Vec<HeldVersion> {
+    pub(crate) fn held(&self) -> Vec<HeldVersion> {
         let versions = self.files.iter().filter_map(|file| self.version_of(file));
         versions.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    fn version_of(&self, file: &File) -> Option<HeldVersion> {
+    pub(super) fn version_of(&self, file: &File) -> Option<HeldVersion> {
         let object = ObjectId::parse(&file.object).ok()?;
         let is_standby = self.standby_files.contains(&(object, file.name.as_str().to_owned()));
         Some(HeldVersion { object, version: file.version.try_into().ok()?, is_standby })
     }
 
-    /// Returns a file and the versions it was built from. A template may include any of the task's
+    /// Returns a file and the versions it was built from. A template may include any of the volume's
     /// secrets and configs.
     pub(super) fn credential(&self, id: &str) -> Option<(&File, Vec<HeldVersion>)> {
         let file = self.files.iter().find(|file| self.has_id(file, id))?;
@@ -65,7 +112,7 @@ impl Source {
         Some((file, versions))
     }
 
-    /// Returns a file from a given version of a certificate, if the task still has that version.
+    /// Returns a file from a given version of a certificate, if the volume still has that version.
     pub(super) fn certificate_credential(
         &self,
         id: &str,
@@ -105,30 +152,23 @@ impl Volume {
             is_empty: files.is_empty()?,
             device: rustix::fs::fstat(files.root())?.st_dev,
             files,
+            is_shared: false,
             is_observed: None,
             revisions: VecDeque::new(),
         })
     }
 
-    /// Atomically replaces all files.
-    pub(super) fn fill(
+    /// Records opens of the current files, which are those of `source`.
+    pub(super) fn observe(
         &mut self,
         source: &Source,
         observer: Option<&Observer>,
         opens: &OpenLog,
-    ) -> io::Result<()> {
-        if self.is_observed.is_none() {
+    ) {
+        if self.is_observed != Some(true) {
             let result = observer.map(|observer| observer.observe(self.files.root()));
             self.is_observed = Some(matches!(result, Some(Ok(()))));
-            if !self.is_empty {
-                source.record_audit_gap(
-                    opens,
-                    "the volume stayed readable while cofferd was not running",
-                );
-            }
         }
-        self.files.replace(&source.files)?;
-        self.is_empty = false;
         if self.is_observed == Some(false) {
             source.record_audit_gap(opens, "this node cannot watch its volumes with fanotify");
         }
@@ -139,7 +179,6 @@ impl Volume {
         let revision = source.files.iter().filter_map(find_open_details).collect();
         self.revisions.push_front(revision);
         self.revisions.truncate(REVISIONS_KNOWN);
-        Ok(())
     }
 
     pub(super) fn contains(&self, file: &Stat) -> bool {

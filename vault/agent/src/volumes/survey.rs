@@ -43,11 +43,13 @@ pub(super) struct TrackedConsumer {
 
 impl Survey {
     pub(super) async fn refresh(&mut self, volumes: &Arc<Volumes>) {
-        if volumes.serves_docker() {
+        if volumes.serves_docker() || !volumes.names().is_empty() {
             let result = timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh_containers(volumes)).await;
             let error = result.unwrap_or_else(|_| Err("timed out".to_owned())).err();
             self.engine_error = error.map(|error| format!("cannot query Docker: {error}"));
         }
+        let needs_driver = !volumes.serves_docker() && !self.containers.is_empty();
+        volumes.inner.lock().needs_driver = needs_driver;
         self.systemd_error = self.refresh_units(volumes).await.err();
     }
 

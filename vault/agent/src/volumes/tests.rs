@@ -1,4 +1,4 @@
-//! Tests for which tasks supply a volume's files and how long a mount waits for them.
+//! Tests for how long a volume keeps its files, and how long a mount waits for them.
 
 use super::*;
 
@@ -17,25 +17,37 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         files,
         standby_files: BTreeSet::new(),
         previous_certificates: Vec::new(),
+        last_change: Default::default(),
     }
 }
 
-#[test]
-fn old_tasks_cannot_refill_volume_after_enabling_strict_isolation() {
+#[tokio::test(start_paused = true)]
+async fn displaced_volume_stays_until_its_unit_has_stopped_long_enough() {
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
-    volumes.publish("web", source(1, Vec::new()));
-    volumes.task_starting("web", source(3, Vec::new()).task);
-    volumes.unpublish("web");
-    volumes.publish("web", source(3, Vec::new()));
-    volumes.publish("web", source(1, Vec::new()));
-    assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
-    volumes.publish("web", source(2, Vec::new()));
-    assert!(volumes.inner.lock().has("web"), "the service is no longer strict");
+    let remains_after = async |time| {
+        tokio::time::advance(time).await;
+        volumes.release_unused(&Survey::default());
+        Vec::from_iter(volumes.inner.lock().names())
+    };
+    volumes.publish("unused", source(1, Vec::new())).unwrap();
+    volumes.publish("web", source(2, Vec::new())).unwrap();
+    let load = ledger::Record { name: "web".into(), ..ledger::Record::default() };
+    volumes.inner.lock().ledger.loads.insert(("web.service".into(), "db".into()), load);
+    volumes.inner.lock().ledger.unit_volumes.insert("web".into());
+    assert_eq!(remains_after(RETENTION).await, ["unused", "web"], "nothing is assigned yet");
+    volumes.assign(BTreeMap::new());
+    assert_eq!(remains_after(Duration::ZERO).await, ["web"]);
+    assert_eq!(remains_after(2 * RETENTION).await, ["web"]);
+    volumes.inner.lock().ledger.loads.clear();
+    assert_eq!(remains_after(RETENTION / 2).await, ["web"]);
+    assert!(remains_after(RETENTION / 2).await.is_empty());
+    volumes.publish("web", source(2, Vec::new())).unwrap();
+    assert!(!volumes.inner.lock().has("web"), "a late update brought the files back");
 }
 
 #[tokio::test(start_paused = true)]
-async fn mount_waits_only_if_a_task_may_start() {
+async fn mount_waits_only_if_files_may_arrive() {
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
     volumes.create("web").unwrap();
@@ -45,7 +57,9 @@ async fn mount_waits_only_if_a_task_may_start() {
         (Some(&["api"]), UNASSIGNED_TIMEOUT),
         (Some(&[]), UNASSIGNED_TIMEOUT),
     ];
-    let names = |services: &[&str]| services.iter().map(|name| (*name).to_owned()).collect();
+    let names = |services: &[&str]| {
+        services.iter().map(|name| ((*name).to_owned(), TaskId::from_entropy([1; 17]))).collect()
+    };
     for (assigned, expected) in rows {
         assigned.map(names).into_iter().for_each(|services| volumes.assign(services));
         let start = Instant::now();

@@ -89,8 +89,8 @@ pub(crate) async fn watch(
 }
 
 impl Volumes {
-    /// If a volume is in use, waits until that has been reported to the managers. A task calls this
-    /// before it reports new versions, or the old ones would look unused although a unit just
+    /// If a volume is in use, waits until that has been reported to the managers. Call this
+    /// before reporting new versions, or the old ones would look unused although a unit just
     /// loaded them.
     pub(crate) async fn wait_for_usage_report(&self, name: &str) {
         let is_reported = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
@@ -106,6 +106,7 @@ impl Watcher {
     /// Performs all pending work, and returns the maximum delay before the next round.
     async fn run_round(&mut self) -> Duration {
         self.survey.refresh(&self.volumes).await;
+        let has_retained = self.volumes.release_unused(&self.survey);
         self.start_stranded().await;
         self.send_signals().await;
         let consumers = self.survey.consumers(&self.volumes.inner.lock());
@@ -125,7 +126,9 @@ impl Watcher {
         }
         match is_busy {
             true => PAUSE_FIRST,
-            false if self.volumes.inner.lock().ledger.loads.is_empty() => PAUSE_MAX,
+            false if !has_retained && self.volumes.inner.lock().ledger.loads.is_empty() => {
+                PAUSE_MAX
+            }
             false => PAUSE_MAX_WITH_UNITS,
         }
     }
@@ -158,9 +161,11 @@ impl Watcher {
         };
         // An engine error is irrelevant if no volume was ever mounted, since no container can be
         // using one.
-        let engine_error = self.survey.engine_error.as_ref().filter(|_| !inner.volumes.is_empty());
+        let engine_error =
+            self.survey.engine_error.as_ref().filter(|_| !inner.ledger.shown.is_empty());
         let report = VolumeReport {
             serves_docker: self.volumes.serves_docker(),
+            needs_driver: inner.needs_driver,
             tasks_unaudited: self.tasks_unaudited,
             volumes_unaudited: inner
                 .volumes
@@ -341,7 +346,10 @@ impl Watcher {
         if was_refused || self.survey.engine_error.is_some() {
             self.recover_until = Instant::now() + RECOVERY_WINDOW;
         }
-        if Instant::now() > self.recover_until || self.survey.engine_error.is_some() {
+        if !self.volumes.serves_docker()
+            || Instant::now() > self.recover_until
+            || self.survey.engine_error.is_some()
+        {
             return;
         }
         let is_candidate = |user: &&VolumeUser| {

@@ -65,6 +65,17 @@ impl WorkerAssignments {
         self.reporter.send_replace(reporter);
     }
 
+    /// Withdraws all assignments, because this node was removed from the cluster.
+    pub(super) fn withdraw(&self) {
+        if !self.works.borrow().is_removed {
+            self.works.send_replace(Arc::new(Work {
+                is_synced: true,
+                is_removed: true,
+                ..Work::default()
+            }));
+        }
+    }
+
     /// Applies one part of an assignment update. The update takes effect when its last part
     /// arrives.
     pub(super) fn apply(&self, received: &mut ReceivedAssignments, update: AssignmentUpdate) {
@@ -91,7 +102,12 @@ impl WorkerAssignments {
             let assignments = received.assignments.clone();
             let values = received.values.clone();
             let values = Values::Opened(values);
-            self.works.send_replace(Arc::new(Work { assignments, values, is_synced: true }));
+            self.works.send_replace(Arc::new(Work {
+                assignments,
+                values,
+                is_synced: true,
+                is_removed: false,
+            }));
         }
     }
 }

@@ -100,6 +100,15 @@ impl WorkerInfo {
     }
 }
 
+impl Worker {
+    fn withdraw_if_removed(&self, error: &SessionError) {
+        if matches!(error, SessionError::Refused(status) if status.message().ends_with(super::NODE_REMOVED))
+        {
+            self.assigned.withdraw();
+        }
+    }
+}
+
 impl SessionError {
     /// Returns whether the manager presented an unknown key, because it is new or has rotated its
     /// key.
@@ -138,6 +147,7 @@ pub async fn maintain_session(
                 Ok(SessionOutcome::LoopExit(exit)) => return exit,
                 Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
                 Err(error) => {
+                    worker.withdraw_if_removed(&error);
                     needs_refresh |= error.is_unknown_key() || retry.pause == SESSION_RETRY_MAX;
                     retry.record_failure(&peer, &error, start.elapsed());
                 }

@@ -95,6 +95,7 @@ pub(crate) async fn update(
     let availability = parse_availability(&fields.text("Availability")?)?;
     let node = find(backend, reference).await?;
     let request = v1::UpdateNodeRequest {
+        force: false,
         reference: node.id.clone(),
         role: Some(role.into()).filter(|role| *role != node.role),
         availability: Some(availability.into()).filter(|desired| *desired != node.availability),

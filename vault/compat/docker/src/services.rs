@@ -46,7 +46,7 @@ async fn fetch_page(
     backend: &Backend,
     after: String,
 ) -> Result<v1::ListServicesResponse, HttpError> {
-    let request = v1::ListServicesRequest { limit: PAGE, after, ..Default::default() };
+    let request = v1::ListServicesRequest { limit: PAGE, after };
     rpc(calls::services(&backend.calls).list_services(request)).await
 }
 
@@ -179,8 +179,6 @@ pub(crate) async fn update(
 
 pub(crate) async fn remove(backend: &Backend, reference: &str) -> HttpResult {
     let reference = find(backend, reference).await?.id;
-    rpc(calls::services(&backend.calls)
-        .remove(v1::RemoveServiceRequest { reference, force: false }))
-    .await?;
+    rpc(calls::services(&backend.calls).remove(v1::RemoveServiceRequest { reference })).await?;
     empty_response(StatusCode::OK)
 }

@@ -126,7 +126,7 @@ fn join_error(error: HttpError) -> HttpError {
 }
 
 pub(crate) async fn leave(backend: &Backend, query: &Query) -> HttpResult {
-    let request = v1::LeaveRequest { force: query.flag("force") };
+    let request = v1::LeaveRequest { force: query.flag("force"), unless_in_use: false };
     let mut swarm = calls::swarm(&backend.calls);
     let result = long_rpc(async move { swarm.leave(request).await }).await;
     result.map_err(|error| unavailable(&error.without_rpc_prefix().message))?;

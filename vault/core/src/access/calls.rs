@@ -231,6 +231,13 @@ calls! {
     ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Right(Read, Service);
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
+    VolumesCreate = 800, "/coffer.v1.Volumes/CreateVolume", CallRule::Right(Write, Service);
+    VolumesUpdate = 801, "/coffer.v1.Volumes/UpdateVolume", CallRule::Right(Write, Service);
+    VolumesList = 802, "/coffer.v1.Volumes/ListVolumes", CallRule::Right(See, Service);
+    VolumesInspect = 803, "/coffer.v1.Volumes/InspectVolume", CallRule::Right(See, Service);
+    VolumesWatch = 804, "/coffer.v1.Volumes/WatchVolume", CallRule::Right(See, Service);
+    VolumesEvict = 805, "/coffer.v1.Volumes/EvictVolume", CallRule::Right(Remove, Service);
+    VolumesRemove = 806, "/coffer.v1.Volumes/RemoveVolume", CallRule::Right(Remove, Service);
     ServicesKill = 68, "/coffer.v1.Services/Kill", CallRule::Admin("it overrides the service's stop grace period");
     RegistrationsRegister = 730, "/coffer.v1.Registrations/Register", CallRule::Right(Register, Service);
     RegistrationsDeregister = 731, "/coffer.v1.Registrations/Deregister", CallRule::Right(Register, Service);

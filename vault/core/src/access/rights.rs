@@ -320,7 +320,7 @@ impl Rights {
 
     /// Returns the error for a missing or hidden object. The two cases are deliberately
     /// indistinguishable.
-    pub fn not_found(&self, kind: Kind, reference: &str) -> AccessRefusal {
+    pub fn not_found(&self, kind: impl fmt::Display, reference: &str) -> AccessRefusal {
         let caller = self.describe_caller();
         RefusalKind::NotFound
             .with_message(format!("{kind} {reference} not found, or not visible to {caller}"))

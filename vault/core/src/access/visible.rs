@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::RefusalKind;
 use crate::access::{Kind, Rights, Verb};
 use crate::health::HealthFacts;
 use crate::name::{Folded, Named};
@@ -19,7 +20,7 @@ impl From<ObjectKind> for Kind {
         match kind {
             ObjectKind::Secret => Self::Secret,
             ObjectKind::Config => Self::Config,
-            ObjectKind::Service => Self::Service,
+            ObjectKind::Service | ObjectKind::Volume => Self::Service,
             ObjectKind::Node => Self::Node,
             ObjectKind::Cluster | ObjectKind::Token => Self::Cluster,
         }
@@ -43,7 +44,39 @@ impl Rights {
         state: &'a State,
         reference: &str,
     ) -> Result<&'a Arc<Service>, Refusal> {
+        self.find_of_kind(ObjectKind::Service, state, reference)
+    }
+
+    pub fn find_volume<'a>(
+        &self,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Service>, Refusal> {
+        self.find_of_kind(ObjectKind::Volume, state, reference)
+    }
+
+    pub fn find_service_or_volume<'a>(
+        &self,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Service>, Refusal> {
         self.find(ObjectKind::Service, state.services(), reference)
+    }
+
+    fn find_of_kind<'a>(
+        &self,
+        kind: ObjectKind,
+        state: &'a State,
+        reference: &str,
+    ) -> Result<&'a Arc<Service>, Refusal> {
+        let found = self.find(kind, state.services(), reference)?;
+        let actual = found.spec.kind();
+        if actual == kind {
+            return Ok(found);
+        }
+        let text =
+            format!("{} is a {actual}, not a {kind}: use 'coffer {actual}'", found.spec.name);
+        Err(RefusalKind::NotFound.with_message(text).into())
     }
 
     fn find<'a, T: Named>(
@@ -57,7 +90,7 @@ impl Rights {
             |object: &T| self.is_root() || self.may(Verb::See, kind, object.folded().as_str());
         table.find_among(reference, is_visible).map_err(|error| match error {
             LookupError::NotFound if !self.may(Verb::See, kind, "*") => {
-                self.not_found(kind.into(), reference).into()
+                self.not_found(kind, reference).into()
             }
             LookupError::NotFound | LookupError::Ambiguous(_) => {
                 Refusal::lookup(kind, reference, error)
@@ -135,7 +168,13 @@ impl Rights {
         }
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
-        let delivery_lists = [&mut delivery.failed_restarts, &mut delivery.slow_to_stop];
+        let delivery_lists = [
+            &mut delivery.failed_restarts,
+            &mut delivery.slow_to_stop,
+            &mut delivery.unplaced_volumes,
+            &mut delivery.failed_volumes,
+            &mut delivery.retained_volumes,
+        ];
         for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists)
         {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));

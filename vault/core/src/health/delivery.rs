@@ -12,6 +12,7 @@ const NAMES_SHOWN: usize = 10;
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    warn_about_volumes(problems, warnings);
     if !problems.down_workers.is_empty() {
         let list = truncated_list(&problems.down_workers, NAMES_SHOWN);
         warnings.push(warning(
@@ -61,6 +62,50 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             Topic::for_objects("restarts-paused", &problems.failed_restarts),
         ));
     }
+}
+
+fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    if let Some(first) = problems.unplaced_volumes.first() {
+        let list = truncated_list(&problems.unplaced_volumes, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these volumes are placed on no node: {list}"),
+            format!("label or confirm a node so that it matches, or run: coffer volume update --node NODE {first}"),
+            Topic::for_objects("volumes-unplaced", &problems.unplaced_volumes),
+        ));
+    }
+    if let Some(first) = problems.failed_volumes.first() {
+        let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these volumes cannot be updated, and would not survive a reboot: {list}"),
+            format!("see why: coffer volume inspect --pretty {first}; until then, the files stay as they were"),
+            Topic::for_objects("volumes-failed", &problems.failed_volumes),
+        ));
+    }
+    if let Some(first) = problems.retained_volumes.first() {
+        let list = truncated_list(&problems.retained_volumes, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("nodes outside their placement still hold these volumes: {list}"),
+            format!("remove the consumers there (coffer volume ps {first}), or take the files away: coffer volume evict {first} NODE"),
+            Topic::for_objects("volumes-retained", &problems.retained_volumes),
+        ));
+    }
+    warnings.extend(driver_warning(&problems.driverless_nodes));
+}
+
+/// Warns about nodes whose containers need the volume driver, if there are any.
+pub fn driver_warning(nodes: &[String]) -> Option<Warning> {
+    let list = truncated_list(nodes, NAMES_SHOWN);
+    (!nodes.is_empty()).then(|| {
+        warning(
+            false,
+            format!("containers cannot start, because the volume driver is off on: {list}"),
+            "add COFFERD_VOLUMES=1 to /etc/default/coffer there, and run: systemctl restart coffer",
+            Topic::for_objects("volume-driver-off", nodes),
+        )
+    })
 }
 
 fn format_object_list(objects: &[(Class, String)]) -> String {

@@ -151,7 +151,7 @@ impl Timeline {
                     || record.revoked.is_some()
                     || certificate.holding.is_some_and(|holding| !holding.report.error.is_empty());
             }
-            let noun = if service.spec.is_volume() { "volume" } else { "service" };
+            let noun = service.spec.kind();
             for (records, needs_attention) in grants.into_values() {
                 self.entries.extend(records.values().next().map(|first| TimelineEntry {
                     needs_attention,

@@ -28,7 +28,7 @@ pub struct ServiceProblems {
 /// Finds unhealthy services by checking every slot of every service.
 pub fn service_problems(state: &State, now: Timestamp) -> ServiceProblems {
     let mut problems = ServiceProblems::default();
-    for service in state.services().iter() {
+    for service in state.services().iter().filter(|service| !service.spec.is_volume()) {
         let slots = slots(state, service, now);
         if slots.iter().any(|slot| slot.is_crashing(now)) {
             problems.crashing.push(service.spec.name.to_string());

@@ -66,6 +66,15 @@ pub struct Assignment {
     pub changed_at: Timestamp,
     /// The log index of the last event after which the task must ask for its certificates again.
     pub certificates_revision: u64,
+    /// Set for a volume's copy. It is `None` once the volume has been removed.
+    pub volume: Option<VolumeAssignment>,
+}
+
+/// The part of an assignment that only a volume has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeAssignment {
+    /// The workload roots in PEM, or empty if the volume does not hold them.
+    pub roots: String,
 }
 
 /// All tasks assigned to one node.
@@ -100,6 +109,7 @@ impl Assignment {
         (&self.spec, &self.facts, self.desired, &self.versions, self.seen)
             == (&before.spec, &before.facts, before.desired, &before.versions, before.seen)
             && self.certificates_revision == before.certificates_revision
+            && self.volume == before.volume
     }
 }
 

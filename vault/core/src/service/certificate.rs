@@ -248,7 +248,6 @@ mod tests {
     use crate::secret::Class;
     use crate::service::Grant;
     use crate::service::tests::{grant, spec, spec_with_grants, with};
-    use crate::service::volume::VOLUME_LABEL;
 
     type Change = fn(&mut CertificateGrant);
 
@@ -262,8 +261,7 @@ mod tests {
     }
 
     fn volume(spec: ServiceSpec) -> ServiceSpec {
-        let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
-        ServiceSpec { labels, ..spec }
+        ServiceSpec { mode: crate::service::Mode::Volume, ..spec }
     }
 
     fn assert_error(spec: &ServiceSpec, expected: &str) {

@@ -14,10 +14,6 @@ pub enum ChangeError {
     StaysPinned { class: Class, name: SecretName, version: VersionRef },
     #[error("a job cannot become a long-running service: remove the job and create a new service")]
     EndlessJob,
-    #[error(
-        "the label coffer.volume is reserved for volumes and cannot be used on services: use 'coffer volume create', 'update' or 'rm'"
-    )]
-    VolumeLabel,
 }
 
 /// Rejects turning a job into a long-running service. A client that does not know about jobs would

@@ -12,6 +12,8 @@ pub enum Mode {
     ReplicatedJob,
     /// One task on each eligible node, run to completion.
     GlobalJob,
+    /// One copy of the files on each eligible node, and no process. See [`super::volume`].
+    Volume,
 }
 
 impl Mode {
@@ -26,7 +28,7 @@ impl Mode {
 
     /// Returns whether there is one task per node, in which case the replica count is ignored.
     pub fn is_global(self) -> bool {
-        matches!(self, Self::Global | Self::GlobalJob)
+        matches!(self, Self::Global | Self::GlobalJob | Self::Volume)
     }
 
     /// Returns whether this is a job, whose completed tasks are not rerun until the service is

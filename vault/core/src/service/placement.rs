@@ -1,8 +1,10 @@
 //! Swarm-style constraints and preferences, which control where tasks may run and how they are
 //! spread.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
+use crate::id::NodeId;
 use crate::limits::{PLACEMENT_BYTES_MAX, PLACEMENTS_MAX};
 use crate::node::{Node, Role};
 
@@ -233,6 +235,8 @@ impl Platform {
 /// A service's placement rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
+    /// If not empty, the only nodes that a volume may be on.
+    pub nodes: BTreeSet<NodeId>,
     pub constraints: Vec<Constraint>,
     /// Applied in order: each preference subdivides the groups formed by the previous one.
     pub preferences: Vec<Preference>,
@@ -286,12 +290,14 @@ impl Placement {
         let platforms = self.platforms.iter();
         let platforms =
             platforms.map(|platform| platform.bytes().saturating_add(size_of::<Platform>()));
-        values.chain(keys).chain(platforms).fold(0, usize::saturating_add)
+        let nodes = self.nodes.len().saturating_mul(size_of::<NodeId>());
+        values.chain(keys).chain(platforms).fold(nodes, usize::saturating_add)
     }
 
     /// Returns whether a node meets every constraint and has a matching platform.
     pub fn admits(&self, node: &Node) -> bool {
         self.constraints.iter().all(|constraint| constraint.is_met_by(node))
+            && (self.nodes.is_empty() || self.nodes.contains(&node.id))
             && self.admits_platform(node)
     }
 

@@ -170,6 +170,8 @@ pub struct TaskSpec {
     pub hostname: Option<Hostname>,
     pub grants: Vec<Grant>,
     pub certificates: Vec<CertificateGrant>,
+    /// Whether a volume holds the workload roots.
+    pub has_roots: bool,
     pub stop: Stop,
     pub follow: Follow,
     /// `None` if the task has no health check.

@@ -1,32 +1,65 @@
 //! Volumes: secrets for containers and systemd units that Coffer does not run.
 //!
-//! A volume is a service whose tasks hold its secrets on the nodes. Each node reports the
-//! containers and units that consume them. The report belongs to the node and not to a task,
-//! because consumers keep their secrets while the daemon is stopped.
+//! A volume has a name, grants and a placement. It is stored in the table of services, as
+//! [`Mode::Volume`], and its copy on a node in the table of tasks, so that names, rights, quotas,
+//! holders and certificates work alike for both. Unlike a task, a copy has no process, is updated
+//! in place, and stays on a node that is drained or down.
+//!
+//! Each node reports the containers and units that consume its volumes.
 
 use std::fmt;
 
 use crate::id::ObjectId;
 use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
+use crate::name::ServiceName;
 use crate::service::task::HeldVersion;
-use crate::service::{ChangeError, ServiceSpec, TaskSpec};
+use crate::service::{
+    CertificateGrant, Grant, Mode, Placement, ServiceSpec, SpecError, TaskSpec,
+};
+use crate::state::command::ObjectKind;
 
-/// Marks a service that exists only to be a volume.
-pub const VOLUME_LABEL: &str = "coffer.volume";
-
-/// The command that a volume's tasks run. It does nothing, because the tasks exist only to hold the
-/// secrets.
-pub const VOLUME_COMMAND: [&str; 2] = ["sleep", "infinity"];
+/// The name of the file that holds the workload roots.
+pub const ROOTS_FILE: &str = "ca.pem";
 
 /// The value of `VolumeReport::blind_spot` when the report was truncated.
 const TOO_MANY: &str = "it has more containers and units than it can report";
 
+/// Marks a volume in a list of service names, which cannot contain spaces.
+pub(crate) const VOLUME_PREFIX: &str = "volume ";
+
+/// What a volume contains, and which nodes have it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeSpec {
+    pub name: ServiceName,
+    pub grants: Vec<Grant>,
+    pub certificates: Vec<CertificateGrant>,
+    /// Whether the volume contains [`ROOTS_FILE`].
+    pub has_roots: bool,
+    pub placement: Placement,
+}
+
+/// The state of a volume on one node, from the most to the least serious.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CopyState {
+    /// The node cannot build the newest files, and keeps those that it has.
+    Failed,
+    /// The placement no longer includes the node, which keeps its files for their consumers.
+    Retained,
+    Down,
+    Updating,
+    Removing,
+    Ready,
+}
+
 /// A node's report of the containers and systemd units that use its volumes, and of whether that
 /// list may be incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 pub struct VolumeReport {
     /// Whether the node serves volumes to a Docker Engine.
     pub serves_docker: bool,
+    /// Whether the driver is off, although the engine has containers that use it.
+    pub needs_driver: bool,
     /// Whether tasks get their secrets as in-memory files, in which case file opens are not
     /// audited.
     pub tasks_unaudited: bool,
@@ -40,7 +73,6 @@ pub struct VolumeReport {
 /// The use of one volume on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeUse {
-    /// The name of the volume's service.
     pub volume: String,
     /// The versions that a consumer would get if it started now. Here and in `consumers`, a
     /// certificate appears under the service's ID, with a hash of its files as the version.
@@ -90,7 +122,7 @@ pub enum Restart {
     Failed(String),
 }
 
-/// An error for a volume that cannot be removed because it is, or may be, in use.
+/// An error for a volume that cannot be taken from a node because it is, or may be, in use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeInUse {
     #[error(
@@ -101,32 +133,60 @@ pub enum VolumeInUse {
         "volume {volume} may be in use on {node} ({reason}): try again, or run 'coffer volume rm --force {volume}'"
     )]
     Unknown { volume: String, node: String, reason: String },
+    #[error(
+        "this would take a volume from a node that uses it: {0}. Stop the consumers first, or use --force: they then keep their files, but get no new versions or certificates"
+    )]
+    Displaced(String),
+}
+
+impl From<VolumeSpec> for ServiceSpec {
+    fn from(VolumeSpec { name, grants, certificates, has_roots, placement }: VolumeSpec) -> Self {
+        let contents = TaskSpec { grants, certificates, has_roots, ..TaskSpec::default() };
+        Self { replicas: 0, mode: Mode::Volume, placement, ..Self::of(name, contents) }
+    }
 }
 
 impl ServiceSpec {
-    /// Returns whether this service exists only to be a volume.
     pub fn is_volume(&self) -> bool {
-        self.labels.as_map().contains_key(VOLUME_LABEL)
+        self.mode == Mode::Volume
+    }
+
+    pub fn kind(&self) -> ObjectKind {
+        if self.is_volume() { ObjectKind::Volume } else { ObjectKind::Service }
+    }
+
+    /// Returns the name as a refusal lists it, among those of services.
+    pub(crate) fn listed_name(&self) -> String {
+        format!("{}{}", if self.is_volume() { VOLUME_PREFIX } else { "" }, self.name)
+    }
+
+    /// Checks that a volume holds only files, and that they fit in one directory.
+    pub(super) fn validate_volume(&self) -> Result<(), SpecError> {
+        let mut paths = Vec::from_iter(self.task.has_roots.then_some(ROOTS_FILE));
+        paths.extend(self.task.certificates.iter().map(|grant| grant.target.as_str()));
+        for grant in &self.task.grants {
+            let path = grant.name_in_directory().filter(|_| grant.variable.is_none());
+            paths.push(path.ok_or_else(|| SpecError::NotAFile { name: grant.name.clone() })?);
+        }
+        paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
+        let conflict = paths.iter().zip(paths.iter().skip(1)).find(|(path, next)| {
+            next.strip_prefix(**path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        });
+        conflict.map_or(Ok(()), |(path, _)| Err(SpecError::PathTwice { path: (*path).to_owned() }))
     }
 }
 
-/// Rejects a spec that misuses the volume label. `existing` is the spec being replaced.
-///
-/// The label hides a service from `service ls` and protects it from removal, so it must not be used
-/// to hide a real program, and it must not be removable.
-pub fn validate_volume_label(
-    existing: Option<&ServiceSpec>,
-    requested: &ServiceSpec,
-) -> Result<(), ChangeError> {
-    let TaskSpec { image, command, env, health, .. } = requested.task.as_ref();
-    let is_idle =
-        image.is_none() && *command == VOLUME_COMMAND && env.is_empty() && health.is_none();
-    let is_relabeled =
-        existing.is_some_and(|existing| existing.is_volume() != requested.is_volume());
-    if is_relabeled || requested.is_volume() && !is_idle {
-        return Err(ChangeError::VolumeLabel);
+impl CopyState {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Retained => "retained",
+            Self::Down => "down",
+            Self::Updating => "updating",
+            Self::Removing => "removing",
+            Self::Ready => "ready",
+        }
     }
-    Ok(())
 }
 
 impl VolumeUse {

@@ -62,6 +62,7 @@ impl State {
             ServiceAction::Rollback(id, version_index) => {
                 self.rollback_service(stamp, id, version_index)
             }
+            ServiceAction::Evict(id, node) => self.evict_volume(stamp, id, node),
             ServiceAction::Remove(id) => self.remove_service(stamp, id),
             ServiceAction::ChangeTasks(changes) => Ok(self.change_tasks(stamp, changes)),
             ServiceAction::ReportTasks(node, reports) => {

@@ -13,6 +13,7 @@ pub enum ObjectKind {
     Node,
     Cluster,
     Token,
+    Volume,
 }
 
 impl From<Class> for ObjectKind {
@@ -33,6 +34,7 @@ impl fmt::Display for ObjectKind {
             Self::Node => "node",
             Self::Cluster => "swarm",
             Self::Token => "token",
+            Self::Volume => "volume",
         })
     }
 }

@@ -226,7 +226,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let object = Arc::clone(self.values(class).get(id)?);
         let mut services: Vec<_> =
-            self.services_granted(id).map(|service| service.spec.name.to_string()).collect();
+            self.services_granted(id).map(|service| service.spec.listed_name()).collect();
         services.sort();
         if !services.is_empty() {
             let name = object.name.clone();

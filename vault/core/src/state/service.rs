@@ -1,5 +1,6 @@
 //! Creates, updates, rolls back and removes services, and tracks their rolling updates.
 
+mod copies;
 pub(super) mod stopping;
 pub(super) mod tasks;
 pub(super) mod volumes;
@@ -34,9 +35,9 @@ impl State {
             return Err(Refusal::OutOfSequence);
         }
         let service = Service::first(id, stamp.meta(), spec);
-        if self.services.by_name(&service.folded()).is_some() {
+        if let Some(existing) = self.services.by_name(&service.folded()) {
             let name = service.spec.name.to_string();
-            return Err(Refusal::NameTaken { kind: ObjectKind::Service, name });
+            return Err(Refusal::NameTaken { kind: existing.spec.kind(), name });
         }
         self.require_certifiable(&service.spec)?;
         let spec = self.resolve_grants(service.spec)?;
@@ -54,6 +55,9 @@ impl State {
         let service = self.service_at_version(id, expected)?;
         if spec.name != service.spec.name {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
+        }
+        if service.spec.is_volume() {
+            return self.update_volume(stamp, service, *spec);
         }
         let before = Arc::new(service.spec.clone());
         let old_previous = service.previous.clone();
@@ -233,7 +237,7 @@ impl State {
             self.granted.insert((grant.object, id));
         }
         stamp.record_event_with_changes(
-            ObjectKind::Service,
+            service.spec.kind(),
             action,
             id.object(),
             service.spec.name.as_str(),
@@ -262,7 +266,7 @@ impl State {
         self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);
         let name = service.spec.name.as_str();
-        stamp.record_event(ObjectKind::Service, EventAction::Remove, id.object(), name);
+        stamp.record_event(service.spec.kind(), EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
         // Remove the registry credentials that a client supplied with the service, unless another
         // service now uses them.

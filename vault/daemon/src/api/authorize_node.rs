@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use coffer_agent::worker::NODE_REMOVED;
 use coffer_core::access::{Call, Caller, may_call};
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::limits::{
@@ -102,7 +103,7 @@ where
                         .consensus()
                         .with_state(|state| classify_peer(identity, manager, state, now_secs).0)
                 });
-                let refusal = || refusal(identity);
+                let refusal = || refusal(identity, manager.as_deref());
                 let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
                 // A starting manager rejects calls from other managers, except probes, until it has
                 // had time to learn whether any of them were removed.
@@ -163,8 +164,15 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
     }
 }
 
-fn refusal(identity: &ProvenIdentity) -> Status {
+fn refusal(identity: &ProvenIdentity, manager: Option<&Manager>) -> Status {
+    let id = identity.node().and_then(|claim| NodeId::parse(&claim.node).ok());
+    let is_removed = id
+        .zip(manager)
+        .is_some_and(|(id, manager)| manager.consensus().with_state(|state| state.was_removed(id)));
     Status::permission_denied(match identity {
+        ProvenIdentity::Node(claim) if is_removed => {
+            format!("node {} may not make this call: {NODE_REMOVED}", claim.node)
+        }
         ProvenIdentity::Node(claim) => format!("node {} may not make this call", claim.node),
         ProvenIdentity::Peer(_) => "this peer key may not make this call".to_owned(),
         ProvenIdentity::Nothing | ProvenIdentity::Key(_) => {

@@ -97,6 +97,7 @@ pub(super) fn request_context<T>(
     Ok(RequestContext {
         request: self::request_id(request_id)?.map(|id| scope_to_caller(&actor, id)),
         actor: Some(actor),
+        is_forced: false,
         audited: admitted.map(|admitted| Arc::clone(&admitted.audited)),
     })
 }

@@ -12,7 +12,7 @@ use coffer_proto::v1::{
     consul_kv_server, consul_status_server, events_server, kv_server, monitor_server,
     mounts_server, nodes_server, policy_server, public_server, registrations_server,
     requests_server, rollouts_server, roots_server, secrets_server, services_server,
-    sessions_server, swarm_server, tokens_server, webhook_server,
+    sessions_server, swarm_server, tokens_server, volumes_server, webhook_server,
 };
 use tonic::body::Body;
 use tonic::codegen::BoxFuture;
@@ -50,6 +50,7 @@ impl Service<Request<Body>> for Dispatch {
             mounts_server::SERVICE_NAME => answer!(mounts_server::MountsServer),
             rollouts_server::SERVICE_NAME => answer!(rollouts_server::RolloutsServer),
             configs_server::SERVICE_NAME => answer!(configs_server::ConfigsServer),
+            volumes_server::SERVICE_NAME => answer!(volumes_server::VolumesServer),
             services_server::SERVICE_NAME => answer!(services_server::ServicesServer),
             catalog_server::SERVICE_NAME => answer!(catalog_server::CatalogServer),
             nodes_server::SERVICE_NAME => answer!(nodes_server::NodesServer),

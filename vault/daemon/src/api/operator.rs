@@ -39,5 +39,6 @@ mod tokens;
 mod transfer;
 mod trash;
 mod trust;
+mod volumes;
 mod webhook;
 mod workload_certificates;

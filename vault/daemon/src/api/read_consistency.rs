@@ -54,6 +54,8 @@ fn allows_stale(call: Call) -> bool {
             | Call::ServicesList
             | Call::ServicesInspect
             | Call::ServicesTasks
+            | Call::VolumesList
+            | Call::VolumesInspect
             | Call::SwarmUnlockKey
     )
 }

@@ -97,7 +97,6 @@ impl Daemon {
         root.flush()?;
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
-            volumes.disable();
         }
         coffer_manager::remove_draft(state_dir)?;
         self.locked.set(false);

@@ -7,7 +7,7 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::id::{NodeId, ServiceId};
 use coffer_core::limits::TASK_CHANGES_MAX;
 use coffer_core::service::task::TaskState;
-use coffer_core::service::volume::{VolumeReport, validate_volume_label};
+use coffer_core::service::volume::VolumeReport;
 use coffer_core::service::{Service, ServiceSpec, refuse_job_to_service, refuse_stale_pins};
 use coffer_core::state::command::{Action, ServiceAction, TaskChange, UpdateService};
 use coffer_os::entropy;
@@ -22,7 +22,6 @@ impl Manager {
         spec: ServiceSpec,
     ) -> Result<Changed, CallError> {
         let spec = spec.checked()?;
-        validate_volume_label(None, &spec)?;
         let id = ServiceId::from_entropy(entropy::random());
         self.act_for(context, Action::Service(ServiceAction::Create(id, Box::new(spec)))).await
     }
@@ -38,7 +37,6 @@ impl Manager {
         let spec = spec.checked()?;
         let service = self.find_service(&context, reference).await?;
         refuse_job_to_service(&service, &spec)?;
-        validate_volume_label(Some(&service.spec), &spec)?;
         // Only run this check for callers who may read the service's spec.
         if self.rights_now(context.actor.as_ref()).may(
             Verb::Read,
@@ -72,19 +70,14 @@ impl Manager {
         .await
     }
 
-    /// Removes a service. Removing a volume that is in use must be forced.
+    /// Removes a service.
     pub async fn remove_service(
         &self,
         context: RequestContext,
         reference: &str,
-        is_forced: bool,
     ) -> Result<Changed, CallError> {
         let service = self.find_service(&context, reference).await?;
         let action = Action::Service(ServiceAction::Remove(service.id));
-        if !is_forced {
-            self.check_permission(&context, &action).await?;
-            self.consensus.with_state(|state| state.require_unused(&service))?;
-        }
         self.change(context, vec![service.id.object()], action).await
     }
 

@@ -178,6 +178,9 @@ fn encode_service_action(action: &ServiceAction) -> Stored {
         ServiceAction::Registration(action) => {
             Stored::Registration(registration::encode_action(action))
         }
+        ServiceAction::Evict(id, node) => {
+            Stored::EvictVolume(stored::Eviction { volume: id.to_string(), node: node.to_string() })
+        }
         ServiceAction::ReportVolumes(id, report) => {
             Stored::ReportVolumes(delivery::encode_volumes(*id, report))
         }
@@ -402,6 +405,9 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             ))
         }
         Stored::Registration(action) => registration::decode_action(action)?,
+        Stored::EvictVolume(stored::Eviction { volume, node }) => {
+            Action::Service(ServiceAction::Evict(ServiceId::parse(&volume)?, NodeId::parse(&node)?))
+        }
         Stored::ReportVolumes(volumes) => decode_volumes(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
         Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(decode_use_key(key)?)),

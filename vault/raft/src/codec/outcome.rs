@@ -39,13 +39,14 @@ pub(crate) fn decode_outcome(outcome: Option<stored::Outcome>) -> Result<Outcome
 }
 
 /// The on-disk number of each object kind.
-const KINDS: [(ObjectKind, u32); 6] = [
+const KINDS: [(ObjectKind, u32); 7] = [
     (ObjectKind::Secret, 0),
     (ObjectKind::Service, 1),
     (ObjectKind::Config, 2),
     (ObjectKind::Node, 3),
     (ObjectKind::Cluster, 4),
     (ObjectKind::Token, 5),
+    (ObjectKind::Volume, 6),
 ];
 
 fn encode_kind(kind: ObjectKind) -> u32 {

@@ -86,6 +86,7 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
     let reference = form.target.name.clone();
     let version = form.version.to_string();
     let request = v1::ActivateSecretsRequest {
+        force: false,
         values: vec![v1::ActivateSecret { reference, version }],
         canary: form.canaries.unwrap_or(0).into(),
     };

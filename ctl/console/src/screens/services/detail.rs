@@ -1,4 +1,4 @@
-//! The live page of one service or volume. It never shows the environment or the command's
+//! The live page of one service. It never shows the environment or the command's
 //! arguments, because people put passwords there.
 
 use std::cmp::Reverse;
@@ -24,14 +24,12 @@ use crate::page::{Page, Section};
 use crate::screens::rollout::{examples, first_message};
 use crate::show::{Badge, Moment, Tone, url};
 
-const BACKLOG_MAX: usize = 16;
-const ROWS_MAX: usize = 100;
-/// The number of held versions in one row.
-const HELD_MAX: usize = 6;
+pub(super) const BACKLOG_MAX: usize = 16;
+pub(super) const ROWS_MAX: usize = 100;
 
 #[derive(Deserialize)]
 pub(super) struct Selection {
-    name: String,
+    pub name: String,
 }
 
 #[derive(Template)]
@@ -42,7 +40,6 @@ struct ServicePage {
     problems: Vec<(&'static str, Vec<String>)>,
     tasks: Vec<TaskRow>,
     task_count: usize,
-    volume: Option<v1::VolumeStatus>,
 }
 
 struct TaskRow {
@@ -85,7 +82,7 @@ async fn watch(
 }
 
 impl ServicePage {
-    fn new(ServiceAndTasks { service, mut tasks, volume }: ServiceAndTasks, now: i64) -> Self {
+    fn new(ServiceAndTasks { service, mut tasks }: ServiceAndTasks, now: i64) -> Self {
         let service = service.unwrap_or_default();
         let task_count = tasks.len();
         let has_ended = |task: &v1::Task| task.state() > TaskState::Running;
@@ -98,12 +95,11 @@ impl ServicePage {
             task,
         };
         Self {
-            kind: if volume.is_some() { VOLUMES } else { SERVICES },
-            problems: problems(&service, volume.as_ref()),
+            kind: SERVICES,
+            problems: problems(&service),
             summary: Summary::new(service, now),
             tasks: tasks.into_iter().map(to_row).collect(),
             task_count,
-            volume,
         }
     }
 
@@ -115,7 +111,7 @@ impl ServicePage {
         if !spec.constraints.is_empty() {
             facts.push(("Placement", spec.constraints.join(", ")));
         }
-        if !self.summary.is_hidden() {
+        if !self.summary.is_hidden {
             let follow = spec.follow.unwrap_or_default();
             let effect = match (follow.how, follow.signal) {
                 (0, 0) => "Files change in place",
@@ -132,22 +128,14 @@ impl ServicePage {
         let noun = self.kind.noun;
         let name = quoted(&self.summary.spec.name);
         let verbs = ["ps", "logs", "update --secret-add SECRET"].into_iter();
-        let verbs = verbs.filter(|verb| *verb != "logs" || self.volume.is_none());
         verbs.map(|verb| format!("coffer {noun} {verb} {name}")).collect()
     }
 }
 
-fn problems(
-    service: &v1::Service,
-    volume: Option<&v1::VolumeStatus>,
-) -> Vec<(&'static str, Vec<String>)> {
+fn problems(service: &v1::Service) -> Vec<(&'static str, Vec<String>)> {
     let mut problems = vec![("A task cannot be placed", vec![service.blocker.clone()])];
     let paused = service.update.iter().filter(|update| update.progress == UPDATE_PAUSED);
     problems.extend(paused.map(|update| ("The update is paused", vec![update.message.clone()])));
-    if let Some(volume) = volume {
-        problems.push(("Restarts have stopped", vec![volume.restart_failure.clone()]));
-        problems.push(("This information may be incomplete", examples(&volume.blind_spots)));
-    }
     problems.retain(|(_, lines)| lines.iter().any(|line| !line.is_empty()));
     problems
 }
@@ -165,6 +153,6 @@ fn state(task: &v1::Task) -> Badge {
     }
 }
 
-fn class(grant: &Grant) -> &'static str {
+pub(super) fn class(grant: &Grant) -> &'static str {
     if grant.class == 0 { "secret" } else { "config" }
 }

@@ -10,6 +10,7 @@ use crate::node::{Node, Role};
 use crate::planted::{self, Bug};
 use crate::secret::Class;
 use crate::service::describe_root_only_change;
+use crate::service::volume::VOLUME_PREFIX;
 use crate::state::State;
 use crate::state::command::{
     Action, Actor, ClusterAction, KeysAction, NodeAction, Refusal, ServiceAction,
@@ -53,7 +54,9 @@ impl Rights {
 
     fn hide_services(&self, services: &mut Vec<String>) {
         let count = services.len();
-        services.retain(|name| self.may(Verb::See, Kind::Service, name));
+        services.retain(|name| {
+            self.may(Verb::See, Kind::Service, name.trim_start_matches(VOLUME_PREFIX))
+        });
         services.extend((services.len() < count).then(|| HIDDEN.to_owned()));
     }
 }

@@ -124,7 +124,7 @@ impl State {
             ServiceAction::Rollback(id, _) => {
                 self.rights_to_change_service(*id, |service| service.previous.as_deref())
             }
-            ServiceAction::Remove(id) => Vec::from_iter(
+            ServiceAction::Remove(id) | ServiceAction::Evict(id, _) => Vec::from_iter(
                 self.services.get(id.object()).map(|service| on_service(Verb::Remove, service)),
             ),
             ServiceAction::Registration(action) => self.needs_of_registration(action),

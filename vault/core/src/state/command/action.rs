@@ -93,6 +93,8 @@ pub enum ServiceAction {
     ReportTasks(NodeId, Vec<TaskReport>),
     /// Replaces a node's report of the containers and systemd units that use its volumes.
     ReportVolumes(NodeId, Box<VolumeReport>),
+    /// Removes a volume's files from a node that has retained them.
+    Evict(ServiceId, NodeId),
     Registration(RegistrationAction),
 }
 
@@ -260,6 +262,7 @@ impl ServiceAction {
     fn objects(&self) -> Vec<ObjectId> {
         match self {
             Self::Rollback(id, _) | Self::Remove(id) => vec![id.object()],
+            Self::Evict(id, node) => vec![id.object(), node.object()],
             // Include the secrets and configs granted to the service, because its tasks can read
             // them without leaving an audit record, either through a template or as in-memory
             // files.

@@ -7,6 +7,7 @@ use crate::cluster::root::RootRefusal;
 use crate::id::{NodeId, ObjectId, TokenId};
 use crate::name::SecretName;
 use crate::secret::VersionRef;
+use crate::service::volume::VOLUME_PREFIX;
 use crate::state::event::Event;
 use crate::state::object_kind::ObjectKind;
 use crate::state::table::LookupError;
@@ -65,11 +66,11 @@ pub enum Refusal {
     AmbiguousNode { reference: String, nodes: Vec<String> },
     #[error("only root may {what}")]
     RootOnly { what: String },
-    #[error("{kind} '{name}' is in use by the following {}: {}", services_word(.services), .services.join(", "))]
+    #[error("{kind} '{name}' is in use by {}", list_users(.services))]
     InUse { kind: ObjectKind, name: SecretName, services: Vec<String> },
     #[error(
-        "cannot change {kind} '{name}': {reason}, which would break the following {}: {}. Change or remove the grants first",
-        services_word(.services), .services.join(", ")
+        "cannot change {kind} '{name}': {reason}, which would break {}. Change or remove the grants first",
+        list_users(.services)
     )]
     BreaksGrants { kind: ObjectKind, name: SecretName, reason: String, services: Vec<String> },
     #[error("{}: {}", if .names.len() == 1 { "secret not found" } else { "secrets not found" }, .names.join(", "))]
@@ -171,8 +172,15 @@ pub struct HolderName {
     pub tasks: u64,
 }
 
-fn services_word(services: &[String]) -> &'static str {
-    if services.len() == 1 { "service" } else { "services" }
+/// Lists volumes, and then services in Swarm's words.
+fn list_users(names: &[String]) -> String {
+    let (mut parts, services): (Vec<_>, Vec<_>) =
+        names.iter().cloned().partition(|name| name.starts_with(VOLUME_PREFIX));
+    if !services.is_empty() {
+        let noun = if services.len() == 1 { "service" } else { "services" };
+        parts.push(format!("the following {noun}: {}", services.join(", ")));
+    }
+    parts.join(", ")
 }
 
 /// Formats holders as, for example, `3 tasks: api (1), web (2)`.

@@ -190,8 +190,7 @@ impl State {
             let mut versions = grants.filter_map(|grant| secret.resolve(&grant.version));
             versions.any(|version| numbers.contains(&version.number))
         });
-        let mut services: Vec<_> =
-            dependents.map(|service| service.spec.name.to_string()).collect();
+        let mut services: Vec<_> = dependents.map(|service| service.spec.listed_name()).collect();
         services.sort();
         if !services.is_empty() {
             return Err(Refusal::InUse { kind, name, services });

@@ -34,7 +34,7 @@ impl State {
         let mut broken = BTreeMap::<_, BTreeSet<_>>::new();
         for service in self.services_granted(before.id) {
             if let Some(reason) = self.breakage_of_service(service, before, after) {
-                broken.entry(reason).or_default().insert(service.spec.name.to_string());
+                broken.entry(reason).or_default().insert(service.spec.listed_name());
             }
         }
         let Some((reason, services)) = broken.pop_first() else { return Ok(()) };

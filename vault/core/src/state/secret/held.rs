@@ -97,7 +97,10 @@ impl State {
         let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(exists));
         let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
-        let versions = grants.iter().map(|grant| self.version_for(task, is_live, grant, orders));
+        let is_displaced = self.is_displaced(task);
+        let versions = grants
+            .iter()
+            .map(|grant| self.version_for(task, is_live, grant, orders).filter(|_| !is_displaced));
         let service = self.services.get(task.service.object());
         let facts = TaskMetadata {
             service: task.service,
@@ -110,10 +113,18 @@ impl State {
                 .to_owned(),
         };
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
-        let (seen, changed_at) = self.last_change(grants);
+        let (seen, changed_at) = self.last_change(task.service, grants);
+        let desired = if is_draining {
+            TaskState::Running
+        } else if is_displaced {
+            task.desired.max(TaskState::Shutdown)
+        } else {
+            task.desired
+        };
         Assignment {
             facts: Some(Arc::new(facts)),
-            desired: if is_draining { TaskState::Running } else { task.desired },
+            desired,
+            volume: self.volume_assignment(task),
             reached,
             versions: versions.collect(),
             seen,
@@ -126,12 +137,21 @@ impl State {
         }
     }
 
-    /// Returns the log index and the time of the latest change to any granted object.
-    fn last_change(&self, grants: &[Grant]) -> (u64, Timestamp) {
+    /// Returns the log index and the time of the latest change to any granted object or, for a
+    /// volume, to anything else that determines its files.
+    pub(in crate::state) fn last_change(
+        &self,
+        id: ServiceId,
+        grants: &[Grant],
+    ) -> (u64, Timestamp) {
         let objects =
             grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
         let changes = objects.map(|object| (object.meta.version_index, object.meta.updated_at));
-        changes.max().unwrap_or_default()
+        let volume = self.services.get(id.object()).filter(|service| service.spec.is_volume());
+        let own_change = volume.map(|volume| (volume.meta.version_index, volume.meta.updated_at));
+        let (index, time) = changes.chain(own_change).max().unwrap_or_default();
+        let has_roots = volume.is_some_and(|volume| volume.spec.task.has_roots);
+        (if has_roots { index.max(self.workload.revision) } else { index }, time)
     }
 
     /// Returns the version of a granted object to send to a task. Nothing new is sent if the grant
@@ -265,8 +285,10 @@ impl State {
                 task.node,
             )
         };
-        let is_staying =
-            |task: &&Arc<Task>| task.desired < TaskState::Remove && !self.is_on_engine(task);
+        let is_staying = |task: &&Arc<Task>| match self.volume_of(task) {
+            Some(_) => self.is_ready(task.node) && !self.is_displaced(task),
+            None => task.desired < TaskState::Remove && !self.is_on_engine(task),
+        };
         let ranked: BTreeSet<_> =
             self.tasks.of_service(service).filter(is_staying).map(rank).collect();
         let mut seen = BTreeSet::new();
@@ -280,18 +302,24 @@ impl State {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
         let held = held.and_then(|held| self.only_granted(task, &held));
-        let last_change = self.task_spec(task).map_or(0, |spec| self.last_change(&spec.grants).0);
+        let last_change =
+            self.task_spec(task).map_or(0, |spec| self.last_change(task.service, &spec.grants).0);
         let has_held_change = held
             .as_ref()
             .is_some_and(|held| *held != task.held || task.seen < report.seen.min(last_change));
         let has_changed = match task.status.state.cmp(&report.status.state) {
             Ordering::Less => true,
-            Ordering::Equal => has_held_change,
+            Ordering::Equal => has_held_change || self.changes_volume_error(task, &report.status),
             Ordering::Greater => false,
         };
         let container = self.container_of(task, &report.status);
         let status = TaskStatus { container, ..report.status };
         has_changed.then_some(TaskReport { status, held, ..report })
+    }
+
+    /// Returns whether a report sets or clears the error of a volume's copy, which keeps running.
+    pub(in crate::state) fn changes_volume_error(&self, task: &Task, status: &TaskStatus) -> bool {
+        task.status.error != status.error && self.volume_of(task).is_some()
     }
 
     /// Returns the sanitized container status from a node's report, or `None` if the task is not

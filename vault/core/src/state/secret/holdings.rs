@@ -10,7 +10,7 @@ use crate::node::{NodeStatus, Role};
 use crate::secret::canary::CanaryResult;
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::task::{HeldVersion, Task};
-use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
+use crate::service::volume::{Consumer, CopyState, HolderKind, OnRotation, Restart, VolumeUse};
 use crate::service::{Delivery, Follow, Grant, Service};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -40,6 +40,8 @@ pub enum Lag {
     Lost,
     /// The service opted out of updates.
     Pinned,
+    /// The node cannot render the volume, or the placement no longer includes the node.
+    VolumeFrozen,
     /// The systemd unit did not opt in to automatic restarts, so it must be restarted manually.
     NeedsRestart,
     AwaitsRestart,
@@ -59,6 +61,11 @@ pub struct DeliveryProblems {
     /// The services with tasks that are taking a long time to stop. A removed service is listed by
     /// its ID.
     pub slow_to_stop: Vec<String>,
+    pub unplaced_volumes: Vec<String>,
+    pub failed_volumes: Vec<String>,
+    pub retained_volumes: Vec<String>,
+    /// The nodes whose volume driver is off, although containers use it.
+    pub driverless_nodes: Vec<String>,
 }
 
 impl fmt::Display for Lag {
@@ -72,6 +79,7 @@ impl fmt::Display for Lag {
             Self::Lost => {
                 f.write_str("the cluster has lost its version; the next rotation replaces it")
             }
+            Self::VolumeFrozen => f.write_str("it gets no new files; see: coffer volume ls"),
             Self::Pinned => f.write_str("it is pinned until its service is updated"),
             Self::NeedsRestart => f.write_str("it keeps this version until you restart it"),
             Self::AwaitsRestart => f.write_str("it is waiting for its restart"),
@@ -83,7 +91,7 @@ impl fmt::Display for Lag {
 impl Service {
     /// Returns whether this service is supposed to have the given version, either because one of
     /// its grants resolves to it or because a canary is testing it.
-    pub(in crate::state) fn expects(&self, object: &Secret, held: &HeldVersion) -> bool {
+    pub fn expects(&self, object: &Secret, held: &HeldVersion) -> bool {
         let version = held.version;
         let current = VersionRef::Label(VersionLabel::current());
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.delivers(held));
@@ -148,6 +156,7 @@ impl State {
         let lag = is_outdated(service, object, held).then(|| match self.is_ready(task.node) {
             false => Lag::NodeDown,
             true if is_pinned => Lag::Pinned,
+            true if self.is_displaced(task) || !task.status.error.is_empty() => Lag::VolumeFrozen,
             true if version == HeldVersion::LOST => Lag::Lost,
             true => Lag::Delivering,
         });
@@ -270,7 +279,7 @@ impl State {
                 report.filter(|report| report.tasks_unaudited)?;
                 format!("{host} does not use FUSE")
             };
-            let kind = if is_volume { "volume" } else { "service" };
+            let kind = service.spec.kind();
             Some(format!("opens by {kind} {name} are not recorded: {reason}"))
         };
         let describe_copy = |grant: &Grant| {
@@ -302,6 +311,7 @@ impl State {
             slow_to_stop: self.slow_to_stop(now),
             ..DeliveryProblems::default()
         };
+        self.add_volume_problems(&mut problems);
         let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
         let held = self.tasks.iter().flat_map(|task| &task.held).chain(consumed);
         let old = held.filter(|held| {
@@ -323,6 +333,20 @@ impl State {
         problems
     }
 
+    fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
+        for volume in self.volumes() {
+            let copies = self.copies(volume);
+            let has = |state| copies.iter().any(|(actual, ..)| *actual == state);
+            let name = || volume.spec.name.to_string();
+            let is_placed = self.nodes().any(|node| volume.spec.admits(node));
+            problems.unplaced_volumes.extend((!is_placed).then(name));
+            problems.failed_volumes.extend(has(CopyState::Failed).then(name));
+            problems.retained_volumes.extend(has(CopyState::Retained).then(name));
+        }
+        let driverless = self.volume_reports().filter(|(_, report)| report.needs_driver);
+        problems.driverless_nodes = driverless.map(|(node, _)| self.node_name(node)).collect();
+    }
+
     fn values_of(&self, ids: BTreeSet<ObjectId>) -> impl Iterator<Item = (Class, &Secret)> {
         ids.into_iter().filter_map(|id| {
             let lookup = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
@@ -333,7 +357,11 @@ impl State {
     fn has_persistent_lag(&self, object: &Secret, now: Timestamp) -> bool {
         let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
         self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
-            Lag::NodeDown | Lag::Lost | Lag::NeedsRestart | Lag::RestartFailed(_) => true,
+            Lag::NodeDown
+            | Lag::VolumeFrozen
+            | Lag::Lost
+            | Lag::NeedsRestart
+            | Lag::RestartFailed(_) => true,
             Lag::Delivering | Lag::Unconfirmed | Lag::AwaitsRestart => is_late,
             Lag::Pinned => false,
         })

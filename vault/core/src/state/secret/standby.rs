@@ -203,7 +203,7 @@ fn find_pinned_grant(service: &Service, secret: &Secret) -> Option<Blocker> {
                 .is_some_and(|version| version.number != secret.current())
     };
     let version = &service.spec.task.grants.iter().find(is_pin)?.version;
-    let kind = if service.spec.is_volume() { "volume" } else { "service" };
+    let kind = service.spec.kind();
     let name = service.spec.name.as_str();
     let reason = format!(
         "{kind} {name} is pinned to @{version}: grant it the current version with 'coffer {kind} update {name}', or remove it"

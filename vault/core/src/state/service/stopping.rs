@@ -11,7 +11,9 @@ use crate::time::Timestamp;
 impl State {
     /// Returns a service's stopping tasks. A removed service can only be referenced by its full ID.
     pub fn stopping_tasks(&self, reference: &str) -> Vec<&Task> {
-        let service_id = self.services.find(reference).ok().map(|service| service.id);
+        let service =
+            self.services.find(reference).ok().filter(|service| !service.spec.is_volume());
+        let service_id = service.map(|service| service.id);
         let is_match = |task: &Task| match self.services.get(task.service.object()) {
             Some(service) => Some(service.id) == service_id && task.desired > TaskState::Running,
             None => task.service.as_str() == reference,
@@ -27,6 +29,7 @@ impl State {
             task.stopping_since.is_some_and(|since| since.plus(TASK_STOPPING_NS) < now)
                 && !task.status.state.has_ended()
                 && self.is_ready(task.node)
+                && self.volume_of(task).is_none()
         });
         let names: BTreeSet<_> = slow.map(|task| self.holder_name(task.service)).collect();
         names.into_iter().collect()

@@ -156,9 +156,6 @@ impl State {
 
     /// Rejects the removal of a volume that a container or systemd unit uses, or may be using.
     pub fn require_unused(&self, service: &Service) -> Result<(), VolumeInUse> {
-        if !service.spec.is_volume() {
-            return Ok(());
-        }
         let volume = service.spec.name.to_string();
         let first_consumer = |(node, usage): (NodeId, &VolumeUse)| {
             usage

@@ -5,9 +5,8 @@ use super::nodes::{managers, node_id};
 use super::*;
 use crate::labels::Labels;
 use crate::node::NodeStatus;
-use crate::service::volume::{
-    Consumer, HolderKind, OnRotation, Restart, VOLUME_LABEL, VolumeReport, VolumeUse,
-};
+use crate::service::Mode;
+use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 use crate::state::Lag;
 use crate::state::command::{NewTask, NodeAction, ServiceAction};
 
@@ -20,10 +19,8 @@ fn run(state: &mut State, action: Action) -> Outcome {
 pub(super) fn state_after_rotation() -> State {
     let mut state = managers(3);
     run(&mut state, create_secret(5, "a"));
-    let labels = Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into()).unwrap();
     let spec = ServiceSpec {
-        labels,
-        replicas: 2,
+        mode: Mode::Volume,
         ..spec_with_grants("shop", vec![grant(id(5), "a", "x")])
     };
     run(&mut state, Action::Service(ServiceAction::Create(service(20), Box::new(spec))));
@@ -31,8 +28,7 @@ pub(super) fn state_after_rotation() -> State {
         let id = task(n);
         let service = service(20);
         let node = node_id(n);
-        let slot = u64::from(n) - 1;
-        TaskChange::Create(NewTask { id, service, slot, node, attempt: 0, beside: vec![] })
+        TaskChange::Create(NewTask { id, service, slot: 0, node, attempt: 0, beside: vec![] })
     };
     run(&mut state, Action::Service(ServiceAction::ChangeTasks(vec![create(2), create(3)])));
     run(&mut state, rotate(vec![new_version(5, 2)]));

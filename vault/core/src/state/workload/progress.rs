@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::TaskCertificateState;
 use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
-use crate::service::task::TaskState;
+use crate::service::task::{Task, TaskState};
+use crate::service::volume::ROOTS_FILE;
 use crate::state::State;
 use crate::workload::limits::{
     DISTRIBUTION_WARN_SECS, RELOAD_SECS, SIGNER_WARN_SECS, TASK_PROGRESS_SECS, UNLOADED_WARN_SECS,
@@ -120,7 +121,12 @@ impl State {
                 self.workload.shared.contains_key(&(service, grant))
                     && self.uses_shared(service, grant)
             }
-            Holder::Task { task, node, .. } => self.task_on(node, task).is_ok(),
+            Holder::Task { task, node, grant, .. } => {
+                let spec = self.task_on(node, task).ok().and_then(|(_, task)| self.task_spec(task));
+                spec.is_some_and(|spec| {
+                    spec.certificates.iter().any(|granted| granted.digest() == grant)
+                })
+            }
             Holder::User | Holder::Acme { .. } => true,
         };
         if record.revoked.is_some() {
@@ -170,12 +176,40 @@ impl State {
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
         let tasks =
             tasks.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
-        let tasks = tasks.map(|blocker| Blocker {
+        let tasks = tasks.chain(self.root_file_blockers(phase)).map(|blocker| Blocker {
             needs_operator: blocker.needs_operator || is_late,
             ..blocker
         });
         // Once the old root has no valid certificate left, an operator has nothing to protect.
         tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
+    }
+
+    /// Finds the volumes whose consumers may lack the new root, other than through a certificate
+    /// that is being renewed.
+    fn root_file_blockers(&self, phase: Phase) -> Vec<Blocker> {
+        let Phase::Distributing { since_index, .. } = phase else { return Vec::new() };
+        let blocker = |task: &Arc<Task>| {
+            let volume = self.volume_of(task).filter(|_| !task.status.state.has_ended())?;
+            let contents = &volume.spec.task;
+            let scope = volume.spec.name.to_string();
+            let copy = format!("volume {scope} on {}", self.node_name(task.node));
+            let is_stuck = self.is_displaced(task) || !task.status.error.is_empty();
+            if !contents.has_roots && (!is_stuck || contents.certificates.is_empty()) {
+                return None;
+            }
+            if is_stuck || task.seen < since_index {
+                let needs_operator = is_stuck || !self.is_ready(task.node);
+                return Some(Blocker {
+                    needs_operator,
+                    scope,
+                    text: format!("{copy} has not received the new root"),
+                });
+            }
+            self.volume_report(task.node)?.volume(&scope)?.consumers.first()?;
+            let text = format!("the users of {copy} may not have reloaded {ROOTS_FILE}");
+            Some(Blocker { needs_operator: true, scope, text })
+        };
+        self.tasks.iter().filter_map(blocker).collect()
     }
 
     fn task_blocker(
@@ -193,8 +227,9 @@ impl State {
             }
         };
         let name = certificate.task_name();
+        let noun = if certificate.service.spec.is_volume() { "volume" } else { "task" };
         let scope = certificate.service.spec.name.to_string();
-        let task = format!("task {name} on {}", self.node_name(certificate.task.node));
+        let task = format!("{noun} {name} on {}", self.node_name(certificate.task.node));
         let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
         let (needs_operator, text) =
             match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {

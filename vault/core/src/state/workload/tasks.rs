@@ -256,7 +256,7 @@ impl State {
         id: TaskId,
     ) -> Result<(&Service, &Task), AccessRefusal> {
         let task = self.tasks.get(id).filter(|task| task.node == node && should_run(task));
-        let task = task.filter(|_| self.nodes.contains(&node));
+        let task = task.filter(|task| self.nodes.contains(&node) && !self.is_displaced(task));
         let assigned =
             task.and_then(|task| Some((&**self.services.get(task.service.object())?, &**task)));
         assigned.ok_or_else(|| {
@@ -372,6 +372,10 @@ impl State {
 
     pub(in crate::state) fn forget_holdings(&mut self, task: TaskId) {
         self.workload_mut().records.mark_task_replaced(task);
+        self.forget_certificate_reports(task);
+    }
+
+    pub(in crate::state) fn forget_certificate_reports(&mut self, task: TaskId) {
         let holdings = self.workload.holdings.range((task, 0)..=(task, u8::MAX));
         for key in holdings.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.workload_mut().holdings.remove(&key);

@@ -35,6 +35,7 @@ pub(in crate::api) fn task(
         coffer_versions: Vec::new(),
         coffer_seen: 0,
         coffer_team: String::new(),
+        coffer_volume: None,
         ..task_to(id, task)
     }
 }

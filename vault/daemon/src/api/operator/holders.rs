@@ -121,21 +121,17 @@ pub(super) fn held_versions(
     HeldVersion::distinct(held).map(describe).collect()
 }
 
-/// Describes the containers and units of a volume.
-pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::VolumeStatus {
+/// Adds the containers and units to a volume's description.
+pub(super) fn add_consumers(
+    state: &State,
+    rights: &Rights,
+    service: &Service,
+    status: &mut v1::Volume,
+) {
     let name = service.spec.name.as_str();
-    let running = state.nodes_running(service);
-    let is_unserved =
-        |node: &&_| !state.volume_report(**node).is_some_and(|report| report.serves_docker);
-    let unserved: BTreeSet<_> =
-        running.iter().filter(is_unserved).map(|node| state.node_name(*node)).collect();
-    let nodes = state.volume_uses(name).map(|(node, _)| node).chain(running).collect();
-    let mut status = v1::VolumeStatus {
-        consumers: Vec::new(),
-        blind_spots: state.holder_blind_spots(nodes, |usage| usage.volume == name),
-        unserved_nodes: unserved.into_iter().collect(),
-        restart_failure: state.restart_failure(name).unwrap_or_default(),
-    };
+    let nodes = state.volume_uses(name).map(|(node, _)| node).chain(state.nodes_running(service));
+    status.blind_spots = state.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
+    status.restart_failure = state.restart_failure(name).unwrap_or_default();
     let mut versions = 0;
     let uses = state.volume_uses(name);
     for (node, published, consumer) in uses.flat_map(|(node, usage)| {
@@ -155,7 +151,13 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
             true => "current",
             false => "outdated",
         };
+        let is_outdated = |held: &&HeldVersion| {
+            !state.any_value(held.object).is_some_and(|object| service.expects(object, held))
+        };
+        let outdated =
+            held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
         status.consumers.push(v1::VolumeConsumer {
+            outdated: outdated.try_into().unwrap_or(u32::MAX),
             node_hostname: state.node_name(node),
             kind: consumer.kind.to_string(),
             name: consumer.name.clone(),
@@ -164,5 +166,4 @@ pub(super) fn volume(state: &State, rights: &Rights, service: &Service) -> v1::V
             on_rotation: consumer.on_rotation.to_string(),
         });
     }
-    status
 }

@@ -58,7 +58,7 @@ impl Nodes for Daemon {
         &self,
         request: Request<v1::UpdateNodeRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = convert::request_context(&request, &[])?;
+        let context = convert::request_context(&request, &[])?.forced_if(request.get_ref().force);
         let request = request.into_inner();
         let role = request.role.map(v1::NodeRole::try_from).transpose();
         let role = role.map_err(|_| Status::invalid_argument("unknown role"))?;

@@ -261,6 +261,7 @@ pub(in crate::api) async fn rotate_secrets(
     request: Request<v1::RotateSecretsRequest>,
 ) -> Result<Response<v1::RotateSecretsResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
+    let context = context.map(|context| context.forced_if(request.get_ref().force));
     let v1::RotateSecretsRequest { versions, only_changed, .. } = request.get_ref();
     let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
     let needs_view = *only_changed || versions.iter().any(has_driver);
@@ -360,6 +361,7 @@ pub(in crate::api) async fn activate_versions(
     request: Request<v1::ActivateSecretsRequest>,
 ) -> ChangeResult {
     let context = request_context(&request, &[]);
+    let context = context.map(|context| context.forced_if(request.get_ref().force));
     let canary = u8::try_from(request.get_ref().canary).unwrap_or(u8::MAX);
     let parse_target = |value: v1::ActivateSecret| {
         let version = match value.version.as_str() {

@@ -23,7 +23,7 @@ use crate::api::convert;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-fn change_response(
+pub(super) fn change_response(
     changed: Result<Changed, CallError>,
 ) -> Result<Response<ChangeResponse>, Status> {
     let Changed { index, objects, .. } = changed?;
@@ -74,8 +74,7 @@ impl Services for Daemon {
         let (after, limit) = convert::page(request.limit, &request.after);
         let mut page = convert::Page::new(limit);
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
-        let is_listed = |is_volume| request.with_volumes || is_volume == request.only_volumes;
-        for service in services.filter(|service| is_listed(service.spec.is_volume())) {
+        for service in services.filter(|service| !service.spec.is_volume()) {
             let message = specs::service(&view.state, &rights, service);
             if !page.push_sized(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
@@ -93,15 +92,9 @@ impl Services for Daemon {
         let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let id = service.id.object();
         let name = service.spec.name.as_str();
-        let volume =
-            service.spec.is_volume().then(|| holders::volume(&view.state, &rights, service));
         let service = Some(specs::service(&view.state, &rights, service));
         let index = view.state.index();
-        Ok(convert::response_for_named_object(
-            InspectServiceResponse { service, index, volume },
-            id,
-            name,
-        ))
+        Ok(convert::response_for_named_object(InspectServiceResponse { service, index }, id, name))
     }
 
     async fn tasks(
@@ -125,6 +118,7 @@ impl Services for Daemon {
         let tasks = tasks.filter(|task| node.is_none_or(|node| task.node == node));
         let is_visible = |task: &&Arc<Task>| {
             rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
+                && view.state.volume_of(task).is_none()
         };
         Ok(Response::new(ListTasksResponse {
             tasks: task_messages(&view.state, &rights, tasks.filter(is_visible)),
@@ -145,13 +139,7 @@ impl Services for Daemon {
                 let state = &view.state;
                 let service = rights.find_service(state, &id).or_status()?;
                 let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
-                let volume =
-                    service.spec.is_volume().then(|| holders::volume(state, rights, service));
-                Ok(ServiceAndTasks {
-                    service: Some(specs::service(state, rights, service)),
-                    tasks,
-                    volume,
-                })
+                Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
             });
         Ok(convert::response_for_named_object(
             changes,
@@ -192,9 +180,8 @@ impl Services for Daemon {
     ) -> Result<Response<RemoveServiceResponse>, Status> {
         let context = convert::request_context(&request, &[])?;
         let manager = self.manager()?;
-        let RemoveServiceRequest { reference, force } = request.into_inner();
-        let Changed { index, objects, .. } =
-            manager.remove_service(context, &reference, force).await?;
+        let RemoveServiceRequest { reference } = request.into_inner();
+        let Changed { index, objects, .. } = manager.remove_service(context, &reference).await?;
         Ok(convert::response_for_objects(RemoveServiceResponse { index }, objects))
     }
 

@@ -8,13 +8,17 @@ use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use coffer_core::state::State;
 use coffer_proto::{spec, v1};
-use coffer_service_spec::message;
+use coffer_service_spec::{MessageError, message};
 
 use crate::api::convert::{HIDDEN, nanos, required_field};
 use crate::api::request_error::RequestError;
 
 pub(super) fn decode_spec(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec, RequestError> {
-    Ok(message::decode_spec(required_field("spec", spec)?)?)
+    let spec = required_field("spec", spec)?;
+    if spec.is_volume || spec.has_roots || !spec.node_ids.is_empty() {
+        return Err(MessageError::Range { field: "a field for volumes" }.into());
+    }
+    Ok(message::decode_spec(spec)?)
 }
 
 pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {

@@ -6,9 +6,9 @@ use coffer_core::access::{Kind, Verb};
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::backups::Backups;
 use coffer_core::cluster::clocks::ClockOffset;
-use coffer_core::health::local_expiry_warning;
 use coffer_core::health::unlock::locked_warnings;
 use coffer_core::health::{Warning, warnings};
+use coffer_core::health::{driver_warning, local_expiry_warning};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_manager::admission::certificate_lifetime_secs;
@@ -37,6 +37,7 @@ pub(in crate::api) fn locked(unlock_failure: Option<&str>) -> v1::StatusResponse
 pub(in crate::api) async fn worker_status(
     worker: &Worker,
     expired: &[String],
+    needs_driver: bool,
 ) -> v1::StatusResponse {
     let can_read = worker.session_status().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
@@ -47,7 +48,9 @@ pub(in crate::api) async fn worker_status(
     };
     let manager_peer = worker.session_status().through;
     let no_majority = (manager_peer.is_some() && !can_read).then_some(no_majority);
-    let warnings = no_majority.into_iter().chain(local_expiry_warning(expired).map(warning));
+    let driver = driver_warning(needs_driver.then(coffer_os::hostname).as_slice());
+    let local = local_expiry_warning(expired).into_iter().chain(driver);
+    let warnings = no_majority.into_iter().chain(local.map(warning));
     v1::StatusResponse {
         cluster_id: worker.membership().cluster.to_string(),
         node_id: worker.node_id().to_string(),

@@ -158,10 +158,16 @@ impl Swarm for Daemon {
         request: Request<LeaveRequest>,
     ) -> Result<Response<LeaveResponse>, Status> {
         let is_owner = convert::is_owner(&request);
-        let is_forced = request.into_inner().force;
+        let LeaveRequest { force: is_forced, unless_in_use } = request.into_inner();
+        let can_leave = self.worker().is_some() || is_forced && is_owner;
+        let volumes = self.volumes().filter(|_| unless_in_use && can_leave);
+        let consumers = volumes.map(|volumes| volumes.consumer_names()).unwrap_or_default();
+        if !consumers.is_empty() {
+            return Ok(Response::new(LeaveResponse { is_still_listed: true, consumers }));
+        }
         let result = self.leave(is_forced, is_owner).await;
         let is_removed = result.map_err(|error| errors::leave_status(&error))?;
-        Ok(Response::new(LeaveResponse { is_still_listed: !is_removed }))
+        Ok(Response::new(LeaveResponse { is_still_listed: !is_removed, consumers }))
     }
 
     async fn rotate_token(
@@ -197,8 +203,10 @@ impl Swarm for Daemon {
             Err(CallError::Worker) => {
                 let changing = || Status::unavailable("this node is changing its role: try again");
                 let worker = self.worker().ok_or_else(changing)?;
+                let needs_driver = self.volumes().is_some_and(|volumes| volumes.needs_driver());
                 Ok(Response::new(
-                    status::worker_status(&worker, &self.expired_certificates()).await,
+                    status::worker_status(&worker, &self.expired_certificates(), needs_driver)
+                        .await,
                 ))
             }
             Err(error) => Err(error.into()),
@@ -243,6 +251,7 @@ impl Swarm for Daemon {
             worker: tokens.worker.to_string(),
             manager: if is_visible { tokens.manager.to_string() } else { String::new() },
             manager_withheld: if is_visible { String::new() } else { MANAGER_WITHHELD.to_owned() },
+            serves_docker: view.state.volume_reports().any(|(_, report)| report.serves_docker),
             advertise_addr: tokens.addr,
             index: tokens.index,
         }))

@@ -116,7 +116,8 @@ impl Certs for Daemon {
         request: Request<v1::RenewCertsRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
-        let service = rights.find_service(&view.state, &request.get_ref().service).or_status()?;
+        let service =
+            rights.find_service_or_volume(&view.state, &request.get_ref().service).or_status()?;
         self.change_certs(&request, CertAction::Renew(service.id)).await
     }
 
@@ -127,7 +128,8 @@ impl Certs for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let state = &view.state;
         let now_secs = manager.wall_time().secs();
-        let service = rights.find_service(state, &request.get_ref().service).or_status()?;
+        let service =
+            rights.find_service_or_volume(state, &request.get_ref().service).or_status()?;
         let mut certs: Vec<_> = state.task_certificates(service).collect();
         let omitted = certs.len().saturating_sub(TASK_CERTS_MAX);
         if omitted > 0 {

@@ -32,7 +32,8 @@ pub(super) fn rights(nodes: &AuditFetcher, state: &State) -> Rights {
 }
 
 fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
-    Kind::parse(&object.kind).is_ok_and(|kind| rights.may(Verb::See, kind, &object.name))
+    let kind = if object.kind == "volume" { Ok(Kind::Service) } else { Kind::parse(&object.kind) };
+    kind.is_ok_and(|kind| rights.may(Verb::See, kind, &object.name))
 }
 
 fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
@@ -40,7 +41,8 @@ fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     let (kind, name) = (state.secrets().get(id).map(|secret| ("secret", secret.name.to_string())))
         .or_else(|| state.configs().get(id).map(|config| ("config", config.name.to_string())))
         .or_else(|| {
-            state.services().get(id).map(|service| ("service", service.spec.name.to_string()))
+            let spec = &state.services().get(id)?.spec;
+            Some((if spec.is_volume() { "volume" } else { "service" }, spec.name.to_string()))
         })
         .or_else(|| state.node(NodeId::from(id)).map(|node| ("node", node.hostname.clone())))?;
     Some(v1::AuditObject { id: text.to_owned(), kind: kind.to_owned(), name, version: 0 })

@@ -266,8 +266,11 @@ async fn parse_filter(
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
     for subject in request.who.iter().filter(|_| request.logs.iter().any(|log| log == OPENS)) {
-        let services =
-            names.find(nodes, subject).await.into_iter().filter(|object| object.kind == "service");
+        let services = names
+            .find(nodes, subject)
+            .await
+            .into_iter()
+            .filter(|object| ["service", "volume"].contains(&object.kind.as_str()));
         filter.who.extend(services.map(|service| service.id));
     }
     for reference in &request.objects {

@@ -1,0 +1,125 @@
+//! The list of volumes, and the live page of one.
+
+use std::cmp::Reverse;
+
+use askama::Template;
+use axum::extract::State;
+use axum::response::Response;
+use coffer_core::words::quoted;
+use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
+use coffer_proto::spec::{Grant, ServiceSpec};
+use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::v1::volumes_client::VolumesClient;
+use coffer_proto::v1::{self, ServiceAndTasks, TaskState};
+use futures_util::{StreamExt as _, stream};
+use serde::Deserialize;
+use tonic::{Status, Streaming};
+
+use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection, class};
+use super::{Kind, PAGE_ROWS, Paging, SERVICES, ServiceList, Summary, UPDATE_PAUSED, VOLUMES};
+use crate::cluster::{Channel, Cluster, call};
+use crate::error::ConsoleError;
+use crate::input::Query;
+use crate::live;
+use crate::page::{Page, Section};
+use crate::screens::rollout::{examples, first_message};
+use crate::show::{Badge, Moment, Tone, url};
+
+#[derive(Template)]
+#[template(path = "volume.html")]
+struct VolumePage {
+    kind: Kind,
+    summary: Summary,
+    problems: Vec<(&'static str, Vec<String>)>,
+    volume: v1::Volume,
+}
+
+pub(super) async fn list(
+    State(cluster): State<Cluster>,
+    Query(Paging { after }): Query<Paging>,
+) -> Result<Page, ConsoleError> {
+    let is_first = after.is_empty();
+    let request = v1::ListVolumesRequest { limit: PAGE_ROWS, after };
+    let v1::ListVolumesResponse { volumes, next } =
+        call!(cluster, VolumesClient::list_volumes(request)).await?;
+    let rows = volumes.iter().map(|volume| summary(volume, cluster.now())).collect();
+    Ok(Page::new(
+        Section::Services,
+        VOLUMES.title,
+        &ServiceList { kind: VOLUMES, rows, is_first, next },
+    ))
+}
+
+pub(super) async fn page(
+    State(cluster): State<Cluster>,
+    Query(Selection { name }): Query<Selection>,
+) -> Result<Page, ConsoleError> {
+    let request = v1::InspectVolumeRequest { reference: name };
+    let volume = call!(cluster, VolumesClient::inspect_volume(request)).await?;
+    let body = VolumePage::new(volume, cluster.now());
+    let name = body.summary.spec.name.as_str();
+    Ok(Page::new(Section::Services, name, &body).with_feed(url("live-volume", &[("name", name)])))
+}
+
+pub(super) async fn feed(
+    State(cluster): State<Cluster>,
+    Query(Selection { name }): Query<Selection>,
+) -> Result<Response, ConsoleError> {
+    let request = v1::InspectVolumeRequest { reference: name };
+    let changes = call!(cluster, VolumesClient::watch_volume(request)).await?;
+    let clock = cluster.clone();
+    let newest = changes.ready_chunks(BACKLOG_MAX).flat_map(|mut batch| stream::iter(batch.pop()));
+    let fragments = newest.map(move |volume| Ok(VolumePage::new(volume?, clock.now()).to_string()));
+    Ok(live::respond(&cluster, fragments))
+}
+
+fn summary(volume: &v1::Volume, now: i64) -> Summary {
+    let v1::VolumeSpec { name, grants, certificates, has_roots, .. } =
+        volume.spec.clone().unwrap_or_default();
+    Summary {
+        spec: ServiceSpec { name, grants, certificates, has_roots, ..ServiceSpec::default() },
+        is_hidden: volume.is_hidden,
+        status: badge(&volume.state),
+        progress: format!("{} of {} ready", volume.ready_nodes, volume.total_nodes),
+        updated: Moment::new(now, volume.updated_at),
+    }
+}
+
+fn badge(state: &str) -> Badge {
+    match state {
+        "ready" => Tone::Good.badge("Ready"),
+        "failed" => Tone::Bad.badge("Cannot be updated"),
+        "retained" => Tone::Warn.badge("Retained"),
+        "down" => Tone::Warn.badge("Node down"),
+        "unplaced" => Tone::Warn.badge("On no node"),
+        "removing" => Tone::Info.badge("Removing"),
+        _ => Tone::Info.badge("Updating"),
+    }
+}
+
+impl VolumePage {
+    fn new(volume: v1::Volume, now: i64) -> Self {
+        let mut problems = vec![
+            ("Restarts have stopped", vec![volume.restart_failure.clone()]),
+            ("This information may be incomplete", examples(&volume.blind_spots)),
+        ];
+        problems.retain(|(_, lines)| lines.iter().any(|line| !line.is_empty()));
+        Self { kind: VOLUMES, summary: summary(&volume, now), problems, volume }
+    }
+
+    fn facts(&self) -> [(&'static str, String); 1] {
+        let text = match self.volume.spec.as_ref().and_then(|spec| spec.placement.as_ref()) {
+            Some(placement) if !placement.nodes.is_empty() => "Chosen nodes".to_owned(),
+            Some(placement) if !placement.constraints.is_empty() => {
+                placement.constraints.join(", ")
+            }
+            _ => "All nodes".to_owned(),
+        };
+        [("Placement", text)]
+    }
+
+    fn commands(&self) -> [String; 2] {
+        let name = quoted(&self.summary.spec.name);
+        ["ps", "update --secret-add SECRET"].map(|verb| format!("coffer volume {verb} {name}"))
+    }
+}

@@ -1,0 +1,70 @@
+//! Calls for volumes.
+
+use coffer_proto::v1::volumes_client::VolumesClient;
+use coffer_proto::v1::{self, Volume, VolumeSpec};
+
+use super::{CallError, Channel, Client, ResponseStream, all_pages};
+use crate::random;
+
+impl Client {
+    fn volumes(&self) -> VolumesClient<Channel> {
+        VolumesClient::new(self.channel.clone())
+    }
+
+    pub(crate) async fn create_volume(&self, spec: VolumeSpec) -> Result<(), CallError> {
+        let request = v1::CreateVolumeRequest {
+            spec: Some(spec),
+            request_id: random::bytes::<16>().to_vec(),
+        };
+        self.request(self.volumes().create_volume(request)).await.map(drop)
+    }
+
+    pub(crate) async fn update_volume(
+        &self,
+        spec: VolumeSpec,
+        expected: u64,
+        force: bool,
+    ) -> Result<(), CallError> {
+        let request = v1::UpdateVolumeRequest { spec: Some(spec), expected: Some(expected), force };
+        self.request(self.volumes().update_volume(request)).await.map(drop)
+    }
+
+    /// Lists the volumes, without their nodes and consumers.
+    pub(crate) async fn list_volumes(&self) -> Result<Vec<Volume>, CallError> {
+        let fetch_page = async |after| {
+            let request = v1::ListVolumesRequest { limit: 0, after };
+            let page = self.request(self.volumes().list_volumes(request)).await?;
+            Ok((page.volumes, page.next))
+        };
+        all_pages("volumes", fetch_page).await
+    }
+
+    pub(crate) async fn inspect_volume(&self, reference: &str) -> Result<Volume, CallError> {
+        let request = v1::InspectVolumeRequest { reference: reference.to_owned() };
+        self.request(self.volumes().inspect_volume(request)).await
+    }
+
+    pub(crate) async fn watch_volume(
+        &self,
+        reference: &str,
+    ) -> Result<ResponseStream<Volume, Volume>, CallError> {
+        let request = v1::InspectVolumeRequest { reference: reference.to_owned() };
+        let stream = self.request(self.volumes().watch_volume(request)).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, Ok))
+    }
+
+    pub(crate) async fn evict_volume(&self, reference: &str, node: &str) -> Result<(), CallError> {
+        let request =
+            v1::EvictVolumeRequest { reference: reference.to_owned(), node: node.to_owned() };
+        self.request(self.volumes().evict_volume(request)).await.map(drop)
+    }
+
+    pub(crate) async fn remove_volume(
+        &self,
+        reference: &str,
+        force: bool,
+    ) -> Result<(), CallError> {
+        let request = v1::RemoveVolumeRequest { reference: reference.to_owned(), force };
+        self.request(self.volumes().remove_volume(request)).await.map(drop)
+    }
+}

@@ -1,0 +1,356 @@
+//! `coffer volume ls`, `ps` and `inspect`.
+
+use std::collections::BTreeSet;
+
+use coffer_core::service::volume::ROOTS_FILE;
+use coffer_core::words::truncated_list;
+use coffer_proto::v1::{HeldVersion, Volume, VolumeConsumer, VolumeNode};
+use serde_json::{Value, json};
+
+use crate::client::{CallError, Client, Labels};
+use crate::commands::for_each;
+use crate::exit::{self, Failure};
+use crate::host::Host;
+use crate::human::timestamp;
+use crate::inspect::InspectFormat;
+use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::{natural_order, out};
+
+const COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Files", "FILES"),
+    shown("Nodes", "NODES"),
+    shown("State", "STATE"),
+    shown("Placement", "PLACEMENT").optional(),
+    hidden("Secrets", "SECRETS"),
+    hidden("Configs", "CONFIGS"),
+    hidden("Certificates", "CERTIFICATES"),
+];
+
+const CONSUMER_COLUMNS: &[Column] = &[
+    shown("Volume", "VOLUME"),
+    shown("Node", "NODE"),
+    shown("Name", "NAME"),
+    shown("Holds", "HOLDS"),
+    shown("OnRotation", "ON ROTATION").optional(),
+    hidden("Kind", "KIND"),
+    hidden("Secrets", "SECRETS"),
+];
+
+/// The maximum number of nodes listed in a hint.
+const NODES_NAMED_MAX: usize = 5;
+/// The width beyond which a list in a table is replaced by a count.
+const CELL_WIDTH_MAX: usize = 24;
+
+fn name_of(volume: &Volume) -> &str {
+    volume.spec.as_ref().map_or("", |spec| &spec.name)
+}
+
+async fn sorted_volumes(client: &Client) -> Result<Vec<Volume>, CallError> {
+    let mut volumes = client.list_volumes().await?;
+    volumes.sort_by(|a, b| natural_order::compare(name_of(a), name_of(b)));
+    Ok(volumes)
+}
+
+pub(super) async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Result<(), Failure> {
+    let format = Format::parse(format, quiet)?;
+    let client = Client::connect(host).await?;
+    let mut volumes = sorted_volumes(&client).await?;
+    for volume in volumes.iter_mut().filter(|_| !quiet) {
+        // The volume may just have been removed.
+        if let Ok(details) = client.inspect_volume(&volume.id).await {
+            *volume = Volume { consumers: Vec::new(), ..details };
+        }
+    }
+    Listing { columns: COLUMNS, rows: volumes.iter().map(row).collect() }.print(&format)?;
+    if format == Format::Table {
+        print_driver_hint(&volumes);
+    }
+    Ok(())
+}
+
+fn row(volume: &Volume) -> Row {
+    let files = files(volume);
+    let sources = |kind| {
+        let matching = files.iter().filter(|file| file.kind == kind);
+        matching.map(|file| file.source.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let paths: Vec<_> = files.iter().map(|file| file.path.clone()).collect();
+    let (rules, noun) = placement(volume);
+    let cells = vec![
+        name_of(volume).to_owned(),
+        if volume.is_hidden { "(hidden)".to_owned() } else { list_or_count(&paths, "file") },
+        format!("{}/{}", volume.ready_nodes, volume.total_nodes),
+        volume.state.clone(),
+        list_or_count(&rules, noun),
+        sources("secret"),
+        sources("config"),
+        sources("certificate"),
+    ];
+    Row { cells, labels: Labels::new(), mark: "" }
+}
+
+fn list_or_count(items: &[String], noun: &str) -> String {
+    match items.join(", ") {
+        list if list.len() <= CELL_WIDTH_MAX => list,
+        _ if items.len() == 1 => format!("1 {noun}"),
+        _ => format!("{} {noun}s", items.len()),
+    }
+}
+
+/// Returns a volume's nodes or constraints, and the noun for one of them.
+fn placement(volume: &Volume) -> (Vec<String>, &'static str) {
+    let placement =
+        volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
+    let hostname = |id: String| {
+        volume.nodes.iter().find(|node| node.id == id).map_or(id, |node| node.hostname.clone())
+    };
+    let noun = if placement.constraints.is_empty() { "node" } else { "constraint" };
+    let rules: Vec<_> =
+        placement.nodes.into_iter().map(hostname).chain(placement.constraints).collect();
+    (if rules.is_empty() { vec!["all nodes".to_owned()] } else { rules }, noun)
+}
+
+/// A file in a volume, or a certificate's directory.
+struct Entry {
+    path: String,
+    kind: &'static str,
+    source: String,
+    /// The version of a secret or config, or the profile of a certificate.
+    selector: String,
+}
+
+fn files(volume: &Volume) -> Vec<Entry> {
+    let spec = volume.spec.clone().unwrap_or_default();
+    let grants = spec.grants.into_iter().map(|grant| Entry {
+        path: grant.target,
+        kind: if grant.class == 0 { "secret" } else { "config" },
+        source: if grant.field.is_empty() {
+            grant.name
+        } else {
+            format!("{} (field {})", grant.name, grant.field)
+        },
+        selector: grant.version,
+    });
+    let certificates = spec.certificates.into_iter().map(|grant| Entry {
+        path: format!("{}/", grant.target),
+        kind: "certificate",
+        source: grant.target,
+        selector: grant.profile,
+    });
+    let roots = spec.has_roots.then(|| Entry {
+        path: ROOTS_FILE.to_owned(),
+        kind: "roots",
+        source: "workload CA".to_owned(),
+        selector: "current".to_owned(),
+    });
+    grants.chain(certificates).chain(roots).collect()
+}
+
+/// Lists the nodes on which Docker's volume driver is disabled. This is not an error, because
+/// systemd units can use volumes without the driver.
+pub(super) fn print_driver_hint(volumes: &[Volume]) {
+    let nodes = volumes.iter().flat_map(|volume| &volume.nodes);
+    let nodes = nodes.filter(|node| node.state == "ready" && !node.serves_docker);
+    let names: BTreeSet<_> = nodes.map(|node| out::printable(&node.hostname)).collect();
+    if !names.is_empty() {
+        out::error_line(format_args!(
+            "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
+            truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
+        ));
+    }
+}
+
+/// Explains the first few nodes that do not have a volume's newest files.
+pub(super) fn warn_about_nodes(volume: &Volume) {
+    for node in volume.nodes.iter().filter(|node| node.state != "ready").take(NODES_NAMED_MAX) {
+        let text = format!("warning: volume {} on {}", name_of(volume), describe_node(node));
+        out::error_line(out::printable(&text));
+    }
+}
+
+fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNode) -> String {
+    match state.as_str() {
+        "failed" => format!("{hostname}: failed, and any files stay as they were: {error}"),
+        "retained" => format!("{hostname}: retained for its consumers, but no longer updated"),
+        "down" => format!("{hostname}: the node is down, and is updated when it returns"),
+        _ => format!("{hostname}: {state}"),
+    }
+}
+
+/// Lists the containers and systemd units that use volumes, and warns if the list may be
+/// incomplete.
+pub(super) async fn list_consumers(
+    host: &Host,
+    format: Option<&str>,
+    mut references: Vec<String>,
+) -> Result<(), Failure> {
+    let format = Format::parse(format, false)?;
+    let client = Client::connect(host).await?;
+    if references.is_empty() {
+        references.extend(sorted_volumes(&client).await?.into_iter().map(|volume| volume.id));
+    }
+    let mut volumes = Vec::new();
+    for reference in &references {
+        volumes.push(client.inspect_volume(reference).await?);
+    }
+    let rows = volumes.iter().flat_map(consumer_rows).collect();
+    Listing { columns: CONSUMER_COLUMNS, rows }.print(&format)?;
+    for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
+        out::error_line(format_args!("warning: {}", out::printable(&text)));
+    }
+    if format == Format::Table {
+        volumes
+            .iter()
+            .filter(|volume| ["failed", "retained"].contains(&volume.state.as_str()))
+            .for_each(warn_about_nodes);
+        print_driver_hint(&volumes);
+    }
+    Ok(())
+}
+
+fn warnings(volume: &Volume) -> Vec<String> {
+    let failure = Some(&volume.restart_failure).filter(|reason| !reason.is_empty());
+    let failure = failure
+        .map(|reason| format!("restarts for volume {} have stopped: {reason}", name_of(volume)));
+    volume.blind_spots.iter().cloned().chain(failure).collect()
+}
+
+fn version_names(held: &[HeldVersion]) -> Vec<String> {
+    let describe = |held: &HeldVersion| {
+        let name = if held.name.is_empty() { &held.id } else { &held.name };
+        if held.version == 0 { format!("{name}@lost") } else { format!("{name}@{}", held.version) }
+    };
+    Vec::from_iter(held.iter().map(describe).collect::<BTreeSet<_>>())
+}
+
+fn consumer_rows(volume: &Volume) -> Vec<Row> {
+    let mut consumers = volume.consumers.clone();
+    consumers.sort_by(|a, b| {
+        natural_order::compare(&a.node_hostname, &b.node_hostname)
+            .then_with(|| natural_order::compare(&a.name, &b.name))
+    });
+    let row = |VolumeConsumer {
+                   node_hostname,
+                   kind,
+                   name,
+                   held,
+                   on_rotation,
+                   certificates,
+                   outdated,
+               }| {
+        let mut versions = version_names(&held);
+        versions.extend((!certificates.is_empty()).then(|| format!("{certificates} certificate")));
+        let list = versions.join(", ");
+        let summary = match outdated {
+            _ if list.len() <= CELL_WIDTH_MAX => list.clone(),
+            0 => format!("{} current", versions.len()),
+            _ => format!("{outdated} of {} outdated", versions.len()),
+        };
+        let cells =
+            vec![name_of(volume).to_owned(), node_hostname, name, summary, on_rotation, kind, list];
+        Row { cells, labels: Labels::new(), mark: "" }
+    };
+    consumers.into_iter().map(row).collect()
+}
+
+pub(super) async fn inspect(
+    host: &Host,
+    is_pretty: bool,
+    format: Option<&str>,
+    references: &[String],
+) -> Result<(), Failure> {
+    let format = InspectFormat::parse(format)?;
+    let client = Client::connect(host).await?;
+    let (volumes, errors) =
+        for_each::find(references, async |reference| client.inspect_volume(reference).await).await;
+    out::text(if is_pretty {
+        volumes.iter().map(pretty).collect::<Vec<_>>().join("\n")
+    } else {
+        format.render(volumes.iter().map(to_json).collect())?
+    })?;
+    exit::combine_errors(errors)
+}
+
+fn selector_name(entry: &Entry) -> &'static str {
+    if entry.kind == "certificate" { "Profile" } else { "Version" }
+}
+
+fn to_json(volume: &Volume) -> Value {
+    let placement =
+        volume.spec.as_ref().and_then(|spec| spec.placement.clone()).unwrap_or_default();
+    let file = |file: Entry| {
+        json!({
+            "Path": file.path,
+            "Kind": file.kind,
+            "Source": file.source,
+            selector_name(&file): file.selector,
+        })
+    };
+    let node = |node: &VolumeNode| {
+        json!({
+            "ID": node.id,
+            "Hostname": node.hostname,
+            "State": node.state,
+            "Error": node.error,
+            "ServesDocker": node.serves_docker,
+            "Holds": version_names(&node.held),
+        })
+    };
+    let consumer = |consumer: &VolumeConsumer| {
+        json!({
+            "Node": consumer.node_hostname,
+            "Kind": consumer.kind,
+            "Name": consumer.name,
+            "OnRotation": consumer.on_rotation,
+            "Holds": version_names(&consumer.held),
+            "Certificates": consumer.certificates,
+        })
+    };
+    json!({
+        "ID": volume.id,
+        "Name": name_of(volume),
+        "Version": { "Index": volume.version_index },
+        "CreatedAt": timestamp(volume.created_at),
+        "UpdatedAt": timestamp(volume.updated_at),
+        "State": volume.state,
+        "Placement": { "Nodes": placement.nodes, "Constraints": placement.constraints },
+        "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),
+        "Nodes": volume.nodes.iter().map(node).collect::<Value>(),
+        "Consumers": volume.consumers.iter().map(consumer).collect::<Value>(),
+        "Warnings": warnings(volume),
+    })
+}
+
+fn pretty(volume: &Volume) -> String {
+    let file = |file: Entry| {
+        format!(
+            "{}: {} {}, {} {}",
+            file.path,
+            file.kind,
+            file.source,
+            selector_name(&file).to_lowercase(),
+            file.selector
+        )
+    };
+    let consumer = |consumer: &VolumeConsumer| {
+        format!("{} {} on {}", consumer.kind, consumer.name, consumer.node_hostname)
+    };
+    let mut lines = vec![
+        format!("ID:        {}", volume.id),
+        format!("Name:      {}", name_of(volume)),
+        format!("State:     {}", volume.state),
+        format!("Placement: {}", placement(volume).0.join(", ")),
+    ];
+    let sections = [
+        ("Files:", files(volume).into_iter().map(file).collect()),
+        ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
+        ("Consumers:", volume.consumers.iter().map(consumer).collect()),
+        ("Warnings:", warnings(volume)),
+    ];
+    for (title, items) in sections.into_iter().filter(|(_, items)| !items.is_empty()) {
+        lines.push(title.to_owned());
+        lines.extend(items.iter().map(|item| format!("  {item}")));
+    }
+    lines.iter().map(|line| out::printable(line) + "\n").collect()
+}

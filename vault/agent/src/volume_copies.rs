@@ -1,0 +1,339 @@
+//! Keeps this node's copy of each volume in line with its assignment.
+//!
+//! Files are replaced only by a complete new set, and removed only on an explicit instruction. If a
+//! volume is merely no longer placed here, `Volumes` keeps its files for their consumers.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coffer_core::id::TaskId;
+use coffer_core::service::CertificateGrant;
+use coffer_core::service::assignment::{Assignment, TaskMetadata};
+use coffer_core::service::task::TaskState;
+use coffer_fusefs::File;
+use coffer_os::error_chain::chain;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::budget::{Charge, files_cost, volume_cost};
+use crate::certificates::{
+    self, CertificateClient, HeldCertificate, Notifier, Renewer, RenewerHandle, Update,
+};
+use crate::reports::Reports;
+use crate::task_start::RunError;
+use crate::task_versions::TaskVersions;
+use crate::templates::Recipient;
+use crate::volumes::{Source, Volumes};
+use crate::{Agent, Work, task_files};
+
+/// The pause before a failed update is repeated, in case it lacked memory or a certificate.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// The default owner of the files. Only a consumer knows which user it runs as.
+const ROOT: (u32, u32) = (0, 0);
+
+/// What the agent is doing about one volume.
+pub(super) enum LocalCopy {
+    Placed {
+        _updater: JoinSet<()>,
+    },
+    /// The files were reported as kept, for the assignment with this index.
+    Retained(u64),
+    Removed,
+}
+
+struct Updater {
+    recipient: Recipient,
+    facts: Arc<TaskMetadata>,
+    /// `None` on a rootless node, which serves no consumers.
+    volumes: Option<Arc<Volumes>>,
+    works: watch::Receiver<Arc<Work>>,
+    reports: Reports,
+    client: Arc<CertificateClient>,
+    charge: Charge,
+    versions: TaskVersions,
+    /// The grants of `versions.certificates`, once they have been fetched.
+    certified: Option<Vec<CertificateGrant>>,
+    renewals: Option<RenewerHandle>,
+    published: Option<Source>,
+}
+
+fn is_placed(assignment: &Assignment) -> bool {
+    assignment.volume.is_some()
+        && assignment.desired == TaskState::Running
+        && !assignment.reached.has_ended()
+}
+
+impl Agent {
+    pub(super) fn reconcile_volumes(&mut self, work: &Work) {
+        let assignments = || {
+            work.assignments
+                .iter()
+                .filter_map(|(id, assignment)| Some((*id, assignment, assignment.facts.as_ref()?)))
+        };
+        if let Some(volumes) = &self.setup.volumes {
+            if work.is_removed {
+                volumes.clear();
+            } else if self.is_confirmed {
+                let placed = assignments().filter(|(_, assignment, _)| is_placed(assignment));
+                volumes.assign(
+                    placed.map(|(id, _, facts)| (facts.service_name.clone(), id)).collect(),
+                );
+            }
+            // Look at every task, because the assignment of a removed volume looks like any other.
+            for (_, assignment, facts) in assignments() {
+                if assignment.desired >= TaskState::Remove
+                    && assignment.spec.is_none()
+                    && assignment.volume.is_none()
+                {
+                    volumes.revoke(facts.service);
+                }
+            }
+        }
+        let mut previous = std::mem::take(&mut self.copies);
+        for (id, assignment, facts) in assignments() {
+            if !self.is_confirmed || assignment.volume.is_none() || assignment.reached.has_ended() {
+                continue;
+            }
+            let copy = match previous.remove(&id) {
+                Some(LocalCopy::Removed) => LocalCopy::Removed,
+                Some(copy @ LocalCopy::Placed { .. }) if is_placed(assignment) => copy,
+                _ if is_placed(assignment) => self.start_updater(id, facts),
+                copy => self.retain_or_end(id, assignment, facts, copy.as_ref()),
+            };
+            self.copies.insert(id, copy);
+        }
+    }
+
+    fn retain_or_end(
+        &self,
+        id: TaskId,
+        assignment: &Assignment,
+        facts: &TaskMetadata,
+        previous: Option<&LocalCopy>,
+    ) -> LocalCopy {
+        let volumes = self.setup.volumes.as_ref();
+        let held = volumes.and_then(|volumes| volumes.retain(facts, assignment));
+        let Some(held) = held else {
+            self.reports.report_ended(id, TaskState::Shutdown, "", None);
+            return LocalCopy::Removed;
+        };
+        if !matches!(previous, Some(LocalCopy::Retained(seen)) if *seen == assignment.seen) {
+            self.reports.report_volume(id, held, assignment.seen, "");
+        }
+        LocalCopy::Retained(assignment.seen)
+    }
+
+    fn start_updater(&self, task: TaskId, facts: &Arc<TaskMetadata>) -> LocalCopy {
+        let volumes = self.setup.volumes.clone();
+        let published = volumes.as_ref().and_then(|volumes| volumes.source(facts));
+        let (seen, changed_at) =
+            published.as_ref().map(|source| source.last_change).unwrap_or_default();
+        let updater = Updater {
+            recipient: Recipient {
+                task,
+                spec: Arc::default(),
+                facts: Some(Arc::clone(facts)),
+                node: self.node.clone(),
+                platform: None,
+            },
+            facts: Arc::clone(facts),
+            volumes,
+            works: self.works.subscribe(),
+            reports: self.reports.clone(),
+            client: Arc::clone(&self.certificates),
+            charge: self.setup.budget.new_charge(&facts.team, &facts.service_name),
+            versions: TaskVersions { seen, changed_at, ..TaskVersions::default() },
+            certified: None,
+            renewals: None,
+            published: published.map(|source| Source { task, ..source }),
+        };
+        let mut running = JoinSet::new();
+        running.spawn(updater.run());
+        LocalCopy::Placed { _updater: running }
+    }
+}
+
+/// Waits until a volume is placed on this node with an assignment that satisfies `predicate`.
+async fn wait_for_assignment(
+    works: &mut watch::Receiver<Arc<Work>>,
+    task: TaskId,
+    predicate: impl Fn(&Assignment) -> bool,
+) -> Arc<Work> {
+    let is_match = |work: &Arc<Work>| {
+        work.assignments
+            .get(&task)
+            .is_some_and(|assignment| is_placed(assignment) && predicate(assignment))
+    };
+    let Ok(work) = works.wait_for(is_match).await.map(|work| Arc::clone(&work)) else {
+        return pending().await;
+    };
+    work
+}
+
+impl Updater {
+    async fn run(mut self) {
+        let task = self.recipient.task;
+        let mut works = self.works.clone();
+        let mut reported = None;
+        loop {
+            self.charge.wait_for_turn().await;
+            let work = wait_for_assignment(&mut works, task, |_| true).await;
+            let assignment = work.assignments[&task].clone();
+            let error = tokio::select! {
+                biased;
+                result = Box::pin(self.update(work, &assignment)) => result.err().unwrap_or_default(),
+                // Stop waiting for a certificate that may no longer be needed.
+                _ = wait_for_assignment(&mut works, task, |next| next.spec != assignment.spec) => continue,
+            };
+            let outcome = Some((assignment.clone(), error.clone()));
+            if error.is_empty() || reported != outcome {
+                self.report(&error).await;
+                reported = outcome;
+            }
+            loop {
+                let renewal = async { self.renewals.as_mut()?.updates.recv().await };
+                tokio::select! {
+                    _ = wait_for_assignment(&mut works, task, |next| !next.is_unchanged_from(&assignment)) => break,
+                    () = sleep(RETRY_INTERVAL), if !error.is_empty() => break,
+                    Some(update) = renewal => self.switch_certificates(update),
+                }
+            }
+        }
+    }
+
+    async fn report(&self, error: &str) {
+        let volume = &self.facts.service_name;
+        if !error.is_empty() {
+            tracing::error!(volume, error, "cannot update a volume; its files stay as they are");
+        }
+        if let Some(volumes) = &self.volumes {
+            volumes.wait_for_usage_report(volume).await;
+        }
+        let held = self.published.as_ref().map(Source::held).unwrap_or_default();
+        self.reports.report_volume(self.recipient.task, held, self.versions.seen, error);
+    }
+
+    async fn update(&mut self, work: Arc<Work>, assignment: &Assignment) -> Result<(), String> {
+        let spec =
+            assignment.spec.clone().ok_or("this node's cofferd is too old for the volume")?;
+        self.recipient.spec = Arc::clone(&spec);
+        if let Some(source) =
+            self.published.clone().filter(|_| self.versions.is_ahead_of(assignment))
+        {
+            drop(work);
+            self.publish(source)?;
+            return self.fetch_certificates().await.map_err(|error| chain(&error));
+        }
+        // Certificates are renewed even while a template is broken.
+        let rendered = self.render(work, assignment).await;
+        let certified = self.fetch_certificates().await;
+        let source = certified.and(rendered).and_then(|files| {
+            self.with_certificates(Source {
+                task: self.recipient.task,
+                service: self.facts.service,
+                files,
+                standby_files: task_files::standby_files(&spec),
+                previous_certificates: Vec::new(),
+                last_change: (self.versions.seen, self.versions.changed_at),
+            })
+        });
+        let result = source.map_err(|error| chain(&error)).and_then(|source| self.publish(source));
+        if result.is_ok() {
+            self.versions.mark_delivered();
+        } else if let Some(mut source) = self.published.clone() {
+            source.remove_ungranted(&spec);
+            self.publish(source)?;
+        }
+        // The kernel keeps open files alive, so the previous values are not needed.
+        self.versions.files.iter_mut().for_each(|file| file.previous = None);
+        self.versions.drop_unused();
+        result
+    }
+
+    /// Builds all files but the certificates.
+    async fn render(
+        &mut self,
+        work: Arc<Work>,
+        assignment: &Assignment,
+    ) -> Result<Vec<File>, RunError> {
+        self.versions.set_grants(&self.recipient.spec.grants);
+        self.versions.renumber_lost(assignment, &work.values);
+        self.versions.set_desired(assignment);
+        let cost = volume_cost(&self.recipient.spec, self.versions.desired_bytes(&work.values));
+        self.charge.raise(cost)?;
+        self.versions.decrypt(&work.values)?;
+        // `work` may hold a reference to the manager, which must shut down if it is demoted.
+        drop(work);
+        let versions = self.versions.clone();
+        let rendering = self.recipient.clone().render(move |renderer| {
+            task_files::build_files(renderer, ROOT, &versions, |file| file.desired)
+        });
+        let mut files: Vec<_> = rendering.await?.iter().cloned().collect();
+        if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
+            files.push(certificates::roots_file(self.facts.service, &volume.roots)?);
+        }
+        self.charge.raise(cost + files_cost(files.iter(), 1))?;
+        Ok(files)
+    }
+
+    /// Fetches the certificates that were added or changed, and starts renewing them all.
+    async fn fetch_certificates(&mut self) -> Result<(), RunError> {
+        let grants = &self.recipient.spec.certificates;
+        if self.renewals.is_some() && self.certified.as_ref() == Some(grants) {
+            return Ok(());
+        }
+        if let Some(renewals) = self.renewals.take() {
+            renewals.shut_down().await;
+        }
+        let find_held = |grant: &CertificateGrant| match &self.certified {
+            Some(certified) => self
+                .versions
+                .certificates
+                .get(certified.iter().position(|old| old == grant)?)
+                .cloned(),
+            None => HeldCertificate::from_files(&self.published.as_ref()?.files, &grant.target),
+        };
+        let mut renewer =
+            Renewer::new(&self.recipient, &self.charge, &self.client, self.works.clone());
+        self.versions.certificates = renewer.fetch_first(false, find_held).await?;
+        self.certified = Some(grants.clone());
+        let notifier = Notifier::Volume(self.volumes.clone(), self.facts.service_name.clone());
+        self.renewals = Some(renewer.start(&self.versions.certificates, notifier));
+        Ok(())
+    }
+
+    fn with_certificates(&self, mut source: Source) -> Result<Source, RunError> {
+        let spec = &self.recipient.spec;
+        let facts = Some(self.facts.as_ref());
+        let held = self.versions.certificates.iter();
+        let current = held.clone().map(|certificate| certificate.current.as_ref());
+        let current = task_files::certificate_files(spec, facts, ROOT, current)?;
+        source.files.retain(|file| current.iter().all(|new| new.name != file.name));
+        source.files.extend(current);
+        source.previous_certificates =
+            task_files::certificate_files(spec, facts, ROOT, held.map(HeldCertificate::previous))?;
+        Ok(source)
+    }
+
+    fn switch_certificates(&mut self, Update { certificates, changes_files, done }: Update) {
+        let previous = std::mem::replace(&mut self.versions.certificates, certificates);
+        let result = self.published.clone().filter(|_| changes_files).map_or(Ok(()), |source| {
+            self.publish(self.with_certificates(source).map_err(|error| chain(&error))?)
+        });
+        if result.is_err() {
+            self.versions.certificates = previous;
+        }
+        done.send(result).ok();
+    }
+
+    fn publish(&mut self, source: Source) -> Result<(), String> {
+        if let Some(volumes) = &self.volumes {
+            let result = volumes.publish(&self.facts.service_name, source.clone());
+            result.map_err(|error| format!("cannot write the files: {error}"))?;
+        }
+        self.published = Some(source);
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Changes volumes in place, and tracks their copies on the nodes.
+
+use std::collections::BTreeMap;
+
+use crate::access::{Kind, RefusalKind, Rights, Verb};
+use crate::id::{NodeId, ServiceId};
+use crate::secret::Meta;
+use crate::service::assignment::VolumeAssignment;
+use crate::service::task::{Task, TaskState};
+use crate::service::volume::{CopyState, VolumeInUse};
+use crate::service::{Service, ServiceSpec};
+use crate::state::command::{ObjectKind, Outcome, Refusal, TaskChange};
+use crate::state::event::EventAction;
+use crate::state::{Stamp, State, not_found};
+use crate::words::truncated_list;
+
+const CONSUMERS_NAMED_MAX: usize = 10;
+
+impl State {
+    pub fn volumes(&self) -> impl Iterator<Item = &Service> {
+        self.services.iter().map(AsRef::as_ref).filter(|service| service.spec.is_volume())
+    }
+
+    /// Returns the volume that a task is a copy of.
+    pub fn volume_of(&self, task: &Task) -> Option<&Service> {
+        let service = self.services.get(task.service.object())?;
+        service.spec.is_volume().then_some(service)
+    }
+
+    /// Returns whether a task is a copy that its volume's placement no longer includes. It gets
+    /// nothing new from that moment, even before the scheduler has noticed.
+    pub(crate) fn is_displaced(&self, task: &Task) -> bool {
+        self.volume_of(task).is_some_and(|volume| {
+            task.desired > TaskState::Running
+                || !self.node(task.node).is_some_and(|node| volume.spec.admits(node))
+        })
+    }
+
+    pub(in crate::state) fn volume_assignment(&self, task: &Task) -> Option<VolumeAssignment> {
+        let has_roots = self.volume_of(task)?.spec.task.has_roots;
+        let authority = self.workload.authority.as_ref().filter(|_| has_roots);
+        Some(VolumeAssignment {
+            roots: authority.map(|authority| authority.bundle()).unwrap_or_default(),
+        })
+    }
+
+    /// Returns every node that has or should have a volume, with the most serious state first.
+    pub fn copies(&self, volume: &Service) -> Vec<(CopyState, NodeId, Option<&Task>)> {
+        let placed = self.nodes().filter(|node| volume.spec.admits(node));
+        let mut copies: BTreeMap<_, _> = placed.map(|node| (node.id, None)).collect();
+        let live = self.tasks.of_service(volume.id).filter(|task| !task.status.state.has_ended());
+        copies.extend(live.map(|task| (task.node, Some(task.as_ref()))));
+        let (last_change, _) = self.last_change(volume.id, &volume.spec.task.grants);
+        let state_of = |node, copy: Option<&Task>| match copy {
+            _ if !self.is_ready(node) => CopyState::Down,
+            Some(copy) if copy.desired >= TaskState::Remove => CopyState::Removing,
+            Some(copy) if copy.status.state < TaskState::Running => CopyState::Updating,
+            Some(copy) if !self.node(node).is_some_and(|node| volume.spec.admits(node)) => {
+                if copy.seen < volume.meta.version_index {
+                    CopyState::Removing
+                } else {
+                    CopyState::Retained
+                }
+            }
+            Some(copy) if copy.seen >= last_change && copy.desired == TaskState::Running => {
+                if copy.status.error.is_empty() { CopyState::Ready } else { CopyState::Failed }
+            }
+            Some(_) | None => CopyState::Updating,
+        };
+        let copies = copies.into_iter().map(|(node, copy)| (state_of(node, copy), node, copy));
+        let mut copies: Vec<_> = copies.collect();
+        copies.sort_by_key(|(state, ..)| *state);
+        copies
+    }
+
+    /// Rejects a change that takes a volume from a node that has, or may have, consumers of it.
+    pub fn refuse_displacement(&self, after: &Self, rights: &Rights) -> Result<(), VolumeInUse> {
+        let mut consumers = Vec::new();
+        for (id, report) in self.volume_reports() {
+            let is_placed = |state: &Self, name: &str| {
+                let pair = state.service_named(name).zip(state.node(id));
+                pair.is_some_and(|(volume, node)| volume.spec.admits(node))
+            };
+            let uses = report.volumes.iter();
+            for usage in uses
+                .filter(|usage| is_placed(self, &usage.volume) && !is_placed(after, &usage.volume))
+            {
+                let names = usage
+                    .consumers
+                    .iter()
+                    .map(|consumer| format!("{} {}", consumer.kind, consumer.name));
+                let unknown =
+                    (!report.blind_spot.is_empty()).then(|| "unknown consumers".to_owned());
+                let node = self.node_name(id);
+                let is_visible = rights.may(Verb::See, Kind::Service, &usage.volume);
+                consumers.extend(names.chain(unknown).map(|name| match is_visible {
+                    true => format!("{name} on {node} (volume {})", usage.volume),
+                    false => format!("a consumer on {node} (hidden from you)"),
+                }));
+            }
+        }
+        if consumers.is_empty() {
+            return Ok(());
+        }
+        Err(VolumeInUse::Displaced(truncated_list(&consumers, CONSUMERS_NAMED_MAX)))
+    }
+
+    pub(super) fn update_volume(
+        &mut self,
+        stamp: &mut Stamp,
+        volume: Service,
+        spec: ServiceSpec,
+    ) -> Result<Outcome, Refusal> {
+        let spec = self.resolve_grants(spec)?;
+        if spec.task.certificates != volume.spec.task.certificates {
+            self.require_certifiable(&spec)?;
+            // Reports identify a certificate by its position, so the nodes send them again.
+            for copy in self.tasks.clone().of_service(volume.id) {
+                self.forget_certificate_reports(copy.id);
+            }
+            self.workload_mut().services.entry(volume.id).or_default().changed = stamp.index;
+        }
+        let meta = Meta { created_at: volume.meta.created_at, ..stamp.meta() };
+        let changed_by = stamp.author.clone();
+        self.put_service(stamp, EventAction::Update, Service { meta, spec, changed_by, ..volume });
+        Ok(Outcome::Done)
+    }
+
+    pub(in crate::state) fn evict_volume(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        node: NodeId,
+    ) -> Result<Outcome, Refusal> {
+        let volume = self.services.get(id.object());
+        let name = &volume.ok_or_else(|| not_found(ObjectKind::Volume, id.object()))?.spec.name;
+        let host = self.node_name(node);
+        let copy = self
+            .tasks
+            .of_service(id)
+            .find(|task| task.node == node && !task.status.state.has_ended());
+        let text = match copy {
+            Some(copy) if self.is_displaced(copy) => {
+                let change = TaskChange::Desire(copy.id, TaskState::Remove);
+                return Ok(self.change_tasks(stamp, vec![change]));
+            }
+            Some(_) => format!(
+                "volume {name} is still placed on {host}, and would return: first change the node's labels, or the placement with 'coffer volume update --force'"
+            ),
+            None => format!(
+                "volume {name} is not on {host}: see 'coffer volume inspect --pretty {name}'"
+            ),
+        };
+        Err(RefusalKind::Invalid.with_message(text).into())
+    }
+}

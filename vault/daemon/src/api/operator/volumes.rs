@@ -1,0 +1,218 @@
+//! The `Volumes` service.
+
+use std::collections::BTreeSet;
+
+use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::id::NodeId;
+use coffer_core::limits::NODES_MAX;
+use coffer_core::service::volume::{CopyState, VolumeSpec};
+use coffer_core::service::{Service, TaskSpec};
+use coffer_core::state::State;
+use coffer_manager::Manager;
+use coffer_proto::v1::volumes_server::Volumes;
+use coffer_proto::v1::{self, ChangeResponse};
+use coffer_service_spec::message;
+use tonic::{Request, Response, Status};
+
+use super::holders::{self, HELD_SHOWN_MAX};
+use super::services::change_response;
+use crate::api::admission::{Reader, ResponseStream};
+use crate::api::convert::{self, nanos};
+use crate::api::errors::OrStatus as _;
+use crate::api::request_error::RequestError;
+use crate::node::Daemon;
+
+/// The number of nodes whose errors are included in one response.
+const ERRORS_SHOWN_MAX: usize = 100;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+impl Volumes for Daemon {
+    type WatchVolumeStream = ResponseStream<v1::Volume>;
+
+    async fn create_volume(
+        &self,
+        request: Request<v1::CreateVolumeRequest>,
+    ) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request, &request.get_ref().request_id)?;
+        let (manager, view, _) = self.view_for(&request).await?;
+        let spec = request.into_inner().spec.unwrap_or_default();
+        let spec = prepare_spec(&manager, &view.state, spec, &BTreeSet::new()).await?;
+        change_response(manager.create_volume(context, spec).await)
+    }
+
+    async fn update_volume(
+        &self,
+        request: Request<v1::UpdateVolumeRequest>,
+    ) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let v1::UpdateVolumeRequest { spec, expected, force } = request.into_inner();
+        let spec = spec.unwrap_or_default();
+        let volume = rights.find_volume(&view.state, &spec.name).or_status()?;
+        let spec = prepare_spec(&manager, &view.state, spec, &volume.spec.placement.nodes).await?;
+        change_response(
+            manager.update_volume(context.forced_if(force), volume.id, expected, spec).await,
+        )
+    }
+
+    async fn list_volumes(
+        &self,
+        request: Request<v1::ListVolumesRequest>,
+    ) -> Reply<v1::ListVolumesResponse> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let (after, limit) = convert::page(request.get_ref().limit, &request.get_ref().after);
+        let mut page = convert::Page::new(limit);
+        let visible = rights.list(Kind::Service, view.state.services(), after.as_ref());
+        for volume in visible.filter(|volume| volume.spec.is_volume()) {
+            let message = summary(&view.state, &rights, volume);
+            if !page.push_sized(volume.spec.name.as_str(), message, volume.memory_bytes()) {
+                break;
+            }
+        }
+        let (volumes, next) = page.finish();
+        Ok(Response::new(v1::ListVolumesResponse { volumes, next }))
+    }
+
+    async fn inspect_volume(
+        &self,
+        request: Request<v1::InspectVolumeRequest>,
+    ) -> Reply<v1::Volume> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let message = details(&view.state, &rights, volume);
+        Ok(convert::response_for_named_object(
+            message,
+            volume.id.object(),
+            volume.spec.name.as_str(),
+        ))
+    }
+
+    async fn watch_volume(
+        &self,
+        request: Request<v1::InspectVolumeRequest>,
+    ) -> Reply<Self::WatchVolumeStream> {
+        let (_, view, rights) = self.view_for(&request).await?;
+        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let name = volume.spec.name.to_string();
+        let changes =
+            Reader::from_request(self, &request)?.watch(Kind::Service, move |_, view, rights| {
+                let volume = rights.find_volume(&view.state, &name).or_status()?;
+                Ok(details(&view.state, rights, volume))
+            });
+        Ok(convert::response_for_named_object(
+            changes,
+            volume.id.object(),
+            volume.spec.name.as_str(),
+        ))
+    }
+
+    async fn evict_volume(
+        &self,
+        request: Request<v1::EvictVolumeRequest>,
+    ) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request, &[])?;
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        let node = find_node(&manager, &view.state, &request.get_ref().node)?;
+        change_response(manager.evict_volume(context, volume.id, node).await)
+    }
+
+    async fn remove_volume(
+        &self,
+        request: Request<v1::RemoveVolumeRequest>,
+    ) -> Reply<ChangeResponse> {
+        let context = convert::request_context(&request, &[])?.forced_if(request.get_ref().force);
+        let (manager, view, rights) = self.view_for(&request).await?;
+        let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
+        change_response(manager.remove_volume(context, volume).await)
+    }
+}
+
+fn find_node(manager: &Manager, state: &State, reference: &str) -> Result<NodeId, Status> {
+    if reference == "self" {
+        Ok(manager.node_id())
+    } else {
+        Ok(state.find_node(reference).or_status()?.id)
+    }
+}
+
+/// Decodes a spec, resolves its nodes, and creates the workload CA if it is needed. The nodes in
+/// `listed` are accepted even if they have been removed.
+async fn prepare_spec(
+    manager: &Manager,
+    state: &State,
+    mut message: v1::VolumeSpec,
+    listed: &BTreeSet<NodeId>,
+) -> Result<VolumeSpec, Status> {
+    let references = match &mut message.placement {
+        Some(placement) if placement.nodes.len() > NODES_MAX => {
+            return Err(Status::invalid_argument(format!(
+                "too many nodes: the limit is {NODES_MAX}"
+            )));
+        }
+        Some(placement) => std::mem::take(&mut placement.nodes),
+        None if state.nodes().count() == 1 => vec!["self".to_owned()],
+        None => {
+            return Err(Status::invalid_argument(
+                "choose the volume's nodes with --node, --constraint or --all-nodes. Whoever steals one of them gets its secrets",
+            ));
+        }
+    };
+    let mut spec = message::decode_volume(message).map_err(RequestError::from)?;
+    for reference in BTreeSet::from_iter(references) {
+        let id = NodeId::parse(&reference).ok().filter(|id| listed.contains(id));
+        spec.placement.nodes.insert(id.map_or_else(|| find_node(manager, state, &reference), Ok)?);
+    }
+    if spec.has_roots {
+        Box::pin(manager.workload_view()).await?;
+    }
+    Ok(spec)
+}
+
+fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
+    let name = volume.spec.name.as_str();
+    let is_hidden = !rights.may(Verb::Read, Kind::Service, name);
+    let contents = if is_hidden { &TaskSpec::default() } else { volume.spec.task.as_ref() };
+    let placement = Some(v1::VolumePlacement {
+        nodes: volume.spec.placement.nodes.iter().map(ToString::to_string).collect(),
+        constraints: volume.spec.placement.constraints.iter().map(ToString::to_string).collect(),
+    });
+    let copies = state.copies(volume);
+    let ready = copies.iter().filter(|(state, ..)| *state == CopyState::Ready).count();
+    v1::Volume {
+        id: volume.id.to_string(),
+        version_index: volume.meta.version_index,
+        created_at: nanos(volume.meta.created_at),
+        updated_at: nanos(volume.meta.updated_at),
+        spec: Some(v1::VolumeSpec { placement, ..message::encode_volume(name, contents) }),
+        is_hidden,
+        state: copies.first().map_or("unplaced", |(state, ..)| state.as_str()).to_owned(),
+        ready_nodes: ready.try_into().unwrap_or(u32::MAX),
+        total_nodes: copies.len().try_into().unwrap_or(u32::MAX),
+        ..v1::Volume::default()
+    }
+}
+
+fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
+    let mut message = summary(state, rights, volume);
+    let copies = state.copies(volume);
+    let includes_held = copies.len() * volume.spec.task.grants.len() <= HELD_SHOWN_MAX / 2;
+    for (copy_state, node, copy) in copies {
+        let shows_error = !message.is_hidden && message.nodes.len() < ERRORS_SHOWN_MAX;
+        let held = copy.filter(|_| includes_held).map_or(&[][..], |copy| &copy.held);
+        message.nodes.push(v1::VolumeNode {
+            id: node.to_string(),
+            hostname: state.node_name(node),
+            state: copy_state.as_str().to_owned(),
+            error: copy
+                .filter(|_| shows_error)
+                .map(|copy| copy.status.error.clone())
+                .unwrap_or_default(),
+            serves_docker: state.volume_report(node).is_some_and(|report| report.serves_docker),
+            held: holders::held_versions(state, rights, held),
+        });
+    }
+    holders::add_consumers(state, rights, volume, &mut message);
+    message
+}

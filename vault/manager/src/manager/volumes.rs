@@ -1,0 +1,316 @@
+//! Handles volume requests, and refuses the changes that would break a volume.
+//!
+//! A change is first applied to a copy of the state, in which the templates are then rendered. Two
+//! concurrent changes can still conflict, so a node keeps its files if it cannot render new ones.
+
+use std::collections::BTreeMap;
+
+use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
+use coffer_core::id::{NodeId, ServiceId, TaskId};
+use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
+use coffer_core::name::Target;
+use coffer_core::secret::{VersionLabel, VersionRef, fields};
+use coffer_core::service::task::TaskMetadata;
+use coffer_core::service::volume::VolumeSpec;
+use coffer_core::service::{Attribute, Grant, Service, ServiceSpec};
+use coffer_core::state::State;
+use coffer_core::state::command::{
+    Action, Command, NodeAction, Outcome, Refusal, SecretAction, ServiceAction, UpdateService,
+};
+use coffer_core::template::{Fault, Subject, Template, TemplateLookup, WorkBudget};
+use coffer_core::{consul_kv, kv};
+use coffer_memory::Guarded;
+use coffer_os::entropy;
+use coffer_os::simulation::blocking_or_never;
+use tokio::sync::Semaphore;
+
+use super::{CallError, Changed, Manager, RequestContext};
+
+/// The number of a volume's nodes for which its templates are rendered.
+const NODES_CHECKED_MAX: usize = 4;
+
+/// A decrypted file of a volume, before rendering.
+struct Input {
+    grant: Grant,
+    version: u32,
+    is_template: bool,
+    content: Guarded,
+}
+
+/// A template that cannot be rendered.
+struct RenderFailure {
+    grant: Grant,
+    version: u32,
+    reason: String,
+    /// The file that the template asked for, if it is missing and its name is not computed.
+    missing_file: Option<String>,
+}
+
+impl Manager {
+    pub async fn create_volume(
+        &self,
+        context: RequestContext,
+        spec: VolumeSpec,
+    ) -> Result<Changed, CallError> {
+        self.create_service(context, spec.into()).await
+    }
+
+    /// Replaces a volume's spec, provided that it still has the expected version index.
+    pub async fn update_volume(
+        &self,
+        context: RequestContext,
+        id: ServiceId,
+        expected: Option<u64>,
+        spec: VolumeSpec,
+    ) -> Result<Changed, CallError> {
+        let spec = Box::new(ServiceSpec::from(spec).checked()?);
+        let action = ServiceAction::Update(UpdateService { id, expected, spec });
+        self.change(context, vec![id.object()], Action::Service(action)).await
+    }
+
+    pub async fn evict_volume(
+        &self,
+        context: RequestContext,
+        id: ServiceId,
+        node: NodeId,
+    ) -> Result<Changed, CallError> {
+        self.change(context, vec![id.object()], Action::Service(ServiceAction::Evict(id, node)))
+            .await
+    }
+
+    /// Removes a volume, which must be forced if it is in use.
+    pub async fn remove_volume(
+        &self,
+        context: RequestContext,
+        volume: &Service,
+    ) -> Result<Changed, CallError> {
+        let action = Action::Service(ServiceAction::Remove(volume.id));
+        if !context.is_forced {
+            self.check_permission(&context, &action).await?;
+            self.consensus.with_state(|state| state.require_unused(volume))?;
+        }
+        self.change(context, vec![volume.id.object()], action).await
+    }
+
+    /// Returns whether `protect_volumes` could refuse an action. It never refuses a rollback or a
+    /// scheduled rotation.
+    pub(super) fn may_affect_volumes(&self, action: &Action) -> bool {
+        match action {
+            Action::Service(
+                ServiceAction::Create(_, spec) | ServiceAction::Update(UpdateService { spec, .. }),
+            ) => spec.is_volume(),
+            Action::Node(NodeAction::Update(update)) => {
+                update.labels.is_some()
+                    && self.consensus.with_state(|state| state.volume_report(update.id).is_some())
+            }
+            Action::Secret(
+                SecretAction::Rotate(..)
+                | SecretAction::Activate(..)
+                | SecretAction::Kv(kv::KvAction::Put(_))
+                | SecretAction::Consul(consul_kv::KeyAction::Put(_)),
+            ) => self.consensus.with_state(|state| !volumes_to_render(state, action).is_empty()),
+            _ => false,
+        }
+    }
+
+    pub(super) async fn protect_volumes(
+        &self,
+        context: &RequestContext,
+        action: &Action,
+    ) -> Result<(), CallError> {
+        let before = self.read().await?.state;
+        let mut after = State::clone(&before);
+        let times = self.times();
+        let command = Command {
+            at: times.stamp,
+            era: times.era,
+            request: context.request,
+            actor: context.actor.clone(),
+            action: action.clone(),
+        };
+        if let Outcome::Refused(_) = after.apply(before.index() + 1, command).outcome {
+            // The proposal is refused for the same reason, and audited.
+            return Ok(());
+        }
+        let rights = self.rights(&before, context);
+        let changes_values = matches!(action, Action::Secret(_));
+        if !context.is_forced && !changes_values {
+            before.refuse_displacement(&after, &rights)?;
+        }
+        for (id, volume) in volumes_to_render(&after, action) {
+            let mut failures = self.render_volume(&after, volume).await?;
+            let can_override = |failure: &RenderFailure| {
+                changes_values && !action.objects().contains(&failure.grant.object)
+            };
+            let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
+            failures.retain(|failure| !can_override(failure) || may_change && !context.is_forced);
+            // A template that is already broken must not block other changes.
+            if let Some(previous) =
+                before.services().get(id.object()).filter(|_| !failures.is_empty())
+            {
+                for old in self.render_volume(&before, previous).await? {
+                    failures.retain(|new| (&new.grant, new.version) != (&old.grant, old.version));
+                }
+            }
+            if let Some(failure) = failures.first() {
+                let advice = if can_override(failure) {
+                    ". With --force, the volume keeps its present files"
+                } else {
+                    ""
+                };
+                let text =
+                    format!("{}. Nothing was changed{advice}", failure.describe(volume, &rights));
+                return Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn render_volume(
+        &self,
+        state: &State,
+        volume: &Service,
+    ) -> Result<Vec<RenderFailure>, CallError> {
+        // Limits the checks to one core, and to the memory of one volume.
+        static TURN: Semaphore = Semaphore::const_new(1);
+        let turn = TURN.acquire().await;
+        let grants = volume.spec.task.grants.iter();
+        let inputs = grants.filter_map(|grant| self.open_input(state, grant).transpose());
+        let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+        let placed = state.nodes().filter(|node| volume.spec.admits(node));
+        let mut nodes: Vec<_> = placed.take(NODES_CHECKED_MAX).cloned().collect();
+        if nodes.is_empty() {
+            nodes.extend(state.node(self.node_id()).cloned());
+        }
+        let facts = TaskMetadata {
+            service: volume.id,
+            service_name: volume.spec.name.to_string(),
+            labels: volume.spec.labels.clone(),
+            slot: 0,
+            team: String::new(),
+        };
+        let task = TaskId::from_entropy(entropy::random());
+        Ok(blocking_or_never(move || {
+            let _turn = turn;
+            let mut failures = Vec::new();
+            for node in nodes {
+                let subject = Subject {
+                    task,
+                    facts: &facts,
+                    node_id: node.id.as_str(),
+                    hostname: &node.hostname,
+                    os: Attribute::Os.value_for(&node),
+                    architecture: &node.machine.architecture,
+                };
+                let work = WorkBudget::default();
+                let templates = inputs.iter().filter(|input| input.is_template);
+                failures.extend(
+                    templates.filter_map(|template| template.render(&inputs, &subject, &work)),
+                );
+            }
+            failures
+        })
+        .await)
+    }
+
+    /// Decrypts the version that a grant delivers, or the one that a canary is about to try.
+    fn open_input(&self, state: &State, grant: &Grant) -> Result<Option<Input>, CallError> {
+        let Some(object) = state.any_value(grant.object) else { return Ok(None) };
+        let is_tried =
+            object.canary > 0 && grant.version == VersionRef::Label(VersionLabel::current());
+        let version = if is_tried { object.pending() } else { object.resolve(&grant.version) };
+        let Some(version) = version.or_else(|| object.current_version()) else { return Ok(None) };
+        let mut content = self.open_version(grant.class, grant.object, version)?;
+        if let Some(field) = &grant.field {
+            let mut fields = fields::split(content.expose())?.into_iter();
+            let Some((_, value)) = fields.find(|(name, _)| name == field.as_str()) else {
+                return Ok(None);
+            };
+            let copy = Guarded::filled(value.expose().len(), |buffer| {
+                buffer.copy_from_slice(value.expose())
+            });
+            content = copy.map_err(super::ValueError::from)?;
+        }
+        Ok(Some(Input {
+            grant: grant.clone(),
+            version: version.number,
+            is_template: object.is_template,
+            content,
+        }))
+    }
+}
+
+/// Returns the volumes with templates whose files an action changes.
+fn volumes_to_render<'a>(state: &'a State, action: &Action) -> BTreeMap<ServiceId, &'a Service> {
+    let objects = action.objects();
+    let changed: Vec<&Service> = match action {
+        Action::Secret(_) => objects.iter().flat_map(|id| state.readers_of(*id)).collect(),
+        _ => objects.iter().filter_map(|id| Some(state.services().get(*id)?.as_ref())).collect(),
+    };
+    let is_template =
+        |grant: &Grant| state.any_value(grant.object).is_some_and(|object| object.is_template);
+    let mut volumes: BTreeMap<_, _> =
+        changed.into_iter().map(|volume| (volume.id, volume)).collect();
+    volumes.retain(|_, volume| {
+        volume.spec.is_volume() && volume.spec.task.grants.iter().any(is_template)
+    });
+    volumes
+}
+
+impl Input {
+    /// Renders this template and discards the result, which is wiped when it is freed.
+    fn render(
+        &self,
+        inputs: &[Self],
+        subject: &Subject<'_>,
+        work: &WorkBudget,
+    ) -> Option<RenderFailure> {
+        let text = self.content.expose();
+        let mut last_name = String::new();
+        let mut look_up = |lookup: TemplateLookup, name: &str| {
+            name.clone_into(&mut last_name);
+            let is_match = |input: &&Self| {
+                lookup == TemplateLookup::Value(input.grant.class)
+                    && input.grant.target.as_str() == name
+            };
+            inputs.iter().find(is_match).map(|input| input.content.expose().to_vec())
+        };
+        let rendered = Template::parse_within(text, work)
+            .and_then(|template| template.render(subject, Some(&mut look_up), work));
+        let end = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
+        let mut missing_file = None;
+        let reason = match rendered {
+            Ok(bytes) if bytes.len() < end => return None,
+            Ok(_) => format!("its result must be smaller than {end} bytes"),
+            Err(error) => {
+                // A computed name could be a secret's value.
+                let literal = format!("\"{last_name}\"");
+                let can_quote = matches!(error.fault, Fault::Target(_))
+                    && Target::parse(&last_name).is_ok()
+                    && text.windows(literal.len()).any(|window| window == literal.as_bytes());
+                missing_file = can_quote.then_some(literal);
+                format!("line {}: {}", error.line, error.fault)
+            }
+        };
+        Some(RenderFailure {
+            grant: self.grant.clone(),
+            version: self.version,
+            reason,
+            missing_file,
+        })
+    }
+}
+
+impl RenderFailure {
+    fn describe(&self, volume: &Service, rights: &Rights) -> String {
+        let Grant { class, name, .. } = &self.grant;
+        let volume = &volume.spec.name;
+        if !rights.may(Verb::See, *class, name.as_str()) {
+            return format!("a template of volume {volume} cannot be rendered");
+        }
+        let file =
+            self.missing_file.as_ref().filter(|_| rights.may(Verb::Read, *class, name.as_str()));
+        let file = file.map(|file| format!(": {file}")).unwrap_or_default();
+        format!("volume {volume} cannot render {class} {name}: {}{file}", self.reason)
+    }
+}
