@@ -69,10 +69,6 @@ pub(crate) const BACKUP_KEY_BYTES_MAX: usize = 64 * 1024;
 /// The backup chunk size, matching the daemon's.
 pub(crate) const BACKUP_CHUNK_BYTES: usize = 256 * 1024;
 
-/// How many bytes of a backup the daemon needs to read its header. This is enough for the recipient
-/// list and the first encrypted chunk.
-pub(crate) const BACKUP_START_BYTES: u64 = 2 * 1024 * 1024;
-
 /// The maximum env file size. A service with more variables would not fit in a request.
 pub(crate) const ENV_FILE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 

@@ -5,6 +5,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use rustix::mount::UnmountFlags;
+
 /// A temporary directory that is removed with its contents on drop.
 pub struct Scratch {
     path: PathBuf,
@@ -52,6 +54,8 @@ impl Default for Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
+        // Volumes outlive their daemon.
+        rustix::mount::unmount(self.path.join("run/volumes"), UnmountFlags::DETACH).ok();
         fs::remove_dir_all(&self.path).ok();
     }
 }

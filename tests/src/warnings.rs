@@ -220,6 +220,29 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "passing_canary_is_promoted_and_failing_canary_rolled_back",
     ),
+    other("these volumes are placed on no node", &[], "volume_is_only_on_the_chosen_nodes"),
+    other("these volumes cannot be updated", &[], "broken_volume_keeps_its_files_across_a_restart"),
+    other(
+        "nodes outside their placement still hold these volumes",
+        &[],
+        "displaced_volume_stays_until_unused_or_evicted",
+    ),
+    other("the volume driver is off", &[], "driver_survives_a_rejoin_and_is_missed_when_off"),
+    other(
+        "these workers have not returned since the restore",
+        &[],
+        "record_is_claimed_once_and_only_after_confirmation",
+    ),
+    other(
+        "a second machine has the key of these restored nodes",
+        &[],
+        "record_is_claimed_once_and_only_after_confirmation",
+    ),
+    other(
+        "these files are newer than the cluster's",
+        &[],
+        "container_on_a_worker_survives_a_restore",
+    ),
     other(
         "a failure has paused the restarts after a rotation",
         &[],

@@ -38,7 +38,7 @@ pub(crate) enum BackupCommand {
     },
     /// Decrypt and verify a backup without restoring it
     #[command(
-        after_help = "Works with any cofferd, even one that is not part of a cluster.\n\nExample:\n  coffer backup verify -i key.txt coffer-1.age"
+        after_help = "Needs no daemon, so run it on the machine that has the key.\n\nExample:\n  coffer backup verify -i key.txt coffer-1.age"
     )]
     Verify {
         #[command(flatten)]
@@ -62,9 +62,31 @@ pub(crate) enum BackupCommand {
         /// Restore only this secret's value into the running cluster, as a new version (repeatable)
         #[arg(long, value_name = "NAME", conflicts_with = "advertise_addr")]
         only: Vec<String>,
+        /// Take over this former manager's labels and volumes [default: the backup's node, if it had
+        /// only one]
+        #[arg(long, value_name = "NODE", conflicts_with = "only")]
+        replace: Option<String>,
         /// Backup file, or '-' for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
+    },
+    /// After a restore, let the workers in the backup return
+    #[command(
+        after_help = "Lists the workers first. Remove any that no longer belong to the cluster with 'coffer node rm'.\n\nExample:\n  coffer backup confirm"
+    )]
+    Confirm {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// After a restore, replace the nodes' newer files with the backup's versions
+    #[command(
+        after_help = "Lists the files first. This also applies to workers that return later.\n\nExample:\n  coffer backup accept"
+    )]
+    Accept {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use coffer_proto::bound::Bounded;
 use coffer_proto::client;
 use coffer_proto::v1;
+use coffer_proto::v1::backup_client::BackupClient;
 use futures_util::stream;
 use tonic::Request;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -89,6 +90,13 @@ impl Iterator for FileChunks {
 }
 
 impl Client {
+    pub(crate) async fn finish_restore(
+        &self,
+        request: v1::FinishRestoreRequest,
+    ) -> Result<v1::FinishRestoreResponse, CallError> {
+        self.request(BackupClient::new(self.channel.clone()).finish_restore(request)).await
+    }
+
     /// Updates the backup schedule, keeping any omitted settings. A dry run only validates the
     /// change.
     pub(crate) async fn schedule_backups(
@@ -103,7 +111,7 @@ impl Client {
             dir: args.backup_dir.clone(),
             dry_run,
         };
-        let mut backups = v1::backup_client::BackupClient::new(self.channel.clone());
+        let mut backups = BackupClient::new(self.channel.clone());
         self.request(backups.schedule(request)).await?;
         Ok(())
     }
@@ -134,36 +142,15 @@ impl Client {
         Ok((require_header(first.header)?, BackupBytes(responses)))
     }
 
-    /// Has the daemon decrypt the start of a backup file, and returns the backup's header.
-    pub(crate) async fn inspect_backup(
-        &self,
-        key: BackupKey,
-        file: impl Read + Send + Sync + 'static,
-    ) -> Result<BackupHeader, SendError> {
-        let response: v1::InspectBackupResponse =
-            self.send_file("Inspect", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok(require_header(response.header)?)
-    }
-
-    /// Verifies a whole backup. Returns its header and the number of values decrypted.
-    pub(crate) async fn verify_backup(
-        &self,
-        key: BackupKey,
-        file: File,
-    ) -> Result<(BackupHeader, u64), SendError> {
-        let response: v1::InspectBackupResponse =
-            self.send_file("Verify", key, v1::BackupPiece::default(), Box::new(file)).await?;
-        Ok((require_header(response.header)?, response.values))
-    }
-
     /// Restores a cluster onto this node.
     pub(crate) async fn restore_backup(
         &self,
         key: BackupKey,
         advertise_addr: String,
+        replaces: String,
         file: File,
     ) -> Result<RestoreResult, SendError> {
-        let options = v1::BackupPiece { advertise_addr, ..Default::default() };
+        let options = v1::BackupPiece { advertise_addr, replaces, ..Default::default() };
         let response: v1::RestoreBackupResponse =
             self.send_file("Restore", key, options, Box::new(file)).await?;
         let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =

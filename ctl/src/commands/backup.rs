@@ -1,6 +1,7 @@
 //! `coffer backup`: streams data between a file and the daemon, which does the encryption and
 //! decryption.
 
+mod finish;
 mod key;
 mod keygen;
 mod target;
@@ -9,6 +10,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use coffer_backup::Key;
 use serde_json::json;
 
 use crate::args::{BackupCommand, BackupKeyArgs, JsonArgs, SaveBackupArgs};
@@ -18,7 +20,6 @@ use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::{self, os_error};
-use crate::limits::BACKUP_START_BYTES;
 use crate::out;
 use target::Target;
 
@@ -60,16 +61,16 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
     match command {
         BackupCommand::Keygen { file } => keygen::keygen(&file),
         BackupCommand::Save(args) => save(host, args).await,
-        BackupCommand::Inspect { key, format, file } => {
-            inspect(host, &key, format.as_deref(), &file).await
-        }
-        BackupCommand::Verify { key, format, file } => verify(host, &key, format, &file).await,
+        BackupCommand::Inspect { key, format, file } => inspect(&key, format.as_deref(), &file),
+        BackupCommand::Verify { key, format, file } => verify(&key, format, &file),
         BackupCommand::Restore { key, only, file, .. } if !only.is_empty() => {
             restore_secrets(host, &key, only, &file).await
         }
-        BackupCommand::Restore { key, advertise_addr, file, .. } => {
-            restore(host, &key, advertise_addr, &file).await
+        BackupCommand::Restore { key, advertise_addr, replace, file, .. } => {
+            restore(host, &key, advertise_addr, replace.unwrap_or_default(), &file).await
         }
+        BackupCommand::Confirm { yes } => finish::confirm(host, yes).await,
+        BackupCommand::Accept { yes } => finish::accept(host, yes).await,
     }
 }
 
@@ -98,12 +99,7 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     Ok(out::line(text)?)
 }
 
-async fn inspect(
-    host: &Host,
-    key: &BackupKeyArgs,
-    format: Option<&str>,
-    path: &Path,
-) -> Result<(), Failure> {
+fn inspect(key: &BackupKeyArgs, format: Option<&str>, path: &Path) -> Result<(), Failure> {
     let is_json = match format {
         None | Some("") => false,
         Some("json") => true,
@@ -111,26 +107,19 @@ async fn inspect(
     };
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
-    let start = io::Read::take(file, BACKUP_START_BYTES);
-    let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let result = client.inspect_backup(key, start).await;
-    let header = result.map_err(|error| failure(path, error))?;
+    let header = coffer_backup::read_header(file, Key::new(&key.identity, &key.passphrase)?);
+    let header = header.map_err(Failure::new)?.into();
     Ok(out::text(if is_json { header_json(&header) } else { header_text(&header) })?)
 }
 
-async fn verify(
-    host: &Host,
-    key: &BackupKeyArgs,
-    format: JsonArgs,
-    path: &Path,
-) -> Result<(), Failure> {
+fn verify(key: &BackupKeyArgs, format: JsonArgs, path: &Path) -> Result<(), Failure> {
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
-    let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let result = client.verify_backup(key, file).await;
-    let (header, values) = result.map_err(|error| failure(path, error))?;
+    let result = coffer_backup::verify(file, Key::new(&key.identity, &key.passphrase)?);
+    let (header, values) = result.map_err(Failure::new)?;
+    let header = header.into();
     if format.is_json() {
         return Ok(out::text(header_json(&header))?);
     }
@@ -142,13 +131,14 @@ async fn restore(
     host: &Host,
     key: &BackupKeyArgs,
     advertise_addr: String,
+    replaces: String,
     path: &Path,
 ) -> Result<(), Failure> {
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let result = client.restore_backup(key, advertise_addr, file).await;
+    let result = client.restore_backup(key, advertise_addr, replaces, file).await;
     let restored = result.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
@@ -170,7 +160,7 @@ async fn restore(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
     }
-    Ok(())
+    finish::print_remaining_steps(&client).await
 }
 
 async fn restore_secrets(
@@ -205,7 +195,7 @@ fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static st
 
 fn restored_text(restored: &RestoreResult) -> String {
     format!(
-        "Cluster restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer cluster leave --force         (on each node)\n    coffer cluster join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
+        "Cluster restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
         header_text(&restored.header),
         restored.recovery_epoch,

@@ -19,7 +19,6 @@ use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
 use crate::{clock, natural_order, out, table};
 pub(crate) use change::{
     change_files, create, grant_files, grant_registry, refuse_duplicates, rollback, scale, update,
-    wait,
 };
 pub(crate) use error::ServiceError;
 

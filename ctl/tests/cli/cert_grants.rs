@@ -1,7 +1,6 @@
 //! Tests for `--cert` on services and volumes, using the fake daemon.
 
 use crate::fake::Fake;
-use crate::verbs::successful_run;
 
 /// Runs a command whose arguments contain no spaces, and returns its error output if it fails.
 fn run(fake: &Fake, line: &str) -> Result<(), String> {
@@ -71,14 +70,4 @@ fn update_adds_replaces_and_removes_certificates() {
     }
     assert!(update("--cert-rm a").unwrap_err().starts_with("no certificate has the target \"a\""));
     assert!(update("--cert-exec x").unwrap_err().contains("add one with --cert-add"));
-}
-
-#[test]
-fn volume_may_contain_only_certificates() {
-    let fake = Fake::start();
-    let list = || fake.run(&["volume", "ls", "--format", "{{.Name}}: {{.Certificates}}"], b"");
-    run(&fake, "volume create -d shop --cert a --cert b").unwrap();
-    assert_eq!(list(), successful_run("shop: a, b\n"));
-    run(&fake, "volume update -d shop --cert-rm a --cert-add c").unwrap();
-    assert_eq!(list(), successful_run("shop: b, c\n"));
 }

@@ -274,6 +274,7 @@ impl Swarm for FakeService {
     ) -> RpcResult<v1::JoinTokensResponse> {
         let is_worker = request.into_inner().role() == v1::NodeRole::Worker;
         respond(v1::JoinTokensResponse {
+            serves_docker: false,
             worker: if is_worker { "SWMTKN-1-w2" } else { "SWMTKN-1-w" }.to_owned(),
             manager: if is_worker { "SWMTKN-1-m" } else { "SWMTKN-1-m2" }.to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),
@@ -331,6 +332,7 @@ impl Swarm for FakeService {
         _: Request<v1::JoinTokensRequest>,
     ) -> RpcResult<v1::JoinTokensResponse> {
         respond(v1::JoinTokensResponse {
+            serves_docker: false,
             worker: "SWMTKN-1-w".to_owned(),
             manager: "SWMTKN-1-m".to_owned(),
             advertise_addr: "127.0.0.1:2377".to_owned(),

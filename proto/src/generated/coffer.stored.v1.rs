@@ -77,7 +77,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 800, 180, 200, 430, 165, 450, 480, 481, 482"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -204,6 +204,12 @@ pub mod command {
         ReportVolumes(super::NodeVolumes),
         #[prost(message, tag = "800")]
         EvictVolume(super::Eviction),
+        #[prost(bool, tag = "801")]
+        ConfirmRestoredNodes(bool),
+        #[prost(bool, tag = "802")]
+        AcceptRestoredVersions(bool),
+        #[prost(string, tag = "803")]
+        ReportSecondClaim(::prost::alloc::string::String),
         #[prost(message, tag = "180")]
         Cert(super::CertAction),
         #[prost(message, tag = "200")]
@@ -404,6 +410,26 @@ pub struct NodeVolumes {
     pub report: ::core::option::Option<VolumeReport>,
 }
 /// The containers and systemd units that hold secrets on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restore {
+    #[prost(uint32, tag = "1")]
+    pub epoch: u32,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub at: u64,
+    #[prost(bool, tag = "4")]
+    pub is_confirmed: bool,
+    #[prost(bool, tag = "5")]
+    pub is_accepted: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoredNode {
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    #[prost(uint32, tag = "2")]
+    pub claims: u32,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Eviction {
     #[prost(string, tag = "1")]
@@ -425,6 +451,8 @@ pub struct VolumeReport {
     pub volumes: ::prost::alloc::vec::Vec<VolumeUse>,
     #[prost(bool, tag = "6")]
     pub needs_driver: bool,
+    #[prost(string, repeated, tag = "7")]
+    pub newer_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeUse {
@@ -3178,7 +3206,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3248,6 +3276,10 @@ pub mod snapshot_record {
         /// An expiry that was set before the preceding gap, and lies beyond it.
         #[prost(uint64, tag = "481")]
         ExpiryBeforeGap(u64),
+        #[prost(message, tag = "800")]
+        Restore(super::Restore),
+        #[prost(message, tag = "801")]
+        RestoredNode(super::RestoredNode),
     }
 }
 /// The subject that started an object's running canary.

@@ -2846,6 +2846,9 @@ pub struct BackupPiece {
     /// The names of the secrets for RestoreSecrets.
     #[prost(string, repeated, tag = "230")]
     pub only: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For Restore, the former manager whose labels and volumes this node takes over.
+    #[prost(string, tag = "5")]
+    pub replaces: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreSecretsResponse {
@@ -2860,13 +2863,30 @@ pub struct RestoredSecret {
     #[prost(uint32, tag = "2")]
     pub number: u32,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishRestoreRequest {
+    /// Lets the dormant workers take their records back.
+    #[prost(bool, tag = "1")]
+    pub confirm_nodes: bool,
+    /// Lets the nodes replace the files that are newer than the backup.
+    #[prost(bool, tag = "2")]
+    pub accept_versions: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FinishRestoreResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub dormant_nodes: ::prost::alloc::vec::Vec<DormantNode>,
+    #[prost(string, repeated, tag = "2")]
+    pub newer_files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InspectBackupResponse {
-    #[prost(message, optional, tag = "1")]
-    pub header: ::core::option::Option<BackupHeader>,
-    /// The number of values that Verify decrypted.
-    #[prost(uint64, tag = "2")]
-    pub values: u64,
+pub struct DormantNode {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub hostname: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub was_manager: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreBackupResponse {
@@ -4833,25 +4853,6 @@ pub mod backup_client {
             let path = PathAndQuery::from_static("/coffer.v1.Backup/Save");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
-        /// Returns a backup's header. Only the start of the file is needed.
-        pub async fn inspect(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
-        ) -> Reply<super::InspectBackupResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Backup/Inspect");
-            client::client_streaming(&mut self.0, path, request.into_streaming_request())
-                .await
-        }
-        /// Reads a whole backup and decrypts every value, without changing anything. Also works on a node
-        /// that is not in a cluster.
-        pub async fn verify(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
-        ) -> Reply<super::InspectBackupResponse> {
-            let path = PathAndQuery::from_static("/coffer.v1.Backup/Verify");
-            client::client_streaming(&mut self.0, path, request.into_streaming_request())
-                .await
-        }
         /// Restores the cluster with this node as its only manager. The node must not already be in a
         /// cluster. Requires root.
         pub async fn restore(
@@ -4880,6 +4881,14 @@ pub mod backup_client {
             let path = PathAndQuery::from_static("/coffer.v1.Backup/Schedule");
             client::unary(&mut self.0, path, request.into_request()).await
         }
+        /// Returns what a restore has left to decide, after making the requested decisions.
+        pub async fn finish_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishRestoreRequest>,
+        ) -> Reply<super::FinishRestoreResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Backup/FinishRestore");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
     }
 }
 pub mod backup_server {
@@ -4899,17 +4908,6 @@ pub mod backup_server {
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> impl Future<Output = Reply<Self::SaveStream>> + Send;
-        /// Returns a backup's header. Only the start of the file is needed.
-        fn inspect(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
-        ) -> impl Future<Output = Reply<super::InspectBackupResponse>> + Send;
-        /// Reads a whole backup and decrypts every value, without changing anything. Also works on a node
-        /// that is not in a cluster.
-        fn verify(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
-        ) -> impl Future<Output = Reply<super::InspectBackupResponse>> + Send;
         /// Restores the cluster with this node as its only manager. The node must not already be in a
         /// cluster. Requires root.
         fn restore(
@@ -4927,6 +4925,11 @@ pub mod backup_server {
             &self,
             request: tonic::Request<super::ScheduleBackupsRequest>,
         ) -> impl Future<Output = Reply<super::ScheduleBackupsResponse>> + Send;
+        /// Returns what a restore has left to decide, after making the requested decisions.
+        fn finish_restore(
+            &self,
+            request: tonic::Request<super::FinishRestoreRequest>,
+        ) -> impl Future<Output = Reply<super::FinishRestoreResponse>> + Send;
     }
     pub type BackupServer<T> = Server<T, BackupRoutes>;
     pub struct BackupRoutes;
@@ -4937,16 +4940,6 @@ pub mod backup_server {
                 "/coffer.v1.Backup/Save" => {
                     call.server_streaming(|request| async move {
                         server::erase_stream(T::save(&handler, request).await)
-                    })
-                }
-                "/coffer.v1.Backup/Inspect" => {
-                    call.client_streaming(|request| async move {
-                        server::erase_message(T::inspect(&handler, request).await)
-                    })
-                }
-                "/coffer.v1.Backup/Verify" => {
-                    call.client_streaming(|request| async move {
-                        server::erase_message(T::verify(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Backup/Restore" => {
@@ -4964,6 +4957,11 @@ pub mod backup_server {
                 "/coffer.v1.Backup/Schedule" => {
                     call.unary(|request| async move {
                         server::erase_message(T::schedule(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Backup/FinishRestore" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::finish_restore(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),

@@ -185,6 +185,12 @@ pub struct IssueNodeCertificateRequest {
     /// nor reads it.
     #[prost(uint32, tag = "1000")]
     pub coffer_level: u32,
+    /// Coffer extension: the record that a worker claims after a restore, and the rollovers that lead
+    /// from a key in that record to the key in `csr`.
+    #[prost(string, tag = "1001")]
+    pub coffer_claimed_node: ::prost::alloc::string::String,
+    #[prost(bytes = "vec", repeated, tag = "1002")]
+    pub coffer_rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueNodeCertificateResponse {
@@ -873,6 +879,19 @@ pub struct CofferVolume {
     /// The workload roots in PEM, if the volume holds them.
     #[prost(string, tag = "1")]
     pub roots: ::prost::alloc::string::String,
+    /// The recovery epoch and the log index of the last restore, or 0.
+    #[prost(uint32, tag = "2")]
+    pub restore_epoch: u32,
+    #[prost(uint64, tag = "3")]
+    pub restore_index: u64,
+    /// Whether the node keeps the files that are newer than the backup.
+    #[prost(bool, tag = "4")]
+    pub keeps_newer: bool,
+    /// Whether the volume, and each of its grants, is unchanged since the backup.
+    #[prost(bool, tag = "5")]
+    pub is_from_backup: bool,
+    #[prost(bool, repeated, tag = "6")]
+    pub from_backup: ::prost::alloc::vec::Vec<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {

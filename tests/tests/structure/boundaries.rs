@@ -21,6 +21,7 @@ const EDGES: &[&str] = &[
     "vault/agent/src/handed_over_task.rs",
     "vault/agent/src/log_output.rs",
     "vault/agent/src/session.rs",
+    "vault/backup/",
     "vault/compat/",
     "vault/manager/src/client/",
     "vault/raft/src/codec.rs",

@@ -6,7 +6,7 @@ use crate::tree::{assert_none, read};
 const LAYERS: &[&[&str]] = &[
     &["pki", "proto", "vault/memory"],
     &["vault/core"],
-    &["ctl/console", "fusefs", "vault/http", "vault/os", "vault/service-spec"],
+    &["ctl/console", "fusefs", "vault/backup", "vault/http", "vault/os", "vault/service-spec"],
     &[
         "ctl",
         "vault/acme",

@@ -30,3 +30,4 @@ mod store;
 mod unattended;
 mod upgrade;
 mod vault_api;
+mod volumes;

@@ -41,7 +41,6 @@ use coffer_core::service::task::TaskState;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, NetworkPool};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
 
 use volumes::Volumes;
 

@@ -24,7 +24,7 @@ use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecor
 use super::health::{self, HealthState};
 use super::logs::Logs;
 use super::reports::Reports;
-use super::task_files::{DeliveredFiles, Files};
+use super::task_files::DeliveredFiles;
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
 use super::templates::TemplateNode;

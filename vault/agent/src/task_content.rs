@@ -1,22 +1,19 @@
 //! The lifecycle of a task's file contents: rendering, memory accounting, rotation and revocation.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::service::assignment::TaskMetadata;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::{Delivery, Follow, Signal};
 use coffer_os::error_chain::chain;
 
 use super::budget::{CERTIFICATE_HEADROOM_BYTES, files_cost, task_cost};
-use super::certificates::{HeldCertificate, Update};
+use super::certificates::Update;
 use super::handed_over_task::SavedBackend;
 use super::run::Job;
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_start::RunError;
 use super::task_versions::TaskVersions;
 use super::templates::Recipient;
-use super::volumes::Source;
 use super::work::{Values, Work};
 
 impl Job {

@@ -11,6 +11,7 @@ use coffer_core::id::TaskId;
 use coffer_core::service::CertificateGrant;
 use coffer_core::service::assignment::{Assignment, TaskMetadata};
 use coffer_core::service::task::TaskState;
+use coffer_core::time::Timestamp;
 use coffer_fusefs::File;
 use coffer_os::error_chain::chain;
 use tokio::sync::watch;
@@ -25,8 +26,8 @@ use crate::reports::Reports;
 use crate::task_start::RunError;
 use crate::task_versions::TaskVersions;
 use crate::templates::Recipient;
-use crate::volumes::{Source, Volumes};
-use crate::{Agent, Work, task_files};
+use crate::volumes::{RestoreState, Source, Volumes};
+use crate::{Agent, Value, Work, task_files};
 
 /// The pause before a failed update is repeated, in case it lacked memory or a certificate.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
@@ -65,6 +66,12 @@ fn is_placed(assignment: &Assignment) -> bool {
         && !assignment.reached.has_ended()
 }
 
+fn is_removed(assignment: &Assignment) -> bool {
+    assignment.desired >= TaskState::Remove
+        && assignment.spec.is_none()
+        && assignment.volume.is_none()
+}
+
 impl Agent {
     pub(super) fn reconcile_volumes(&mut self, work: &Work) {
         let assignments = || {
@@ -82,13 +89,8 @@ impl Agent {
                 );
             }
             // Look at every task, because the assignment of a removed volume looks like any other.
-            for (_, assignment, facts) in assignments() {
-                if assignment.desired >= TaskState::Remove
-                    && assignment.spec.is_none()
-                    && assignment.volume.is_none()
-                {
-                    volumes.revoke(facts.service);
-                }
+            for (.., facts) in assignments().filter(|(_, assignment, _)| is_removed(assignment)) {
+                volumes.revoke(facts.service);
             }
         }
         let mut previous = std::mem::take(&mut self.copies);
@@ -193,14 +195,17 @@ impl Updater {
                 reported = outcome;
             }
             loop {
-                let renewal = async { self.renewals.as_mut()?.updates.recv().await };
                 tokio::select! {
                     _ = wait_for_assignment(&mut works, task, |next| !next.is_unchanged_from(&assignment)) => break,
                     () = sleep(RETRY_INTERVAL), if !error.is_empty() => break,
-                    Some(update) = renewal => self.switch_certificates(update),
+                    Some(update) = self.next_renewal() => self.switch_certificates(update),
                 }
             }
         }
+    }
+
+    async fn next_renewal(&mut self) -> Option<Update> {
+        self.renewals.as_mut()?.updates.recv().await
     }
 
     async fn report(&self, error: &str) {
@@ -219,6 +224,14 @@ impl Updater {
         let spec =
             assignment.spec.clone().ok_or("this node's cofferd is too old for the volume")?;
         self.recipient.spec = Arc::clone(&spec);
+        let volume = assignment.volume.clone().unwrap_or_default();
+        if let Some(source) = &mut self.published
+            && source.notice_restore(assignment)
+        {
+            (self.versions.seen, self.versions.changed_at) = source.last_change;
+            let renumbered = source.clone();
+            self.publish(renumbered)?;
+        }
         if let Some(source) =
             self.published.clone().filter(|_| self.versions.is_ahead_of(assignment))
         {
@@ -236,10 +249,16 @@ impl Updater {
                 files,
                 standby_files: task_files::standby_files(&spec),
                 previous_certificates: Vec::new(),
+                restore: RestoreState::new(&volume),
                 last_change: (self.versions.seen, self.versions.changed_at),
             })
         });
-        let result = source.map_err(|error| chain(&error)).and_then(|source| self.publish(source));
+        let result = source.map_err(|error| chain(&error)).and_then(|mut source| {
+            if let Some(previous) = &self.published {
+                source.keep_ungranted(previous, &volume);
+            }
+            self.publish(source)
+        });
         if result.is_ok() {
             self.versions.mark_delivered();
         } else if let Some(mut source) = self.published.clone() {
@@ -261,6 +280,7 @@ impl Updater {
         self.versions.set_grants(&self.recipient.spec.grants);
         self.versions.renumber_lost(assignment, &work.values);
         self.versions.set_desired(assignment);
+        self.keep_lost_versions(assignment);
         let cost = volume_cost(&self.recipient.spec, self.versions.desired_bytes(&work.values));
         self.charge.raise(cost)?;
         self.versions.decrypt(&work.values)?;
@@ -271,11 +291,43 @@ impl Updater {
             task_files::build_files(renderer, ROOT, &versions, |file| file.desired)
         });
         let mut files: Vec<_> = rendering.await?.iter().cloned().collect();
+        // A lost template cannot be rendered again, so its file stays exactly as it is.
+        for old in self
+            .recipient
+            .spec
+            .grants
+            .iter()
+            .filter_map(|grant| self.published.as_ref()?.lost_version(grant))
+        {
+            let same = files
+                .iter_mut()
+                .filter(|file| (&file.name, file.version) == (&old.name, old.version));
+            same.for_each(|file| file.inputs_hash = old.inputs_hash);
+        }
         if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
             files.push(certificates::roots_file(self.facts.service, &volume.roots)?);
         }
         self.charge.raise(cost + files_cost(files.iter(), 1))?;
         Ok(files)
+    }
+
+    /// Prefers this node's newer values to a backup's, also as the inputs of templates.
+    fn keep_lost_versions(&mut self, assignment: &Assignment) {
+        let from_backup = assignment.volume.iter().flat_map(|volume| &volume.from_backup);
+        for (versions, _) in
+            self.versions.files.iter_mut().zip(from_backup).filter(|(_, is_old)| **is_old)
+        {
+            let Some(file) =
+                self.published.as_ref().and_then(|source| source.lost_version(&versions.grant))
+            else {
+                continue;
+            };
+            let created_at = Timestamp::from_nanos(file.modified_ns.unsigned_abs());
+            let value =
+                Value { created_at, is_template: false, content: Arc::clone(&file.content) };
+            versions.desired = file.version.try_into().ok();
+            self.versions.values.extend(versions.key(versions.desired).map(|key| (key, value)));
+        }
     }
 
     /// Fetches the certificates that were added or changed, and starts renewing them all.

@@ -11,6 +11,7 @@ mod manifest;
 mod mount_points;
 mod observer;
 mod plugin;
+mod restored;
 mod source;
 mod survey;
 mod units;
@@ -43,7 +44,8 @@ use ledger::Ledger;
 use manifest::Manifest;
 use observer::{Observer, PendingOpens};
 pub use plugin::ListenerGuard;
-pub use source::Source;
+pub(crate) use restored::RestoreState;
+pub(crate) use source::Source;
 use source::Volume;
 use survey::Survey;
 pub(super) use watch::watch;
@@ -137,6 +139,8 @@ struct Inner {
     inherited: BTreeSet<String>,
     /// The volumes that are no longer placed on this node, and when their last consumer stopped.
     idle_since: BTreeMap<String, Instant>,
+    /// Those of them that the cluster knows to be here. It has lost or forgotten the others.
+    displaced: BTreeSet<String>,
     /// The volumes that are placed on this node. `None` until the first assignment arrives.
     assigned: Option<BTreeMap<String, TaskId>>,
     /// Whether the driver is off, although the engine has containers that use it.
@@ -201,6 +205,16 @@ impl Inner {
         }
     }
 
+    /// Lists the files that the cluster has lost, as `VolumeReport::newer_files` does.
+    fn newer_files(&self) -> Vec<String> {
+        let paths = self.sources.iter().flat_map(|(name, source)| {
+            let is_unknown = self.is_absent(name) && !self.displaced.contains(name);
+            let paths = if is_unknown { vec!["*"] } else { source.newer_paths().collect() };
+            paths.into_iter().map(move |path| format!("{name}/{path}"))
+        });
+        paths.collect()
+    }
+
     /// Returns the volumes that have files on this node.
     fn names(&self) -> BTreeSet<String> {
         self.volumes
@@ -230,7 +244,8 @@ impl Volumes {
             }
         }
         for (name, volume) in &mut inner.volumes {
-            volume.is_shared = directories.state.join(VOLUMES_DIR).join(name).exists();
+            volume.is_shared = ledger.shown.contains_key(name)
+                || directories.state.join(VOLUMES_DIR).join(name).exists();
             let manifest = ledger.manifests.get(name).filter(|_| !volume.is_empty);
             let Some(source) =
                 manifest.and_then(|manifest| manifest.read_files(volume.files.root()))
@@ -246,7 +261,8 @@ impl Volumes {
             inner.sources.insert(name.clone(), source);
             inner.inherited.insert(name.clone());
         }
-        Ok(Self {
+        let shared: Vec<_> = ledger.shown.keys().cloned().collect();
+        let volumes = Self {
             released: Notify::new(),
             mount_dir: dir,
             registry_dir: directories.state.join(VOLUMES_DIR),
@@ -261,7 +277,12 @@ impl Volumes {
             pending: Mutex::default(),
             opened: Notify::new(),
             ledger_file: Mutex::new((ledger_path, ledger)),
-        })
+        };
+        // The state directory may have been lost, while the engine still has these volumes.
+        for name in shared.iter().filter(|name| volumes.path(name).is_err()) {
+            volumes.create(name).map_err(io::Error::other)?;
+        }
+        Ok(volumes)
     }
 
     /// Returns whether `cluster init` or `cluster join` turned the driver on.
@@ -327,12 +348,17 @@ impl Volumes {
         if inner.assigned.as_ref().is_some_and(|placed| placed.get(name) != Some(&source.task)) {
             return Ok(());
         }
+        inner.displaced.remove(name);
         self.replace_files(inner, name, source)
     }
 
     fn replace_files(&self, inner: &mut Inner, name: &str, source: Source) -> io::Result<()> {
         let previous = inner.sources.get(name);
         let is_unchanged = previous.is_some_and(|previous| previous.has_same_files(&source));
+        let has_newer = previous
+            .into_iter()
+            .chain([&source])
+            .any(|source| source.newer_paths().next().is_some());
         if let Some(volume) = inner.volumes.get_mut(name) {
             if !is_unchanged {
                 volume.files.replace(&source.files)?;
@@ -340,12 +366,20 @@ impl Volumes {
             volume.is_empty = false;
         }
         for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {
-            inner.ledger.mark_lost(name, version);
+            inner.ledger.mark_lost(name, version, HeldVersion::LOST);
+        }
+        // The consumers of a version that was only renumbered are still up to date.
+        let previously_held =
+            previous.filter(|_| is_unchanged).map(Source::held).unwrap_or_default();
+        let held = source.held();
+        for version in previously_held.into_iter().filter(|version| !held.contains(version)) {
+            inner.ledger.mark_lost(name, version, version.version | restored::LOST);
         }
         inner.sources.insert(name.to_owned(), source);
         inner.inherited.remove(name);
         inner.record_files(name, &self.opens);
-        if inner.volumes.contains_key(name)
+        if has_newer
+            || inner.volumes.contains_key(name)
             || inner.ledger.unit_volumes.contains(name)
             || self.registry_dir.join(name).exists()
         {
@@ -370,6 +404,9 @@ impl Volumes {
             self.remove_files(inner, name);
             return None;
         }
+        if inner.displaced.insert(name.clone()) {
+            self.changed.notify_one();
+        }
         if assignment.spec.as_ref().is_some_and(|spec| source.remove_ungranted(spec))
             && let Err(error) = self.replace_files(inner, name, source)
         {
@@ -390,6 +427,7 @@ impl Volumes {
     /// Removes a volume's files, even from processes that have them open.
     fn remove_files(&self, inner: &mut Inner, name: &str) {
         inner.sources.remove(name);
+        inner.displaced.remove(name);
         inner.inherited.remove(name);
         inner.ledger.shown.remove(name);
         inner.ledger.manifests.remove(name);
@@ -402,7 +440,7 @@ impl Volumes {
         match volume.files.replace(&[]) {
             Ok(()) => tracing::info!(name, "removed a volume's files from this node"),
             Err(error) => {
-                tracing::warn!(name, %error, "emptied a volume's files but cannot remove them")
+                tracing::warn!(name, %error, "emptied a volume's files but cannot remove them");
             }
         }
         if !volume.is_shared {
@@ -486,7 +524,7 @@ impl Volumes {
     }
 
     /// Sets the volumes that are placed on this node.
-    pub(crate) fn assign(&self, placed: BTreeMap<String, TaskId>) {
+    pub fn assign(&self, placed: BTreeMap<String, TaskId>) {
         let assigned = &mut self.inner.lock().assigned;
         if assigned.as_ref() != Some(&placed) {
             *assigned = Some(placed);
@@ -507,7 +545,8 @@ impl Volumes {
             let may_be_running = containers.keys().any(|(_, volume)| *volume == name)
                 || loads.values().any(|load| load.name == name)
                 || survey.engine_error.is_some() && shown.contains_key(&name);
-            let may_restart = unit_volumes.contains(&name)
+            let may_restart = !inner.displaced.contains(&name)
+                || unit_volumes.contains(&name)
                 || survey.containers.values().any(|user| user.volumes.contains(&name));
             let since = idle_since
                 .get(&name)
@@ -648,9 +687,9 @@ impl Volumes {
             volume.files.truncate_all();
             mount_points::unmount_volume(&self.mount_dir, name);
         }
-        if inner.ledger.unit_volumes.contains(name) {
-            self.copy_to_kernel(&mut inner, name)?;
-        }
+        drop(inner);
+        self.keep_for_units();
+        self.save_ledger();
         Ok(())
     }
 }

@@ -10,6 +10,7 @@ pub mod pending_actions;
 pub mod recovery;
 pub mod reenrollment;
 pub mod renewal;
+pub mod restore;
 pub mod root;
 pub mod settings;
 pub mod stamp;

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 
 use coffer_pki::validity::Validity;
 
-use crate::words::truncated_list;
 use crate::audit::{Finding, Loss, SinkFacts};
 use crate::cluster::backups::Backups;
 use crate::cluster::clocks::{ClockOffset, relative_to_median};
@@ -34,6 +33,7 @@ use crate::state::{CertificateProblems, DeliveryProblems, ExpiryProblems};
 use crate::time::Timestamp;
 use crate::time::format_approximate_duration;
 use crate::webhook::DeliveryStatus;
+use crate::words::truncated_list;
 
 pub use certificates::local_expiry_warning;
 pub use delivery::driver_warning;
@@ -553,7 +553,6 @@ fn warn_about_services(problems: &ServiceProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 }
-
 
 /// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
 /// not depend on them.

@@ -23,6 +23,7 @@ use crate::catalog::registration::Registrations;
 use crate::cluster::Cluster;
 use crate::cluster::hold::TimeHistory;
 use crate::cluster::pending_actions::PendingActions;
+use crate::cluster::restore::Restore;
 use crate::cluster::settings::SettingsChange;
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::keys::seal::{Epoch, KeyDigest};
@@ -138,6 +139,7 @@ pub struct State {
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
     volume_reports: VolumeReports,
+    restore: Restore,
     requests: OutcomeCache,
     policy: Arc<Policy>,
     workload: Arc<Workload>,
@@ -176,6 +178,7 @@ impl Default for State {
             granted: OrdSet::new(),
             tasks: Tasks::default(),
             volume_reports: VolumeReports::default(),
+            restore: Restore::default(),
             requests: OutcomeCache::default(),
             policy: Arc::default(),
             workload: Arc::default(),

@@ -28,7 +28,6 @@ pub fn split(
     })
 }
 
-
 /// Lists up to `max` names, followed by a count of the rest.
 pub fn truncated_list(names: &[String], max: usize) -> String {
     let omitted = names.len().saturating_sub(max);

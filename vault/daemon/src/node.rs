@@ -13,6 +13,7 @@ mod roles;
 mod tasks;
 mod worker_role;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -272,8 +273,8 @@ impl Daemon {
             let port = port.map_err(|source| ManagerError::Io { file: "node port", source })?;
             daemon.start_loaded_manager(manager, port).await;
         } else if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
-            // The previous daemon may have left its cluster just before it exited.
-            volumes.clear();
+            // Keep the files, because the state may have been lost and be about to be restored.
+            volumes.assign(BTreeMap::new());
         }
         drop(guard);
         Ok(daemon)
@@ -483,10 +484,19 @@ impl Daemon {
         addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
         let _guard = self.role_change.lock().await;
+        // A worker that has lost its managers may return to their restored cluster.
+        if let Some(worker) =
+            self.worker().filter(|worker| worker.session_status().through.is_none())
+        {
+            let description = self.manager_description(worker.addresses().local_addr);
+            let options =
+                JoinOptions { remote, token, availability, description, returning: Some(worker) };
+            return Ok((Role::Worker, Box::pin(self.rejoin(options)).await?));
+        }
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
         let description = self.manager_description(addr);
-        let options = JoinOptions { remote, token, availability, description };
+        let options = JoinOptions { remote, token, availability, description, returning: None };
         let limits = self.config.limits.clone();
         match join::join(&self.config.state_dir, options, limits).await? {
             JoinedNode::Manager(manager) => {

@@ -167,7 +167,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
 }
 
 fn placement(placement: &Placement) -> Value {
-    let Placement { constraints, preferences, max_per_node, platforms } = placement;
+    let Placement { constraints, preferences, max_per_node, platforms, nodes: _ } = placement;
     let spread = |preference: &dyn std::fmt::Display| {
         let text = preference.to_string();
         let descriptor = text.strip_prefix(SPREAD).unwrap_or(&text);

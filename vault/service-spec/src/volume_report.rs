@@ -49,6 +49,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
     stored::VolumeReport {
         serves_docker: report.serves_docker,
         needs_driver: report.needs_driver,
+        newer_files: report.newer_files.clone(),
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot.clone(),
@@ -60,6 +61,7 @@ pub fn decode_report(report: stored::VolumeReport) -> Result<VolumeReport, Messa
     Ok(VolumeReport {
         serves_docker: report.serves_docker,
         needs_driver: report.needs_driver,
+        newer_files: report.newer_files.clone(),
         tasks_unaudited: report.tasks_unaudited,
         volumes_unaudited: report.volumes_unaudited,
         blind_spot: report.blind_spot,

@@ -166,7 +166,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     labels.retain(|key, _| !args.label_rm.contains(key));
     labels.extend(args.label_add);
     spec.labels = Labels::parse(labels)?;
-    let Placement { constraints, preferences, max_per_node, platforms } = &spec.placement;
+    let Placement { constraints, preferences, max_per_node, platforms, .. } = &spec.placement;
     let mut rules = [
         constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
         preferences.iter().map(ToString::to_string).collect(),

@@ -11,7 +11,7 @@ use crate::client::{CallError, Client, Labels};
 use crate::commands::for_each;
 use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::human::timestamp;
+use crate::human::rfc3339_seconds;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::{natural_order, out};
@@ -311,8 +311,8 @@ fn to_json(volume: &Volume) -> Value {
         "ID": volume.id,
         "Name": name_of(volume),
         "Version": { "Index": volume.version_index },
-        "CreatedAt": timestamp(volume.created_at),
-        "UpdatedAt": timestamp(volume.updated_at),
+        "CreatedAt": rfc3339_seconds(volume.created_at),
+        "UpdatedAt": rfc3339_seconds(volume.updated_at),
         "State": volume.state,
         "Placement": { "Nodes": placement.nodes, "Constraints": placement.constraints },
         "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),

@@ -58,13 +58,11 @@ pub(crate) fn read_credential(mut stream: UnixStream) -> Option<String> {
     (contents.len() <= UNIT_BYTES_MAX).then(|| String::from_utf8(contents).unwrap())
 }
 
-/// Creates a service whose task on this node is granted a secret. Returns the secret's ID.
-fn create_shop_service(node: &Node) -> String {
+/// Creates a volume with one secret. Returns the secret's ID.
+fn create_shop_volume(node: &Node) -> String {
     let secret = node.create_secret("db-password", b"one");
-    let create_args = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
-    let command = ["--secret", "db-password", "--", "sleep", "1000"];
-    node.coffer(&[&create_args[..], &command].concat()).assert_ok();
-    wait_until("the service's unit can read the secret", || {
+    node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_success();
+    wait_until("the volume's unit can read the secret", || {
         read_credential(request_credential(node, "shop.service", "db-password")).as_deref()
             == Some("one")
     });
@@ -77,7 +75,7 @@ fn unit_reads_only_secrets_granted_to_its_service() {
     let node = node();
     let daemon = node.start_cluster();
     node.create_secret("other", b"of nobody");
-    let secret = create_shop_service(&node);
+    let secret = create_shop_volume(&node);
     let read = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
     assert_eq!(read("shop@1.service", "db-password").as_deref(), Some("one"));
     for (unit, id) in [("shop.service", "other"), ("web.service", "db-password"), ("", "")] {
@@ -104,7 +102,9 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
     manager.create_secret("db-password", b"initial");
-    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_success();
+    manager
+        .coffer(&["volume", "create", "shop", "--all-nodes", "--secret", "db-password"])
+        .assert_success();
     let read = || read_credential(request_credential(&node, "shop.service", "db-password"));
     wait_until("the unit reads the secret", || read().as_deref() == Some("initial"));
     for change in ["promote", "demote"] {
@@ -146,7 +146,7 @@ fn node_without_volume_plugin_is_reported_with_a_hint() {
 fn only_root_can_read_credentials() {
     let node = node();
     let daemon = node.start_cluster();
-    create_shop_service(&node);
+    create_shop_volume(&node);
     let socket = credentials(&node);
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o666)).unwrap();
@@ -168,7 +168,7 @@ fn only_root_can_read_credentials() {
 fn idle_units_do_not_block_others() {
     let node = node();
     let daemon = node.start_cluster();
-    create_shop_service(&node);
+    create_shop_volume(&node);
     let idle_streams: Vec<_> =
         (0..IDLE_CONNECTIONS).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
     let start = Instant::now();
@@ -206,12 +206,15 @@ fn daemon_kill_never_yields_an_empty_credential() {
     let node = node();
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["cluster", "init"]).assert_ok();
-    // The service's tasks keep failing, so the credential request waits for the next task.
-    let create_args = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
-    node.coffer(&create_args).assert_ok();
-    wait_until("the service has a task on this node", || {
-        node.coffer(&["service", "ps", "shop"]).stdout.contains("Rejected")
-    });
+    // The volume cannot be rendered after the restart, so the credential request waits.
+    node.create_secret("pw", b"one");
+    let create_args = ["config", "create", "--template-driver", "golang", "app", "-"];
+    node.coffer_with_input(&create_args, crate::volumes::FRAGILE.as_bytes()).assert_ok();
+    node.coffer(&["volume", "create", "shop", "--secret", "pw", "--config", "app"])
+        .assert_success();
+    node.coffer_with_input(&["secret", "rotate", "--force", "pw", "-"], b"bad").assert_success();
+    supervisor.stop();
+    let supervisor = Daemon::start(&node, node.supervisor());
     let stream = request_credential(&node, "shop.service", "db-password");
     wait_until("the supervisor keeps the connection", || {
         has_connection(supervisor.pid(), &credentials(&node))

@@ -66,7 +66,7 @@ fn container_keeps_its_volume_when_its_manager_stops_serving() {
         panic!("each node has a daemon");
     };
     witness.create_secret("pw", b"one");
-    witness.coffer(&words("volume create shop --secret pw")).assert_success();
+    witness.coffer(&words("volume create shop --all-nodes --secret pw")).assert_success();
     start_app(&engine);
     let witness_id = id(witness);
 

@@ -99,13 +99,8 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     });
 
     assert_eq!(node.coffer(&["service", "ls", "-q"]).assert_ok(), "", "a volume is not listed");
-    let refused = node.coffer(&["service", "rm", "shop"]);
+    let refused = node.coffer(&["volume", "rm", "shop"]);
     assert!(refused.stderr.contains("volume shop is in use by container"), "{refused:?}");
-    let remove_label = ["service", "update", "-d", "--label-rm", "coffer.volume", "shop"];
-    let add_label = ["service", "create", "-d", "--name", "x", "-l", "coffer.volume", "--", "yes"];
-    for args in [&remove_label[..], &add_label] {
-        assert!(node.coffer(args).stderr.contains("is reserved for volumes"), "{args:?}");
-    }
     remove(&engine, &names);
     wait_until("the volume can be removed", || {
         node.coffer(&["volume", "rm", "shop"]).code == Some(0)
@@ -331,7 +326,7 @@ fn container_restarts_when_a_lost_version_number_is_reused() {
     daemon.stop();
     manager.restore_disk(&copy);
     let _daemon = manager.start();
-    wait_for_consumers(manager, "app pw@0 restart\n");
+    wait_for_consumers(manager, "app pw@lost restart\n");
 
     rotate(manager, "two").assert_success();
     assert_eq!(reads(&engine, "app"), "one lost two");

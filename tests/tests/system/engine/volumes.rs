@@ -64,7 +64,7 @@ fn old_compose() -> String {
 }
 
 /// Returns the shell commands that let an engine find a node's volume driver.
-pub(super) fn link_driver(node: &Node) -> String {
+pub(crate) fn link_driver(node: &Node) -> String {
     let socket = node.scratch().path("plugins/coffer.sock").display().to_string();
     format!("mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock")
 }
@@ -171,7 +171,9 @@ fn container_keeps_its_volume_across_promotion_and_demotion() {
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
     manager.create_secret("db-password", b"initial");
-    manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_success();
+    manager
+        .coffer(&["volume", "create", "shop", "--all-nodes", "--secret", "db-password"])
+        .assert_success();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     let shell = |script: &str| run_script(&node, "false", &engine.socket(), script);
     let volume = "--volume-driver coffer -v shop:/run/secrets";

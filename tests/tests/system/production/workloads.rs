@@ -69,7 +69,7 @@ impl Cluster<'_> {
              --cert web,per=task,ttl=1h,exec=true -- sh -c"
         );
         manager.coffer(&[words(&create_web), vec![READER]].concat()).assert_success();
-        run(&format!("volume create shop {GRANTS} --cert web,ttl=1h"));
+        run(&format!("volume create shop --all-nodes {GRANTS} --cert web,ttl=1h"));
     }
 
     /// Waits until every workload has made progress, and checks that no write is lost.

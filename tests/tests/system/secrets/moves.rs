@@ -78,7 +78,7 @@ fn unit_on_a_worker_keeps_its_credential_name() {
     let _daemons = [manager.start_cluster(), worker.start()];
     cluster::add_worker(&worker, &manager);
     manager.create_secret("db", b"one");
-    manager.coffer(&words("volume create shop --secret db")).assert_success();
+    manager.coffer(&words("volume create shop --all-nodes --secret db")).assert_success();
     let read = || read_credential(request_credential(&worker, "shop.service", "db"));
     wait_until("the unit reads the secret", || read().as_deref() == Some("one"));
     as_root(&manager, "secret mv db prod/pw");

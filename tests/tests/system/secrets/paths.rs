@@ -171,7 +171,9 @@ fn longest_path_reaches_a_unit_on_a_worker() {
     cluster::add_worker(&worker, &manager);
     let path = "A/".repeat(511) + "db";
     create(&manager, &[&path]);
-    manager.coffer(&["volume", "create", "shop", "--secret", &path]).assert_success();
+    manager
+        .coffer(&["volume", "create", "shop", "--all-nodes", "--secret", &path])
+        .assert_success();
     let read = || read_credential(request_credential(&worker, "shop.service", "db"));
     wait_until("the unit reads the secret", || read().as_deref() == Some(&path));
 }

@@ -8,7 +8,6 @@ use coffer_runner::{Notification, ProbeOutcome, Prober};
 use tokio::time::{Instant, sleep_until};
 
 use crate::health;
-use crate::run::Job;
 use crate::volumes::Volumes;
 
 /// The time limit for a certificate's command.

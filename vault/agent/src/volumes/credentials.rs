@@ -206,6 +206,7 @@ async fn respond(
             // Record the open first. The client process exits once it has the response, after which
             // its executable cannot be looked up.
             volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..details });
+            volumes.keep_for_units();
             volumes.save_ledger();
             volumes.changed.notify_one();
             connection.respond(file.content.expose());
@@ -224,6 +225,16 @@ async fn respond(
 }
 
 impl Volumes {
+    /// Lets the volumes that units use outlive this daemon, so that those units can restart.
+    pub(super) fn keep_for_units(&self) {
+        let inner = &mut *self.inner.lock();
+        for name in inner.ledger.unit_volumes.clone() {
+            if let Err(error) = self.copy_to_kernel(inner, &name) {
+                tracing::warn!(name, %error, "cannot keep a volume's files for the next daemon");
+            }
+        }
+    }
+
     /// Returns the requested file from the unit's volume, along with its audit record. From
     /// then on, the unit counts as holding that version.
     async fn credential(
@@ -236,9 +247,10 @@ impl Volumes {
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let inner = &mut *self.inner.lock();
         if !inner.has_source(name) {
-            return Err(match inner.is_absent(name) {
-                true => CredentialError::NotPlaced(name.to_owned()),
-                false => CredentialError::NotReady(name.to_owned()),
+            return Err(if inner.is_absent(name) {
+                CredentialError::NotPlaced(name.to_owned())
+            } else {
+                CredentialError::NotReady(name.to_owned())
             });
         }
         let source = &inner.sources[name];
@@ -260,16 +272,13 @@ impl Volumes {
         inner.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
         *inner.loads_counted.entry(request.unit.clone()).or_default() += 1;
         inner.ledger.unit_volumes.insert(name.to_owned());
-        if let Err(error) = self.copy_to_kernel(inner, name) {
-            tracing::warn!(name, %error, "cannot keep a volume's files for the next daemon");
-        }
         Ok((details, file))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
+    use std::collections::BTreeMap;
     use std::io::Read as _;
 
     use coffer_fusefs::FileName;
@@ -339,14 +348,14 @@ mod tests {
             |id: &str| CredentialRequest { unit: "shop.service".to_owned(), id: id.to_owned() };
         let start = Instant::now();
         let result = volumes.credential(&request("pw"), 1).await;
-        assert!(matches!(result, Err(CredentialError::Unknown)));
+        assert!(matches!(result, Err(CredentialError::NotReady(_))));
         assert_eq!(start.elapsed().as_secs(), TASK_WAIT_TIMEOUT.as_secs());
-        volumes.assign(BTreeSet::new());
+        volumes.assign(BTreeMap::new());
         let result = volumes.credential(&request("pw"), 1).await;
-        assert!(matches!(result, Err(CredentialError::NoTask(_))));
+        assert!(matches!(result, Err(CredentialError::NotPlaced(_))));
         assert!(start.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
-            volumes.publish("shop", source(number, vec![file("pw", value)]));
+            volumes.publish("shop", source(number, vec![file("pw", value)])).unwrap();
             let (_, file) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }

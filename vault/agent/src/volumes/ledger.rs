@@ -103,16 +103,16 @@ impl VolumeVersions {
 }
 
 impl Ledger {
-    /// Marks a version as lost for a volume and its consumers, so that they count as outdated when
+    /// Renumbers a lost version for a volume and its consumers, so that they count as outdated when
     /// another value arrives with that number.
-    pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion) {
+    pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion, number: u32) {
         let units = self.loads.values_mut().filter(|load| load.name == volume);
         let containers = self.containers.iter_mut().filter(|((_, name), _)| name == volume);
         let records = units.chain(containers.map(|(_, record)| record));
         let shown = self.shown.get_mut(volume).map(|versions| &mut versions.now);
         for versions in records.map(|record| &mut record.held).chain(shown) {
             for held in versions.iter_mut().filter(|held| **held == lost) {
-                held.version = HeldVersion::LOST;
+                held.version = number;
             }
             versions.sort_unstable();
         }
@@ -232,7 +232,7 @@ mod tests {
             let load = Record { name: volume.into(), held: version(number), note: String::new() };
             ledger.loads.insert((unit.into(), "pw".into()), load);
         }
-        ledger.mark_lost("shop", version(2)[0]);
+        ledger.mark_lost("shop", version(2)[0], HeldVersion::LOST);
         let numbers: Vec<_> = ledger.loads.values().map(|load| load.held[0].version).collect();
         assert_eq!(numbers, [HeldVersion::LOST, 1, 2]);
     }
@@ -242,6 +242,8 @@ mod tests {
         let record = Record { name: "a".into(), held: version(3), note: "b".into() };
         let records = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
         let ledger = Ledger {
+            manifests: BTreeMap::new(),
+            unit_volumes: ["shop".to_owned()].into(),
             shown: [(
                 "e".into(),
                 VolumeVersions { now: version(2), before: version(1), changed_secs: 9 },

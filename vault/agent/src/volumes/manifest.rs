@@ -14,7 +14,7 @@ use coffer_memory::Guarded;
 use rustix::fs::{Mode, OFlags, openat};
 use serde::{Deserialize, Serialize};
 
-use super::Source;
+use super::{RestoreState, Source};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -22,6 +22,7 @@ pub(super) struct Manifest {
     volume: String,
     last_change: (u64, u64),
     files: Vec<Entry>,
+    restore: RestoreState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +50,7 @@ impl Manifest {
             task: source.task.to_string(),
             volume: source.service.to_string(),
             last_change: (index, time.nanos()),
+            restore: source.restore.clone(),
             files: source.files.iter().map(to_entry).collect(),
         }
     }
@@ -66,6 +68,7 @@ impl Manifest {
             files: self.files.iter().filter_map(|entry| entry.read(root)).collect(),
             standby_files: standby.collect(),
             previous_certificates: Vec::new(),
+            restore: self.restore.clone(),
             last_change: (index, Timestamp::from_nanos(nanos)),
         })
     }
@@ -80,7 +83,7 @@ impl Entry {
         let metadata = file.metadata().ok()?;
         let mut is_read = true;
         let content = Guarded::filled(metadata.len().try_into().ok()?, |buffer| {
-            is_read = file.read_exact(buffer).is_ok()
+            is_read = file.read_exact(buffer).is_ok();
         });
         Some(File {
             name,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::service::task::HeldVersion;
-use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::time::Timestamp;
 use coffer_fusefs::File;
@@ -15,6 +14,7 @@ use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
 
 use super::observer::Observer;
+use super::restored::{RestoreState, is_certified};
 
 /// The number of recent revisions whose files can still be identified. This is needed because opens
 /// are reported with a short delay.
@@ -22,7 +22,7 @@ const REVISIONS_KNOWN: usize = 16;
 
 /// The files of one volume.
 #[derive(Clone)]
-pub struct Source {
+pub(crate) struct Source {
     pub task: TaskId,
     pub service: ServiceId,
     pub files: Vec<File>,
@@ -32,6 +32,7 @@ pub struct Source {
     pub previous_certificates: Vec<File>,
     /// The log index and the time of the latest change that the files reflect.
     pub last_change: (u64, Timestamp),
+    pub restore: RestoreState,
 }
 
 /// The in-memory files that containers mount, and that outlive the daemon.
@@ -54,13 +55,9 @@ impl Source {
     pub(crate) fn remove_ungranted(&mut self, spec: &TaskSpec) -> bool {
         let mut paths: BTreeSet<_> =
             spec.grants.iter().filter_map(Grant::name_in_directory).collect();
-        paths.extend(spec.has_roots.then_some(ROOTS_FILE));
+        paths.extend(self.restore.ungranted.iter().map(String::as_str));
         let count = self.files.len();
-        self.files.retain(|file| {
-            let directory = file.name.directories().next();
-            paths.contains(file.name.as_str())
-                || spec.certificates.iter().any(|grant| directory == Some(grant.target.as_str()))
-        });
+        self.files.retain(|file| paths.contains(file.name.as_str()) || is_certified(file, spec));
         self.files.len() < count
     }
 

@@ -10,7 +10,7 @@ pub(super) fn volumes_in(dir: &Path) -> Volumes {
 }
 
 pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
-    let service = coffer_core::id::ServiceId::from_entropy([9; 17]);
+    let service = ServiceId::from_entropy([9; 17]);
     Source {
         task: TaskId::from_entropy([task; 17]),
         service,
@@ -18,6 +18,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         standby_files: BTreeSet::new(),
         previous_certificates: Vec::new(),
         last_change: Default::default(),
+        restore: RestoreState::default(),
     }
 }
 
@@ -37,6 +38,8 @@ async fn displaced_volume_stays_until_its_unit_has_stopped_long_enough() {
     volumes.inner.lock().ledger.unit_volumes.insert("web".into());
     assert_eq!(remains_after(RETENTION).await, ["unused", "web"], "nothing is assigned yet");
     volumes.assign(BTreeMap::new());
+    assert_eq!(remains_after(Duration::ZERO).await, ["unused", "web"], "they may be placed soon");
+    volumes.inner.lock().displaced.extend(["unused".into(), "web".into()]);
     assert_eq!(remains_after(Duration::ZERO).await, ["web"]);
     assert_eq!(remains_after(2 * RETENTION).await, ["web"]);
     volumes.inner.lock().ledger.loads.clear();

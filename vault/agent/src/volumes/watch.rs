@@ -166,6 +166,7 @@ impl Watcher {
         let report = VolumeReport {
             serves_docker: self.volumes.serves_docker(),
             needs_driver: inner.needs_driver,
+            newer_files: inner.newer_files(),
             tasks_unaudited: self.tasks_unaudited,
             volumes_unaudited: inner
                 .volumes

@@ -163,6 +163,7 @@ mod tests {
             let service = ServiceId::from_entropy([1; 17]);
             let labels = Labels::default();
             received.deduplicate(Assignment {
+                volume: None,
                 spec: Some(Arc::default()),
                 facts: Some(Arc::new(TaskMetadata {
                     service,

@@ -254,9 +254,8 @@ calls! {
     AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Right(Read, Audit);
     AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", CallRule::Right(Read, Audit);
     BackupSave = 100, "/coffer.v1.Backup/Save", ALL_SECRETS;
-    BackupInspect = 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS;
-    BackupVerify = 102, "/coffer.v1.Backup/Verify", ALL_SECRETS;
     BackupRestore = 103, "/coffer.v1.Backup/Restore", ALL_SECRETS;
+    BackupFinishRestore = 807, "/coffer.v1.Backup/FinishRestore", CallRule::Admin("it decides which nodes and values the restored cluster has");
     BackupRestoreSecrets = 536, "/coffer.v1.Backup/RestoreSecrets", ALL_SECRETS;
     BackupSchedule = 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS;
     AccessChallenge = 110, "/coffer.v1.Access/Challenge", CallRule::Login;
@@ -416,8 +415,6 @@ mod tests {
             Call::SwarmJoin,
             Call::SwarmTime,
             Call::BackupSave,
-            Call::BackupInspect,
-            Call::BackupVerify,
             Call::BackupRestore,
             Call::BackupRestoreSecrets,
             Call::BackupSchedule,
@@ -435,6 +432,7 @@ mod tests {
             Call::CertAuthorityRequest,
             Call::CertAuthorityImport,
             Call::ServicesKill,
+            Call::BackupFinishRestore,
             Call::WebhookSet,
             Call::WebhookInspect,
             Call::WebhookTest,

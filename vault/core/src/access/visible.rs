@@ -168,6 +168,7 @@ impl Rights {
         }
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
+        delivery.newer_files.retain(|(volume, _)| self.may(Verb::Read, Kind::Service, volume));
         let delivery_lists = [
             &mut delivery.failed_restarts,
             &mut delivery.slow_to_stop,

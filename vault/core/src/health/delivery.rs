@@ -12,6 +12,7 @@ const NAMES_SHOWN: usize = 10;
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
     if !problems.down_workers.is_empty() {
         let list = truncated_list(&problems.down_workers, NAMES_SHOWN);
@@ -60,6 +61,42 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
                 "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
             ),
             Topic::for_objects("restarts-paused", &problems.failed_restarts),
+        ));
+    }
+}
+
+fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    if !problems.dormant_workers.is_empty() {
+        let list = truncated_list(&problems.dormant_workers, NAMES_SHOWN);
+        let hint = if problems.is_restore_confirmed {
+            "on each, run the command that 'coffer cluster join-token worker' prints; if one is gone, run: coffer node rm NODE"
+        } else {
+            "check that they all still belong to the cluster: coffer backup confirm"
+        };
+        warnings.push(warning(
+            false,
+            format!("these workers have not returned since the restore: {list}"),
+            hint,
+            Topic::for_objects("workers-dormant", &problems.dormant_workers),
+        ));
+    }
+    if let Some(first) = problems.claimed_twice.first() {
+        let list = truncated_list(&problems.claimed_twice, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("a second machine has the key of these restored nodes: {list}"),
+            format!("unless a join was interrupted, treat their secrets as stolen; give the real machine a new token: coffer node reenroll {first}"),
+            Topic::for_objects("nodes-claimed-twice", &problems.claimed_twice),
+        ));
+    }
+    if !problems.newer_files.is_empty() {
+        let files: Vec<_> = problems.newer_files.iter().map(|(_, file)| file.clone()).collect();
+        let list = truncated_list(&files, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these files are newer than the cluster's, and would not survive a reboot: {list}"),
+            "write their secrets again, and create or place again any volume shown as NAME/*; or go back to the backup's versions: coffer backup accept",
+            Topic::for_objects("files-newer", &files),
         ));
     }
 }

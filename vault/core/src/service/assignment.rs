@@ -75,6 +75,15 @@ pub struct Assignment {
 pub struct VolumeAssignment {
     /// The workload roots in PEM, or empty if the volume does not hold them.
     pub roots: String,
+    /// The recovery epoch and the log index of the last restore, or 0.
+    pub restore_epoch: u32,
+    pub restore_index: u64,
+    /// Whether the node keeps the files that are newer than the backup.
+    pub keeps_newer: bool,
+    /// Whether the volume has not been updated since the restore.
+    pub is_from_backup: bool,
+    /// For each grant, whether it has not got another version since then. Empty unless `keeps_newer`.
+    pub from_backup: Vec<bool>,
 }
 
 /// All tasks assigned to one node.

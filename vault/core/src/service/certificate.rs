@@ -244,7 +244,7 @@ fn is_dns_template(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::id::ObjectId;
-    use crate::labels::Labels;
+
     use crate::secret::Class;
     use crate::service::Grant;
     use crate::service::tests::{grant, spec, spec_with_grants, with};

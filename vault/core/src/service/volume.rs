@@ -13,9 +13,7 @@ use crate::id::ObjectId;
 use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
 use crate::name::ServiceName;
 use crate::service::task::HeldVersion;
-use crate::service::{
-    CertificateGrant, Grant, Mode, Placement, ServiceSpec, SpecError, TaskSpec,
-};
+use crate::service::{CertificateGrant, Grant, Mode, Placement, ServiceSpec, SpecError, TaskSpec};
 use crate::state::command::ObjectKind;
 
 /// The name of the file that holds the workload roots.
@@ -23,6 +21,8 @@ pub const ROOTS_FILE: &str = "ca.pem";
 
 /// The value of `VolumeReport::blind_spot` when the report was truncated.
 const TOO_MANY: &str = "it has more containers and units than it can report";
+
+const NEWER_FILES_MAX: usize = 100;
 
 /// Marks a volume in a list of service names, which cannot contain spaces.
 pub(crate) const VOLUME_PREFIX: &str = "volume ";
@@ -68,6 +68,8 @@ pub struct VolumeReport {
     /// The reason why consumers may be missing or out of date. Usually empty.
     pub blind_spot: String,
     pub volumes: Vec<VolumeUse>,
+    /// The files that the cluster has lost, as `VOLUME/PATH`, or as `VOLUME/*` for a whole volume.
+    pub newer_files: Vec<String>,
 }
 
 /// The use of one volume on one node.
@@ -243,6 +245,8 @@ impl VolumeReport {
             TOO_MANY.clone_into(&mut self.blind_spot);
         }
         sanitize(&mut self.blind_spot);
+        self.newer_files.truncate(NEWER_FILES_MAX);
+        self.newer_files.iter_mut().for_each(sanitize);
         for usage in &mut self.volumes {
             sanitize(&mut usage.volume);
             usage.consumers.iter_mut().for_each(|consumer| sanitize(&mut consumer.name));

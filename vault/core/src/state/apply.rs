@@ -130,6 +130,7 @@ impl State {
             ClusterAction::Root(step) => self.root_step(stamp, step),
             ClusterAction::SetApiRoot(root, replaces) => self.set_api_root(root, replaces),
             ClusterAction::Webhook(change) => self.change_webhook(stamp, change),
+            ClusterAction::Restore(change) => Ok(self.change_restore(stamp, change)),
             ClusterAction::Time(change) => self.change_time(stamp, change),
         }
     }

@@ -12,6 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::hold::TimeHistory;
 use crate::cluster::join_token::Token;
 use crate::cluster::pending_actions::PendingActions;
+use crate::cluster::restore::Restore;
 use crate::id::{NodeId, ObjectId};
 use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
@@ -162,6 +163,11 @@ impl StateBuilder {
             self.0.granted.insert((grant.object, service.id));
         }
         self.0.services.insert(service.id.object(), Arc::new(service));
+    }
+
+    /// Returns the record of the last restore for the caller to fill in.
+    pub fn last_restore(&mut self) -> &mut Restore {
+        &mut self.0.restore
     }
 
     /// Returns the policy for the caller to fill in.

@@ -41,7 +41,9 @@ impl State {
             };
         }
         let token = node.token.and_then(|token| self.tokens.get(token));
-        if let Some(returning_id) = token.and_then(|token| token.returning) {
+        // The manager that proposed a dormant ID has checked the claim to it.
+        let claimed = self.restore.is_dormant(id).then_some(id);
+        if let Some(returning_id) = token.and_then(|token| token.returning).or(claimed) {
             return self.readmit_node(stamp, returning_id, node);
         }
         if self.nodes.contains(&id) || self.removed.contains_key(&id) {
@@ -95,20 +97,25 @@ impl State {
         if self.nodes.len() >= max { Err(Refusal::TooManyNodes { max }) } else { Ok(()) }
     }
 
-    /// Restores the identity of a worker that lost its files. Its old credentials stop working.
+    /// Restores the identity of a worker that lost its files, or whose cluster was restored. Its old
+    /// credentials stop working.
     fn readmit_node(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
         node: Node,
     ) -> Result<Outcome, Refusal> {
-        let before = self.require_node(id)?;
+        let before = self.dormant_record(id).map_or_else(|| self.require_node(id), Ok)?;
         if before.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
         self.refuse_signer(node.trust.issuer)?;
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
+        }
+        if let Some(record) = self.restore.nodes.get_mut(&id) {
+            record.claims = 1;
+            self.removed.remove(&id);
         }
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);
@@ -142,6 +149,10 @@ impl State {
         id: NodeId,
         until_secs: u64,
     ) -> Result<Outcome, Refusal> {
+        if self.restore.is_dormant(id) {
+            // Such a node returns only with the token that follows.
+            return Ok(Outcome::Done);
+        }
         let node = self.require_node(id)?;
         let trust = NodeTrust { rejoin_deadline_secs: until_secs, ..node.trust };
         self.change_node(stamp, Node { trust, ..node });
@@ -322,6 +333,16 @@ impl State {
         id: NodeId,
         is_forced: bool,
     ) -> Result<Outcome, Refusal> {
+        if let Some(node) = self.dormant_record(id) {
+            self.restore.nodes.remove(&id);
+            stamp.record_event(
+                ObjectKind::Node,
+                EventAction::Remove,
+                id.object(),
+                node.hostname.as_str(),
+            );
+            return Ok(Outcome::Done);
+        }
         let node = self.require_node(id)?;
         if node.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
@@ -331,6 +352,7 @@ impl State {
         }
         self.revoke_certificates(stamp.at, id, None);
         self.nodes.remove(&id);
+        self.restore.nodes.remove(&id);
         self.volume_reports.set(id, VolumeReport::default());
         self.prune_removed_nodes(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);

@@ -10,10 +10,10 @@ use coffer_pki::workload::{Reason, Revocation, Serial};
 use super::command::{ObjectKind, Outcome, Refusal};
 use super::{Stamp, State, not_found};
 use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
-use crate::health::truncated_list;
 use crate::id::{ObjectId, ServiceId};
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
+use crate::words::truncated_list;
 use crate::workload::limits::{CAS_MAX, PROFILES_MAX};
 use crate::workload::{
     Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Phase, Profile, Record,

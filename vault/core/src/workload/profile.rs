@@ -324,7 +324,7 @@ impl Profile {
         let address = |text: &String| text.replace(NODE_ADDRESS, "the address of a task's node");
         let descriptions =
             self.spec.dns.iter().map(describe).chain(self.spec.ip.iter().map(address));
-        crate::health::truncated_list(&descriptions.collect::<Vec<_>>(), PATTERNS_SHOWN)
+        crate::words::truncated_list(&descriptions.collect::<Vec<_>>(), PATTERNS_SHOWN)
     }
 
     fn refuse(&self, requested: &str, allowed: &str) -> AccessRefusal {

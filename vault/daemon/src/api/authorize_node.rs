@@ -166,9 +166,11 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
 
 fn refusal(identity: &ProvenIdentity, manager: Option<&Manager>) -> Status {
     let id = identity.node().and_then(|claim| NodeId::parse(&claim.node).ok());
-    let is_removed = id
-        .zip(manager)
-        .is_some_and(|(id, manager)| manager.consensus().with_state(|state| state.was_removed(id)));
+    let is_removed = id.zip(manager).is_some_and(|(id, manager)| {
+        manager
+            .consensus()
+            .with_state(|state| state.was_removed(id) && !state.last_restore().is_dormant(id))
+    });
     Status::permission_denied(match identity {
         ProvenIdentity::Node(claim) if is_removed => {
             format!("node {} may not make this call: {NODE_REMOVED}", claim.node)

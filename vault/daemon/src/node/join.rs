@@ -14,6 +14,7 @@ use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
 use coffer_core::node::Availability;
 use coffer_core::node::manager_list::{ListedManager, TrustedManagers};
 use coffer_core::state::command::ManagerDescription;
+use coffer_manager::client::ca::RecordClaim;
 use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::own_certificate::RenewError;
@@ -56,6 +57,8 @@ pub struct JoinOptions {
     pub token: Zeroizing<String>,
     pub availability: Availability,
     pub description: ManagerDescription,
+    /// The worker that this node has been so far, if it returns to a restored cluster.
+    pub returning: Option<Arc<Worker>>,
 }
 
 /// A node's role after it has joined.
@@ -162,9 +165,14 @@ async fn join_in_draft(
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
     let home = home::at(state_dir).root()?;
+    let is_returning = options.returning.is_some();
     let joined = join_in(home.subdir(DRAFT)?, options, limits).await?;
-    home.rename(DRAFT, CLUSTER)?;
-    home.flush()?;
+    if is_returning {
+        commit_draft(state_dir)?;
+    } else {
+        home.rename(DRAFT, CLUSTER)?;
+        home.flush()?;
+    }
     Ok(joined)
 }
 
@@ -177,12 +185,25 @@ async fn join_in(
     let addr = options.remote.as_str();
     let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
     let csr = KeyAndCsr::generate(&entropy::source())?;
-    let ((contact, roots), (claim, chain)) = obtain_certificate(&options, token.root, &csr).await?;
+    let mut record = None;
+    if let Some(worker) = &options.returning {
+        rollovers::copy(worker.dir(), dir.as_ref())?;
+        rollovers::append(
+            dir.as_ref(),
+            worker.membership(),
+            &worker.credentials()?.key,
+            csr.key.expose(),
+        )?;
+        record =
+            Some(RecordClaim { node: worker.node_id(), rollovers: rollovers::read(dir.as_ref()) });
+    }
+    let ((contact, roots), (claim, chain)) =
+        obtain_certificate(&options, token.root, &csr, record.as_ref()).await?;
     let credentials = Credentials { chain, key: Zeroizing::new(csr.key.expose().to_vec()), roots };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
     let channel = contact.dial(addr, &credentials, cluster).await?;
-    if claim.role == Role::Manager {
+    if claim.role == Role::Manager && record.is_none() {
         let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
     }
@@ -336,10 +357,19 @@ async fn obtain_certificate(
     options: &JoinOptions,
     digest: RootDigest,
     csr: &KeyAndCsr,
+    record: Option<&RecordClaim>,
 ) -> Result<((Contact, String), (Claim, String)), JoinError> {
     let attempt = async || {
         let (contact, roots) = first_contact(&options.remote, digest).await?;
-        let issued = request_certificate(contact.channel.clone(), options, &roots, csr).await?;
+        if options
+            .returning
+            .as_ref()
+            .is_some_and(|worker| worker.membership().cluster.as_str() != contact.cluster)
+        {
+            return Err(JoinError::Refused(super::InitError::Exists.to_string()));
+        }
+        let issued =
+            request_certificate(contact.channel.clone(), options, &roots, csr, record).await?;
         Ok(((contact, roots), issued))
     };
     let mut attempts = Attempts(1);
@@ -377,6 +407,7 @@ impl Attempts {
 /// The first manager contacted, which is the only one that receives the token.
 struct Contact {
     channel: Channel,
+    cluster: String,
     node: String,
     key: KeyDigest,
 }
@@ -440,7 +471,10 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
             "the node at that address is a worker, not a manager",
         ));
     }
-    Ok((Contact { channel, node: claim.node, key: claim.key }, root_info.roots))
+    Ok((
+        Contact { channel, cluster: claim.cluster, node: claim.node, key: claim.key },
+        root_info.roots,
+    ))
 }
 
 /// Requests a certificate for this node's key. Returns the certificate and the identity that it
@@ -450,10 +484,16 @@ async fn request_certificate(
     options: &JoinOptions,
     roots: &str,
     csr: &KeyAndCsr,
+    record: Option<&RecordClaim>,
 ) -> Result<(Claim, String), JoinError> {
-    let issued =
-        client::ca::issue(channel, csr.request.clone(), &options.token, options.availability)
-            .await?;
+    let issued = client::ca::issue(
+        channel,
+        csr.request.clone(),
+        &options.token,
+        options.availability,
+        record,
+    )
+    .await?;
     let der = pem_to_der(&issued.certificate)?;
     let chain: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&chain, roots, clock::now().secs())?;

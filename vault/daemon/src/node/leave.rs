@@ -91,13 +91,13 @@ impl Daemon {
 
     fn forget_cluster(&self) -> Result<(), LeaveError> {
         let state_dir = &self.config.state_dir;
+        if let Some(volumes) = &self.config.volumes {
+            volumes.clear();
+        }
         // A single rename removes the cluster atomically. A crash leaves only a draft directory.
         let root = home::at(state_dir).root()?;
         root.rename(CLUSTER, DRAFT)?;
         root.flush()?;
-        if let Some(volumes) = &self.config.volumes {
-            volumes.clear();
-        }
         coffer_manager::remove_draft(state_dir)?;
         self.locked.set(false);
         // The next init or join specifies its own listen address.

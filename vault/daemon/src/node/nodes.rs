@@ -93,8 +93,8 @@ impl Daemon {
         is_forced: bool,
     ) -> Result<Changed, CallError> {
         let (manager, view) = self.view().await?;
-        let node = view.state.find_node(reference);
-        let id = node.map_err(coffer_manager::CallError::from)?.id;
+        let node = view.state.find_node_or_dormant(reference);
+        let id = node.map_err(coffer_manager::CallError::from)?;
         Ok(manager.act_for(context, Action::Node(NodeAction::Remove(id, is_forced))).await?)
     }
 }

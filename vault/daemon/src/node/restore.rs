@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
+use coffer_agent::volumes::Volumes;
+use coffer_agent::worker::WorkerControl;
 use coffer_manager::recovery::backup::{Contents, Header};
 use coffer_manager::{ClusterInitOptions, OpenedUnlockKey, recovery};
 
+use super::join::{self, JoinError, JoinOptions, JoinedNode};
 use super::{Daemon, InitError};
 
 /// The result of restoring a cluster.
@@ -23,6 +26,7 @@ impl Daemon {
         &self,
         contents: Contents,
         advertise: &str,
+        replaces: &str,
     ) -> Result<RestoredCluster, InitError> {
         let _guard = self.role_change.lock().await;
         if self.manager().is_ok() {
@@ -41,14 +45,33 @@ impl Daemon {
         };
         let limits = self.config.limits.clone();
         let restoring =
-            recovery::restore::restore(&self.config.state_dir, contents, options, limits);
+            recovery::restore::restore(&self.config.state_dir, contents, replaces, options, limits);
         let restored = Box::pin(restoring).await?;
         let manager = Arc::new(restored.0);
         let locked = restored.1;
         let node_id = manager.node_id();
         let recovery_epoch = manager.membership().recovery_epoch;
         tracing::info!(node = %node_id, cluster = %header.cluster, "cluster restored from a backup");
+        let served_docker = manager.consensus().with_state(|state| {
+            state.volume_report(node_id).is_some_and(|report| report.serves_docker)
+        });
+        if let Some(Err(error)) = self.volumes().filter(|_| served_docker).map(Volumes::enable) {
+            tracing::error!(%error, "cannot serve volumes to Docker");
+        }
         self.start_manager(Arc::clone(&manager), port).await;
         Ok(RestoredCluster { header, node_id, recovery_epoch, locked })
+    }
+
+    /// Moves this worker to its restored cluster. Its tasks stop, and its volumes keep their files.
+    /// Returns whether it has a session.
+    pub(super) async fn rejoin(&self, options: JoinOptions) -> Result<bool, JoinError> {
+        let joined =
+            join::join(&self.config.state_dir, options, self.config.limits.clone()).await?;
+        let JoinedNode::Worker(worker) = joined else {
+            unreachable!("a returning worker keeps its role")
+        };
+        self.stop_worker(WorkerControl::Stop).await;
+        tracing::info!(node = %worker.node_id(), "returned to a restored cluster");
+        Ok(self.start_worker_and_wait(*worker).await)
     }
 }

@@ -2,12 +2,21 @@
 //! certificates.
 
 use coffer_core::feature::Level;
+use coffer_core::id::NodeId;
 use coffer_core::node::Availability;
+use coffer_pki::rollover::Rollover;
 use coffer_proto::swarmkit::ca_client::CaClient;
 use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
 use coffer_proto::swarmkit::{self, node_spec};
 use tonic::Status;
 use tonic::transport::Channel;
+
+/// A worker's claim to its record in a restored cluster.
+pub struct RecordClaim {
+    pub node: NodeId,
+    /// The signatures that lead from the worker's earlier keys to its new one.
+    pub rollovers: Vec<Rollover>,
+}
 
 /// A certificate issued by the cluster's managers.
 pub struct IssuedCertificate {
@@ -40,6 +49,7 @@ pub async fn issue(
     csr: String,
     token: &str,
     availability: Availability,
+    claim: Option<&RecordClaim>,
 ) -> Result<IssuedCertificate, Status> {
     let mut client = NodeCaClient::new(channel);
     let availability = match availability {
@@ -53,6 +63,12 @@ pub async fn issue(
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::max_supported().0,
+        coffer_claimed_node: claim.map(|claim| claim.node.to_string()).unwrap_or_default(),
+        coffer_rollovers: claim
+            .iter()
+            .flat_map(|claim| &claim.rollovers)
+            .map(Rollover::encode)
+            .collect(),
     };
     let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
     let request = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };

@@ -73,7 +73,7 @@ async fn request_certificate(
         let channel = dial_once(config, addr, ANY_MANAGER).await;
         let channel = channel
             .map_err(|error| CertifyError::Refused(coffer_os::error_chain::chain(&error)))?;
-        let issued = ca::issue(channel, csr.request.clone(), "", Availability::Active).await;
+        let issued = ca::issue(channel, csr.request.clone(), "", Availability::Active, None).await;
         issued.map_err(|status| CertifyError::Refused(status.message().to_owned()))
     };
     let issued = timeout(2 * WORKER_CALL_MAX, call).await.map_err(|_| CertifyError::Timeout)??;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::join_token::{JoinTokenStatus, TokenDigest};
 use coffer_core::cluster::reenrollment::{ReenrollmentExpired, may_reenroll};
+use coffer_core::cluster::restore::{ClaimError, RestoreChange};
 use coffer_core::cluster::root::NodeTrust;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
@@ -24,7 +25,8 @@ use coffer_pki::identity::{Claim, IdentityError};
 use coffer_pki::key::{KeyError, SigningKey};
 use coffer_pki::leaf::{LIFETIME_DEFAULT_SECS, LeafError, LeafPlan, issue_leaf};
 use coffer_pki::pem::{PemError, pem_to_der};
-use coffer_pki::public::PublicKey;
+use coffer_pki::public::{KeyDigest, PublicKey};
+use coffer_pki::rollover::is_key_trusted;
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use coffer_raft::{ProposeError, View};
 use coffer_tls::Tls;
@@ -32,6 +34,7 @@ use tokio::time::timeout;
 
 use super::external_ca::{self, ExternalError};
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
+use crate::client::ca::RecordClaim;
 
 /// How long to wait for the manager join token to be rotated after a manager leaves.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,6 +71,8 @@ pub enum AdmitError {
     External(#[from] ExternalError),
     #[error(transparent)]
     Call(#[from] CallError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
 }
 
 /// An error from issuing a certificate.
@@ -101,6 +106,7 @@ pub struct Applicant<'a> {
     pub availability: Availability,
     /// The feature level that the node supports, or `None` for a stock Docker Engine.
     pub level: Option<Level>,
+    pub claim: Option<RecordClaim>,
 }
 
 /// The role and identity that a valid join token grants.
@@ -192,7 +198,7 @@ impl Manager {
     /// Admits a node that presents a valid token, and gives it an ID and a certificate. A retry
     /// with the same key returns the same node.
     pub async fn admit(&self, applicant: Applicant<'_>) -> Result<NodeId, AdmitError> {
-        let Applicant { request, token, availability, level } = applicant;
+        let Applicant { request, token, availability, level, claim } = applicant;
         let public_key = csr::read(request)?;
         let view = self.wait_for_token_rotation().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
@@ -216,6 +222,11 @@ impl Manager {
                 return Err(refuse_token(&Refusal::TokenInvalid { id: token.id, status }));
             }
         }
+        let returning = match claim.filter(|_| returning.is_none()) {
+            Some(_) if role == Role::Manager => return Err(ClaimError::ManagerToken.into()),
+            Some(claim) => self.verify_claim(&view, claim, public_key.digest()).await?,
+            None => returning,
+        };
         if returning.is_none() {
             view.state.check_node_limit(role).map_err(CallError::from)?;
         }
@@ -257,12 +268,37 @@ impl Manager {
                 return Err(AdmitError::Token);
             }
             Err(CallError::Refused(Refusal::KeyTaken)) => return Err(AdmitError::KeyTaken),
+            // Another claim to the same record won.
+            Err(CallError::Refused(Refusal::NameTaken { .. })) if returning.is_some() => {
+                self.act(RestoreChange::ReportSecondClaim(id).into()).await?;
+                return Err(ClaimError::Claimed(id).into());
+            }
             admitted => admitted?,
         };
         // If a concurrent call with the same key won, use the node that it created.
         let id = admitted.objects.first().map_or(id, |id| NodeId::from(*id));
         tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
         Ok(id)
+    }
+
+    /// Returns the record that a worker gets back after a restore, or `None` if it has none.
+    async fn verify_claim(
+        &self,
+        view: &View,
+        RecordClaim { node, rollovers }: RecordClaim,
+        key: KeyDigest,
+    ) -> Result<Option<NodeId>, AdmitError> {
+        let names = (self.membership.cluster.as_str(), node.as_str());
+        let result = view.state.check_claim(node, |pins| {
+            let listed: Vec<_> = pins.iter().map(|pin| KeyDigest::from_bytes(pin.0)).collect();
+            // Insist on a new key, or a copy of the disk would pass as a retry of the first claim.
+            !listed.contains(&key) && is_key_trusted(&listed, &rollovers, names, key)
+        });
+        let claims = view.state.last_restore().nodes.get(&node).map(|record| record.claims);
+        if result == Err(ClaimError::Claimed(node)) && claims == Some(1) {
+            self.act(RestoreChange::ReportSecondClaim(node).into()).await?;
+        }
+        Ok(result.inspect_err(|error| tracing::warn!(%node, "claim refused: {error}"))?)
     }
 
     /// Like `renew`, but for a node whose certificate is no longer valid. The node's record

@@ -86,23 +86,22 @@ impl Manager {
             return Err(CreateTokenError::Return { asked_secs: ttl_secs });
         }
         let view = self.read().await?;
-        let node = view.state.find_node(reference).map_err(CallError::from)?;
+        let node = view.state.find_node_or_dormant(reference).map_err(CallError::from)?;
+        let role = view.state.node(node).map_or(Role::Worker, |node| node.role);
         let until_secs = self.now().secs().saturating_add(ttl_secs);
-        self.act_for(context, Action::Node(NodeAction::Reenroll(node.id, until_secs))).await?;
-        let token = match node.role {
+        self.act_for(context, Action::Node(NodeAction::Reenroll(node, until_secs))).await?;
+        let token = match role {
             // A manager's identity lives on its disk. Without the disk it has to join as a new
             // node.
             Role::Manager => None,
             Role::Worker => {
-                let role = node.role;
                 let ttl_secs = Some(ttl_secs);
                 let uses_max = Some(1);
-                let options =
-                    JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node.id) };
+                let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node) };
                 Some(self.create_token(RequestContext::default(), options).await?.1)
             }
         };
-        Ok(Reenrollment { node: node.id, until_secs, token })
+        Ok(Reenrollment { node, until_secs, token })
     }
 
     /// Revokes a join token.

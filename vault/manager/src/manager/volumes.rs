@@ -145,23 +145,23 @@ impl Manager {
             let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
             failures.retain(|failure| !can_override(failure) || may_change && !context.is_forced);
             // A template that is already broken must not block other changes.
-            if let Some(previous) =
-                before.services().get(id.object()).filter(|_| !failures.is_empty())
-            {
-                for old in self.render_volume(&before, previous).await? {
-                    failures.retain(|new| (&new.grant, new.version) != (&old.grant, old.version));
+            let old_failures = match before.services().get(id.object()) {
+                Some(previous) if !failures.is_empty() => {
+                    self.render_volume(&before, previous).await?
                 }
+                _ => Vec::new(),
+            };
+            let is_new = |new: &&RenderFailure| {
+                old_failures
+                    .iter()
+                    .all(|old| (&new.grant, new.version) != (&old.grant, old.version))
+            };
+            let Some(failure) = failures.iter().find(is_new) else { continue };
+            let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
+            if can_override(failure) {
+                text.push_str(". With --force, the volume keeps its present files");
             }
-            if let Some(failure) = failures.first() {
-                let advice = if can_override(failure) {
-                    ". With --force, the volume keeps its present files"
-                } else {
-                    ""
-                };
-                let text =
-                    format!("{}. Nothing was changed{advice}", failure.describe(volume, &rights));
-                return Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into());
-            }
+            return Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into());
         }
         Ok(())
     }
@@ -227,7 +227,7 @@ impl Manager {
                 return Ok(None);
             };
             let copy = Guarded::filled(value.expose().len(), |buffer| {
-                buffer.copy_from_slice(value.expose())
+                buffer.copy_from_slice(value.expose());
             });
             content = copy.map_err(super::ValueError::from)?;
         }

@@ -61,11 +61,12 @@ pub enum RestoreError {
 pub async fn restore(
     state_dir: &Path,
     contents: Contents,
+    replaces: &str,
     options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<OpenedUnlockKey>), RestoreError> {
     remove_draft(state_dir)?;
-    let result = Box::pin(build_cluster(state_dir, contents, options, limits)).await;
+    let result = Box::pin(build_cluster(state_dir, contents, replaces, options, limits)).await;
     if result.is_err() {
         remove_draft(state_dir)?;
     }
@@ -75,10 +76,11 @@ pub async fn restore(
 async fn build_cluster(
     state_dir: &Path,
     contents: Contents,
+    replaces: &str,
     options: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<OpenedUnlockKey>), RestoreError> {
-    let Contents { header, keyring, mut view, .. } = contents;
+    let Contents { header, keyring, mut view } = contents;
     let parent_dir = RealDir::open(state_dir)?;
     let dir = parent_dir.subdir(DRAFT)?;
     let membership = Membership {
@@ -103,7 +105,10 @@ async fn build_cluster(
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
     let node = local_node(membership, &options, issued, peer.current.pin());
     let member = local_member(membership, &node);
-    view.state = view.state.into_single_node(node);
+    view.state = view
+        .state
+        .into_restored(node, membership.recovery_epoch, replaces)
+        .map_err(CallError::from)?;
     let view = adopt(view, member);
     let key = keyring.sealing_key(view.state.key_in_use());
     view.write_snapshot(dir.subdir(SNAPSHOTS)?, key, membership.cluster)?;

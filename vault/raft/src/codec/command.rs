@@ -6,6 +6,7 @@ use coffer_core::access::Caller;
 use coffer_core::audit::AuditChange as AuditStep;
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::hold::TimeChange;
+use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::feature::{Level, needed_to_apply};
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
 use coffer_core::keys::seal::{Epoch, Kind, Sealed};
@@ -252,6 +253,13 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
             Stored::Tick(stored::Tick { lead_ns: *lead_ns, compares_states: *compares_states })
         }
         ClusterAction::Time(TimeChange::SetBack(to)) => Stored::SetTimeBack(to.nanos()),
+        ClusterAction::Restore(RestoreChange::ConfirmNodes) => Stored::ConfirmRestoredNodes(true),
+        ClusterAction::Restore(RestoreChange::AcceptVersions) => {
+            Stored::AcceptRestoredVersions(true)
+        }
+        ClusterAction::Restore(RestoreChange::ReportSecondClaim(id)) => {
+            Stored::ReportSecondClaim(id.to_string())
+        }
         ClusterAction::Time(TimeChange::EndHold) => Stored::EndHold(true),
     }
 }
@@ -407,6 +415,11 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::Registration(action) => registration::decode_action(action)?,
         Stored::EvictVolume(stored::Eviction { volume, node }) => {
             Action::Service(ServiceAction::Evict(ServiceId::parse(&volume)?, NodeId::parse(&node)?))
+        }
+        Stored::ConfirmRestoredNodes(_) => RestoreChange::ConfirmNodes.into(),
+        Stored::AcceptRestoredVersions(_) => RestoreChange::AcceptVersions.into(),
+        Stored::ReportSecondClaim(id) => {
+            RestoreChange::ReportSecondClaim(NodeId::parse(&id)?).into()
         }
         Stored::ReportVolumes(volumes) => decode_volumes(volumes)?,
         Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),

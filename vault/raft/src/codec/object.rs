@@ -5,6 +5,7 @@ use std::sync::Arc;
 use coffer_core::access::SubjectName;
 use coffer_core::cluster::hold::{Gap, Hold, TimeHistory};
 use coffer_core::cluster::pending_actions::PendingActions;
+use coffer_core::cluster::restore::{Restore, RestoredNode};
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::feature::Level;
 use coffer_core::id::{ClusterId, NodeId, ObjectId, ServiceId, TaskId};
@@ -93,7 +94,26 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
         let gap = stored::Gap { from: gap.from.nanos(), to: gap.to.nanos() };
         std::iter::once(Record::Gap(gap)).chain(expiries)
     }));
+    let records = records.chain(restore_records(state.last_restore()));
     records.chain(tasks).chain(requests).chain(access::snapshot_records(state.policy()))
+}
+
+fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
+    let Restore { epoch, index, at, is_confirmed, is_accepted, ref nodes } = *restore;
+    let head = Record::Restore(stored::Restore {
+        epoch,
+        index,
+        at: at.nanos(),
+        is_confirmed,
+        is_accepted,
+    });
+    let nodes = nodes.values().map(|record| {
+        Record::RestoredNode(stored::RestoredNode {
+            node: Some(encode_node(&record.node)),
+            claims: record.claims,
+        })
+    });
+    (epoch > 0).then_some(head).into_iter().chain(nodes)
 }
 
 /// Decodes one snapshot record.
@@ -136,6 +156,15 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::Node(node) => state.node(decode_node(node)?),
         Record::RemovedNode(node) => {
             state.removed_node(NodeId::parse(&node.id)?, node.expiry_secs);
+        }
+        Record::Restore(stored::Restore { epoch, index, at, is_confirmed, is_accepted }) => {
+            let at = Timestamp::from_nanos(at);
+            *state.last_restore() =
+                Restore { epoch, index, at, is_confirmed, is_accepted, ..Restore::default() };
+        }
+        Record::RestoredNode(stored::RestoredNode { node, claims }) => {
+            let node = Box::new(decode_node(node.ok_or(CodecError::Range { field: "node" })?)?);
+            state.last_restore().nodes.insert(node.id, RestoredNode { node, claims });
         }
         Record::Token(token) => state.token(token::decode_token(token)?),
         Record::Issued(issued) => {

@@ -15,13 +15,13 @@ use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
 use tonic::{Status, Streaming};
 
-use super::{Kind, SERVICES, Summary, UPDATE_PAUSED, VOLUMES};
+use super::{Kind, SERVICES, Summary, UPDATE_PAUSED};
 use crate::cluster::{Channel, Cluster};
 use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::live;
 use crate::page::{Page, Section};
-use crate::screens::rollout::{examples, first_message};
+use crate::screens::rollout::first_message;
 use crate::show::{Badge, Moment, Tone, url};
 
 pub(super) const BACKLOG_MAX: usize = 16;

@@ -1,28 +1,23 @@
 //! The list of volumes, and the live page of one.
 
-use std::cmp::Reverse;
-
 use askama::Template;
 use axum::extract::State;
 use axum::response::Response;
 use coffer_core::words::quoted;
-use coffer_proto::bound::MESSAGE_MEMORY_BYTES_MAX;
-use coffer_proto::spec::{Grant, ServiceSpec};
-use coffer_proto::v1::services_client::ServicesClient;
+use coffer_proto::spec::ServiceSpec;
 use coffer_proto::v1::volumes_client::VolumesClient;
-use coffer_proto::v1::{self, ServiceAndTasks, TaskState};
+use coffer_proto::v1::{self};
 use futures_util::{StreamExt as _, stream};
 use serde::Deserialize;
-use tonic::{Status, Streaming};
 
 use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection, class};
-use super::{Kind, PAGE_ROWS, Paging, SERVICES, ServiceList, Summary, UPDATE_PAUSED, VOLUMES};
-use crate::cluster::{Channel, Cluster, call};
+use super::{Kind, PAGE_ROWS, Paging, ServiceList, Summary, VOLUMES};
+use crate::cluster::{Cluster, call};
 use crate::error::ConsoleError;
 use crate::input::Query;
 use crate::live;
 use crate::page::{Page, Section};
-use crate::screens::rollout::{examples, first_message};
+use crate::screens::rollout::examples;
 use crate::show::{Badge, Moment, Tone, url};
 
 #[derive(Template)]

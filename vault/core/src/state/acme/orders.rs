@@ -6,9 +6,9 @@ use coffer_pki::acme::{Identifier, NewOrder, Problem, ProblemKind, parse_certifi
 use coffer_pki::workload::{Name, Serial, Summary};
 
 use crate::acme::{Account, ExternalKey, Order};
-use crate::health::truncated_list;
 use crate::state::State;
 use crate::time::Timestamp;
+use crate::words::truncated_list;
 use crate::workload::{CertificateRequest, Holder, Record};
 
 /// The number of rejected identifiers, and of allowed patterns, that an error lists.

@@ -128,7 +128,9 @@ impl State {
             let name = id.to_string();
             return Err(Refusal::NameTaken { kind, name });
         }
-        if let Some(node) = returning.filter(|node| !self.nodes.contains(node)) {
+        if let Some(node) =
+            returning.filter(|node| !self.nodes.contains(node) && !self.restore.is_dormant(*node))
+        {
             return Err(not_found(ObjectKind::Node, node.object()));
         }
         self.tokens.make_room(stamp.at, self.trusted_time(stamp.at))?;

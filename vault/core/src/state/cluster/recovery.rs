@@ -1,18 +1,173 @@
-//! Builds the state for a cluster that is restored on a single node.
+//! Builds the state for a cluster that is restored on a single node, and lets the workers return.
 
 use std::sync::Arc;
 
-use crate::node::Node;
-use crate::secret::{Meta, Secret};
+use crate::access::RefusalKind;
+use crate::cluster::restore::{ClaimError, Restore, RestoreChange, RestoredNode};
+use crate::id::NodeId;
+use crate::node::raft_peer::RaftPeer;
+use crate::node::{KeyPin, Node, Role};
+use crate::secret::{Meta, Secret, VersionRef};
+use crate::service::Grant;
 use crate::service::task::Task;
-use crate::state::{NodeTable, State, VolumeReports};
+use crate::service::volume::VolumeReport;
+use crate::state::command::{Action, ClusterAction, Outcome, Refusal};
+use crate::state::{NodeTable, Stamp, State, VolumeReports};
+
+impl From<RestoreChange> for Action {
+    fn from(change: RestoreChange) -> Self {
+        Self::Cluster(ClusterAction::Restore(change))
+    }
+}
 
 impl State {
-    /// Returns the state with `node` as its only node. The other nodes are marked as removed and
-    /// must rejoin with new IDs. Services are kept but their tasks are dropped, except for the
-    /// finished tasks of jobs.
+    pub fn last_restore(&self) -> &Restore {
+        &self.restore
+    }
+
+    /// Returns the state of a restored cluster, in which the backup's nodes are dormant. `node`
+    /// takes over the labels and volumes of the manager that `replaces` names, or of the only node.
+    pub fn into_restored(
+        mut self,
+        mut node: Node,
+        epoch: u32,
+        replaces: &str,
+    ) -> Result<Self, Refusal> {
+        let replaced = match replaces {
+            "" => self.nodes().next().filter(|_| self.nodes.len() == 1).cloned(),
+            reference => Some(Arc::clone(self.find_node(reference)?)),
+        };
+        // A Docker Engine cannot claim a record.
+        let records = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
+        let records = records.chain(self.restore.dormant_workers());
+        let nodes = records
+            .map(|node| (node.id, RestoredNode { node: Box::new(node.clone()), claims: 0 }))
+            .collect();
+        self.restore =
+            Restore { epoch, index: self.index, at: self.clock, nodes, ..Restore::default() };
+        let id = node.id;
+        let mut report = VolumeReport::default();
+        if let Some(replaced) = replaced {
+            if replaced.role != Role::Manager {
+                let text = format!("{replaces} was a worker: --replace takes a former manager");
+                return Err(RefusalKind::Invalid.with_message(text).into());
+            }
+            node.labels = replaced.labels.clone();
+            report.serves_docker =
+                self.volume_report(replaced.id).is_some_and(|report| report.serves_docker);
+            self.restore.nodes.remove(&replaced.id);
+            self.move_volumes(replaced.id, id);
+        }
+        let mut state = self.into_single_node(node);
+        state.volume_reports.set(id, report);
+        Ok(state)
+    }
+
+    fn move_volumes(&mut self, from: NodeId, to: NodeId) {
+        for mut volume in self.volumes().cloned().collect::<Vec<_>>() {
+            if volume.spec.placement.nodes.remove(&from) {
+                volume.spec.placement.nodes.insert(to);
+                self.services.insert(volume.id.object(), Arc::new(volume));
+            }
+        }
+    }
+
+    /// Decides on a worker's claim to a record. `has_key` says whether it has proved that it holds
+    /// one of the given keys, or a successor. Returns `None` if it joined after the backup, and so
+    /// becomes a new node.
+    pub fn check_claim(
+        &self,
+        id: NodeId,
+        has_key: impl Fn(&[KeyPin]) -> bool,
+    ) -> Result<Option<NodeId>, ClaimError> {
+        // A former manager's disk may be what was stolen, so its keys prove nothing.
+        let is_proven = |node: &Node| node.role == Role::Worker && has_key(&node.pins);
+        match self.restore.nodes.get(&id) {
+            Some(record) if !is_proven(&record.node) => Err(ClaimError::NoProof(id)),
+            Some(record) if record.claims > 0 => Err(ClaimError::Claimed(id)),
+            Some(_) if !self.restore.is_confirmed => Err(ClaimError::Unconfirmed),
+            Some(_) => Ok(Some(id)),
+            None if self.was_removed(id) => Err(ClaimError::Removed(id)),
+            None if self.nodes.contains(&id) => Err(ClaimError::NoProof(id)),
+            None => Ok(None),
+        }
+    }
+
+    /// Finds a node like `find_node`, or else a dormant record.
+    pub fn find_node_or_dormant(&self, reference: &str) -> Result<NodeId, Refusal> {
+        self.find_node(reference).map(|node| node.id).or_else(|refusal| {
+            let mut matches = self
+                .restore
+                .dormant_nodes()
+                .filter(|node| node.hostname == reference || node.id.as_str() == reference);
+            match (&refusal, matches.next(), matches.next()) {
+                (Refusal::NotFound { .. }, Some(node), None) => Ok(node.id),
+                _ => Err(refusal),
+            }
+        })
+    }
+
+    /// Returns a dormant record as that of a worker.
+    pub(in crate::state) fn dormant_record(&self, id: NodeId) -> Option<Node> {
+        let node =
+            Node::clone(&self.restore.nodes.get(&id).filter(|record| record.claims == 0)?.node);
+        Some(Node { role: Role::Worker, raft_id: None, raft_peer: RaftPeer::default(), ..node })
+    }
+
+    pub(in crate::state) fn change_restore(
+        &mut self,
+        stamp: &mut Stamp,
+        change: RestoreChange,
+    ) -> Outcome {
+        match change {
+            RestoreChange::ConfirmNodes => {
+                stamp.audit(format!(
+                    "confirmed {} dormant workers",
+                    self.restore.dormant_workers().count()
+                ));
+                self.restore.is_confirmed = true;
+            }
+            RestoreChange::AcceptVersions => {
+                stamp.audit("accepted the backup's versions".to_owned());
+                self.restore.is_accepted = true;
+                self.workload_index = stamp.index;
+            }
+            RestoreChange::ReportSecondClaim(id) => {
+                stamp.audit(format!("refused a second claim to node {id}"));
+                if let Some(record) = self.restore.nodes.get_mut(&id) {
+                    record.claims = 2;
+                }
+            }
+        }
+        Outcome::Done
+    }
+
+    /// Returns whether a grant delivers a version only because the backup did.
+    pub(in crate::state) fn is_from_backup(&self, grant: &Grant, version: Option<u32>) -> bool {
+        let Some(object) = self.any_value(grant.object) else { return false };
+        let mut moves = object.versions.moves().iter();
+        let has_moved = moves.any(|label_move| {
+            label_move.index > self.restore.index
+                && grant.version == VersionRef::Label(label_move.label.clone())
+        });
+        let version = version.and_then(|number| object.version(number));
+        !has_moved && version.is_some_and(|version| version.created_at <= self.restore.at)
+    }
+
+    /// Lists the files that nodes have but the cluster has lost, each with its volume's name.
+    pub fn newer_files(&self) -> impl Iterator<Item = (String, String)> {
+        self.volume_reports().flat_map(move |(node, report)| {
+            report.newer_files.iter().map(move |path| {
+                let volume = path.split('/').next().unwrap_or_default().to_owned();
+                (volume, format!("{path} on {}", self.node_name(node)))
+            })
+        })
+    }
+
+    /// Returns the state with `node` as its only node, and the others marked as removed. Services
+    /// are kept but their tasks are dropped, except for the finished tasks of jobs.
     #[must_use]
-    pub fn into_single_node(mut self, node: Node) -> Self {
+    pub(crate) fn into_single_node(mut self, node: Node) -> Self {
         let others: Vec<_> = self.nodes.values().cloned().collect();
         for other in others {
             if other.id != node.id {

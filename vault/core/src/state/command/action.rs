@@ -8,6 +8,7 @@ use crate::acme::AcmeAction;
 use crate::catalog::registration::RegistrationAction;
 use crate::cluster::hold::TimeChange;
 use crate::cluster::join_token::NewToken;
+use crate::cluster::restore::RestoreChange;
 use crate::cluster::settings::SettingsChange;
 use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
 use crate::consul_kv::KeyAction;
@@ -181,6 +182,7 @@ pub enum ClusterAction {
     SetApiRoot(ApiRoot, bool),
     Webhook(WebhookChange),
     Time(TimeChange),
+    Restore(RestoreChange),
 }
 
 impl Action {

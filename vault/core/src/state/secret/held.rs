@@ -101,6 +101,7 @@ impl State {
         let versions = grants
             .iter()
             .map(|grant| self.version_for(task, is_live, grant, orders).filter(|_| !is_displaced));
+        let versions: Vec<_> = versions.collect();
         let service = self.services.get(task.service.object());
         let facts = TaskMetadata {
             service: task.service,
@@ -124,9 +125,9 @@ impl State {
         Assignment {
             facts: Some(Arc::new(facts)),
             desired,
-            volume: self.volume_assignment(task),
+            volume: self.volume_assignment(task, &versions),
             reached,
-            versions: versions.collect(),
+            versions,
             seen,
             changed_at,
             certificates_revision: spec

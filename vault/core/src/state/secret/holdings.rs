@@ -66,6 +66,13 @@ pub struct DeliveryProblems {
     pub retained_volumes: Vec<String>,
     /// The nodes whose volume driver is off, although containers use it.
     pub driverless_nodes: Vec<String>,
+    /// The workers that have not returned since a restore.
+    pub dormant_workers: Vec<String>,
+    pub is_restore_confirmed: bool,
+    /// The nodes that a second machine has claimed to be.
+    pub claimed_twice: Vec<String>,
+    /// The files that the cluster has lost, each with its volume's name.
+    pub newer_files: Vec<(String, String)>,
 }
 
 impl fmt::Display for Lag {
@@ -338,11 +345,18 @@ impl State {
             let copies = self.copies(volume);
             let has = |state| copies.iter().any(|(actual, ..)| *actual == state);
             let name = || volume.spec.name.to_string();
-            let is_placed = self.nodes().any(|node| volume.spec.admits(node));
+            let mut nodes = self.nodes().map(AsRef::as_ref).chain(self.restore.dormant_workers());
+            let is_placed = nodes.any(|node| volume.spec.admits(node));
             problems.unplaced_volumes.extend((!is_placed).then(name));
             problems.failed_volumes.extend(has(CopyState::Failed).then(name));
             problems.retained_volumes.extend(has(CopyState::Retained).then(name));
         }
+        problems.dormant_workers =
+            self.restore.dormant_workers().map(|node| node.hostname.clone()).collect();
+        problems.is_restore_confirmed = self.restore.is_confirmed;
+        let disputed = self.restore.nodes.values().filter(|record| record.claims > 1);
+        problems.claimed_twice = disputed.map(|record| record.node.id.to_string()).collect();
+        problems.newer_files = self.newer_files().collect();
         let driverless = self.volume_reports().filter(|(_, report)| report.needs_driver);
         problems.driverless_nodes = driverless.map(|(node, _)| self.node_name(node)).collect();
     }

@@ -36,11 +36,24 @@ impl State {
         })
     }
 
-    pub(in crate::state) fn volume_assignment(&self, task: &Task) -> Option<VolumeAssignment> {
-        let has_roots = self.volume_of(task)?.spec.task.has_roots;
-        let authority = self.workload.authority.as_ref().filter(|_| has_roots);
+    pub(in crate::state) fn volume_assignment(
+        &self,
+        task: &Task,
+        versions: &[Option<u32>],
+    ) -> Option<VolumeAssignment> {
+        let volume = self.volume_of(task)?;
+        let authority = self.workload.authority.as_ref().filter(|_| volume.spec.task.has_roots);
+        let keeps_newer = self.restore.epoch > 0 && !self.restore.is_accepted;
+        let grants = volume.spec.task.grants.iter().zip(versions).filter(|_| keeps_newer);
         Some(VolumeAssignment {
             roots: authority.map(|authority| authority.bundle()).unwrap_or_default(),
+            restore_epoch: self.restore.epoch,
+            restore_index: self.restore.index,
+            keeps_newer,
+            is_from_backup: volume.meta.version_index <= self.restore.index,
+            from_backup: grants
+                .map(|(grant, version)| self.is_from_backup(grant, *version))
+                .collect(),
         })
     }
 
@@ -76,27 +89,30 @@ impl State {
     /// Rejects a change that takes a volume from a node that has, or may have, consumers of it.
     pub fn refuse_displacement(&self, after: &Self, rights: &Rights) -> Result<(), VolumeInUse> {
         let mut consumers = Vec::new();
-        for (id, report) in self.volume_reports() {
-            let is_placed = |state: &Self, name: &str| {
-                let pair = state.service_named(name).zip(state.node(id));
+        let uses = self
+            .volume_reports()
+            .flat_map(|(id, report)| report.volumes.iter().map(move |usage| (id, report, usage)));
+        for (id, report, usage) in uses {
+            let is_placed = |state: &Self| {
+                let pair = state.service_named(&usage.volume).zip(state.node(id));
                 pair.is_some_and(|(volume, node)| volume.spec.admits(node))
             };
-            let uses = report.volumes.iter();
-            for usage in uses
-                .filter(|usage| is_placed(self, &usage.volume) && !is_placed(after, &usage.volume))
-            {
-                let names = usage
-                    .consumers
-                    .iter()
-                    .map(|consumer| format!("{} {}", consumer.kind, consumer.name));
-                let unknown =
-                    (!report.blind_spot.is_empty()).then(|| "unknown consumers".to_owned());
-                let node = self.node_name(id);
-                let is_visible = rights.may(Verb::See, Kind::Service, &usage.volume);
-                consumers.extend(names.chain(unknown).map(|name| match is_visible {
-                    true => format!("{name} on {node} (volume {})", usage.volume),
-                    false => format!("a consumer on {node} (hidden from you)"),
-                }));
+            if !is_placed(self) || is_placed(after) {
+                continue;
+            }
+            let names = usage
+                .consumers
+                .iter()
+                .map(|consumer| format!("{} {}", consumer.kind, consumer.name));
+            let names = names
+                .chain((!report.blind_spot.is_empty()).then(|| "unknown consumers".to_owned()));
+            let node = self.node_name(id);
+            if rights.may(Verb::See, Kind::Service, &usage.volume) {
+                consumers.extend(
+                    names.map(|name| format!("{name} on {node} (volume {})", usage.volume)),
+                );
+            } else {
+                consumers.extend(names.map(|_| format!("a consumer on {node} (hidden from you)")));
             }
         }
         if consumers.is_empty() {

@@ -3,12 +3,12 @@
 use super::held::{held, service, task};
 use super::nodes::{managers, node_id};
 use super::*;
-use crate::labels::Labels;
-use crate::node::NodeStatus;
+use crate::cluster::restore::{ClaimError, RestoreChange};
+use crate::node::{NodeStatus, Role};
 use crate::service::Mode;
 use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
 use crate::state::Lag;
-use crate::state::command::{NewTask, NodeAction, ServiceAction};
+use crate::state::command::{NewTask, NodeAction, ServiceAction, UpdateService};
 
 fn run(state: &mut State, action: Action) -> Outcome {
     state.run(state.index() + 1, at(30, action))
@@ -144,4 +144,43 @@ fn canary_prefers_a_running_node_with_a_consumer() {
     assert_eq!(first(state), [node_id(higher)]);
     run(state, Action::Node(NodeAction::Report(vec![(node_id(higher), NodeStatus::Down)])));
     assert_eq!(first(state), [node_id(lower)]);
+}
+
+fn place(state: &mut State, nodes: &[u8]) {
+    let mut spec = Box::new(state.service_named("shop").unwrap().spec.clone());
+    spec.placement.nodes = nodes.iter().copied().map(node_id).collect();
+    let update = UpdateService { id: service(20), expected: None, spec };
+    run(state, Action::Service(ServiceAction::Update(update)));
+}
+
+#[test]
+fn displaced_node_gets_nothing_even_before_the_scheduler_runs() {
+    let state = &mut state_after_rotation();
+    place(state, &[3]);
+    let versions = |node| state.assignments(node_id(node))[&task(node)].versions.clone();
+    assert_eq!([versions(2), versions(3)], [[None], [Some(2)]]);
+    assert_eq!(Vec::from_iter(state.first_canary_nodes(service(20), 9)), [node_id(3)]);
+}
+
+#[test]
+fn copy_stays_on_a_node_that_is_down_for_long() {
+    let state = &mut state_after_rotation();
+    place(state, &[2, 3]);
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
+    let plan = crate::schedule::plan(state, Timestamp::from_nanos(u64::MAX), &mut || task(9));
+    assert_eq!(plan.changes, []);
+}
+
+#[test]
+fn claim_needs_a_worker_key_and_a_confirmation() {
+    let mut before = managers(3);
+    run(&mut before, Action::Node(NodeAction::Admit(Box::new(nodes::node(7, Role::Worker)))));
+    let state = &mut before.into_restored(nodes::node(9, Role::Manager), 1, "").unwrap();
+    let [manager, worker, restored] = [2, 7, 9].map(node_id);
+    assert_eq!(state.check_claim(worker, |_| true), Err(ClaimError::Unconfirmed));
+    run(state, RestoreChange::ConfirmNodes.into());
+    assert_eq!(state.check_claim(worker, |_| true), Ok(Some(worker)));
+    for (id, has_key) in [(worker, false), (manager, true), (restored, true)] {
+        assert_eq!(state.check_claim(id, |_| has_key), Err(ClaimError::NoProof(id)));
+    }
 }

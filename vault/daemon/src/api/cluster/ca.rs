@@ -4,6 +4,8 @@
 use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, KeyPin, Role};
+use coffer_manager::client::ca::RecordClaim;
+use coffer_manager::client::peers::rollovers_from;
 use coffer_manager::{AdmitError, Applicant, Manager};
 use coffer_pki::identity::Claim;
 use coffer_proto::swarmkit::ca_server::Ca;
@@ -112,7 +114,12 @@ async fn issue_to(
             let level = Some(Level(request.coffer_level)).filter(|level| *level >= Level::FIRST);
             let csr = request.csr.as_slice();
             let token = request.token.as_str();
-            manager.admit(Applicant { request: csr, token, availability, level }).await
+            let node = NodeId::parse(&request.coffer_claimed_node).ok().filter(|_| level.is_some());
+            let claim = node.map(|node| RecordClaim {
+                node,
+                rollovers: rollovers_from(&request.coffer_rollovers),
+            });
+            manager.admit(Applicant { request: csr, token, availability, level, claim }).await
         }
     };
     issued.map_err(|error| admit_status(&error))
@@ -129,6 +136,7 @@ pub(in crate::api) fn admit_status(error: &AdmitError) -> Status {
         }
         AdmitError::NoCluster
         | AdmitError::Engine
+        | AdmitError::Claim(_)
         | AdmitError::TooLate(_)
         | AdmitError::WasManager(_) => Status::failed_precondition(error.to_string()),
         AdmitError::TooOften => Status::resource_exhausted(error.to_string()),

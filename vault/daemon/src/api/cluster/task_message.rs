@@ -29,10 +29,14 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
         coffer_seen: task.seen,
         coffer_changed_at: task.changed_at.nanos(),
         coffer_certificates_revision: task.certificates_revision,
-        coffer_volume: task
-            .volume
-            .clone()
-            .map(|volume| swarmkit::CofferVolume { roots: volume.roots }),
+        coffer_volume: task.volume.clone().map(|volume| swarmkit::CofferVolume {
+            roots: volume.roots,
+            restore_epoch: volume.restore_epoch,
+            restore_index: volume.restore_index,
+            keeps_newer: volume.keeps_newer,
+            is_from_backup: volume.is_from_backup,
+            from_backup: volume.from_backup,
+        }),
         coffer_team: facts.map_or_else(String::new, |facts| facts.team.clone()),
         ..Default::default()
     }

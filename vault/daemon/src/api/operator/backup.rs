@@ -1,4 +1,4 @@
-//! The `Backup` service, which saves, inspects and restores backups as streams. Encryption and
+//! The `Backup` service, which saves and restores backups as streams. Encryption and
 //! decryption run on separate threads, because scrypt and large states are slow.
 
 use std::io::{self, BufWriter, Read, Write};
@@ -6,12 +6,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use coffer_core::cluster::backups::{BackupChange, ScheduleChange};
+use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::limits::{
     BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE, BATCH_MAX,
 };
 use coffer_core::name::SecretName;
+use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
-use coffer_manager::recovery::backup::{self, Header, Key, Lock};
+use coffer_manager::recovery::backup::{self, Key, Lock};
 use coffer_proto::v1;
 use coffer_proto::v1::backup_server::Backup;
 use futures_util::Stream;
@@ -30,6 +32,7 @@ use crate::node::{Daemon, InitError};
 
 /// The number of chunks buffered between the socket and the thread that encrypts or decrypts.
 const PIECES_WAITING_MAX: usize = 4;
+const FILES_LISTED_MAX: usize = 1_000;
 const PIECE_TIMEOUT: Duration = Duration::from_millis(BACKUP_PIECE_MS_MAX);
 
 /// Root has its own permits, so that other callers cannot exhaust them.
@@ -42,6 +45,7 @@ type ChunkSender = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
 struct RestoreOptions {
     advertise_addr: String,
     only: Vec<String>,
+    replaces: String,
 }
 
 fn acquire_permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
@@ -65,7 +69,7 @@ impl Backup for Daemon {
         let saved = backup::save(&manager, stale).await;
         let (header, view, keyring) = saved.map_err(|error| errors::save_status(&error))?;
         let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-        let first = v1::SaveBackupResponse { header: Some(to_message(&header)), data: Vec::new() };
+        let first = v1::SaveBackupResponse { header: Some(header.into()), data: Vec::new() };
         sender
             .try_send(Ok(first))
             .map_err(|_| Status::internal("the response stream is closed"))?;
@@ -82,30 +86,6 @@ impl Backup for Daemon {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn inspect(
-        &self,
-        request: Request<Streaming<v1::BackupPiece>>,
-    ) -> Result<Response<v1::InspectBackupResponse>, Status> {
-        let (header, _) = read_upload(request, |file, key| {
-            backup::read_header(file, key).map_err(|error| errors::backup_status(&error))
-        })
-        .await?;
-        let header = Some(to_message(&header));
-        Ok(Response::new(v1::InspectBackupResponse { header, values: 0 }))
-    }
-
-    async fn verify(
-        &self,
-        request: Request<Streaming<v1::BackupPiece>>,
-    ) -> Result<Response<v1::InspectBackupResponse>, Status> {
-        let (contents, _) = read_upload(request, |file, key| {
-            backup::open(file, key).map_err(|error| errors::backup_status(&error))
-        })
-        .await?;
-        let header = Some(to_message(&contents.header));
-        Ok(Response::new(v1::InspectBackupResponse { header, values: contents.values }))
-    }
-
     async fn restore(
         &self,
         request: Request<Streaming<v1::BackupPiece>>,
@@ -117,13 +97,43 @@ impl Backup for Daemon {
             backup::open(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
-        let restored = Box::pin(self.restore(contents, &options.advertise_addr)).await;
+        let restored =
+            Box::pin(self.restore(contents, &options.advertise_addr, &options.replaces)).await;
         let restored = restored.map_err(|error| errors::init_status(&error))?;
         Ok(Response::new(v1::RestoreBackupResponse {
-            header: Some(to_message(&restored.header)),
+            header: Some(restored.header.into()),
             node_id: restored.node_id.to_string(),
             recovery_epoch: restored.recovery_epoch,
             pending_key: restored.locked.as_ref().map(pending_key),
+        }))
+    }
+
+    async fn finish_restore(
+        &self,
+        request: Request<v1::FinishRestoreRequest>,
+    ) -> Result<Response<v1::FinishRestoreResponse>, Status> {
+        let context = request_context(&request, &[])?;
+        let (manager, view) = self.view().await?;
+        let restore = view.state.last_restore();
+        if restore.epoch == 0 {
+            return Err(Status::failed_precondition("this cluster was not restored from a backup"));
+        }
+        if request.get_ref().confirm_nodes {
+            manager.act_for(context.clone(), RestoreChange::ConfirmNodes.into()).await?;
+        }
+        if request.get_ref().accept_versions {
+            manager.act_for(context, RestoreChange::AcceptVersions.into()).await?;
+        }
+        let dormant = restore.dormant_nodes().map(|node| v1::DormantNode {
+            id: node.id.to_string(),
+            hostname: node.hostname.clone(),
+            was_manager: node.role == Role::Manager,
+        });
+        let newer_files =
+            view.state.newer_files().map(|(_, file)| file).take(FILES_LISTED_MAX).collect();
+        Ok(Response::new(v1::FinishRestoreResponse {
+            dormant_nodes: dormant.collect(),
+            newer_files,
         }))
     }
 
@@ -175,20 +185,6 @@ impl Backup for Daemon {
     }
 }
 
-fn to_message(header: &Header) -> v1::BackupHeader {
-    v1::BackupHeader {
-        cluster_id: header.cluster.to_string(),
-        node_id: header.node.to_string(),
-        recovery_epoch: header.recovery_epoch,
-        index: header.index,
-        taken_at: i64::try_from(header.taken_at.nanos()).unwrap_or(i64::MAX),
-        secrets: header.secrets,
-        configs: header.configs,
-        services: header.services,
-        nodes: header.nodes,
-    }
-}
-
 /// Runs `process` on an uploaded backup, using the key in its first chunk. Returns the result and
 /// the options from the request.
 async fn read_upload<T: Send + 'static>(
@@ -199,7 +195,7 @@ async fn read_upload<T: Send + 'static>(
     let mut chunks = request.into_inner();
     let first = read_next_chunk(&mut chunks).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
-    let v1::BackupPiece { identity, passphrase, advertise_addr, only, data } = first;
+    let v1::BackupPiece { identity, passphrase, advertise_addr, only, replaces, data } = first;
     let identity = Zeroizing::new(identity);
     let passphrase = Zeroizing::new(passphrase);
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
@@ -235,7 +231,7 @@ async fn read_upload<T: Send + 'static>(
     let result = task.await.map_err(|error| Status::internal(error.to_string()))?;
     match upload_error {
         Some(status) => Err(status),
-        None => Ok((result?, RestoreOptions { advertise_addr, only })),
+        None => Ok((result?, RestoreOptions { advertise_addr, only, replaces })),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Describes the holders of each version, limited to what the caller may see.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::limits::HOLDERS_SHOWN_MAX;

@@ -8,7 +8,7 @@ use coffer_core::service::task::TaskState;
 use coffer_core::service::{ContainerOptions, Image, ImageUser, Service, ServiceSpec, TaskSpec};
 use coffer_core::state::State;
 use coffer_proto::{spec, v1};
-use coffer_service_spec::{MessageError, message};
+use coffer_service_spec::message::{self, MessageError};
 
 use crate::api::convert::{HIDDEN, nanos, required_field};
 use crate::api::request_error::RequestError;

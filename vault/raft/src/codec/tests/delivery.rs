@@ -1,5 +1,6 @@
 //! Sample commands that end canaries and report volumes.
 
+use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::secret::canary::{Decision, Failure};
 use coffer_core::service::volume::{
     Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
@@ -28,6 +29,8 @@ fn report() -> VolumeReport {
     };
     let restarts = [Restart::Idle, Restart::Wanted, Restart::Granted, Restart::Failed("x".into())];
     VolumeReport {
+        needs_driver: true,
+        newer_files: vec!["shop/pw".into()],
         serves_docker: true,
         tasks_unaudited: false,
         volumes_unaudited: true,
@@ -50,6 +53,10 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     vec![
         ("canary-passed", end_canary(None)),
         ("canary-failed", end_canary(Some(failure))),
+        ("evict-volume", Action::Service(ServiceAction::Evict(node.object().into(), node))),
+        ("confirm-restored-nodes", RestoreChange::ConfirmNodes.into()),
+        ("accept-restored-versions", RestoreChange::AcceptVersions.into()),
+        ("report-second-claim", RestoreChange::ReportSecondClaim(node).into()),
         ("report-volumes", Action::Service(ServiceAction::ReportVolumes(node, Box::new(report())))),
     ]
 }

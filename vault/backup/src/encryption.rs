@@ -21,9 +21,6 @@ const WORK_FACTOR_MAX: u8 = 20;
 /// recipients, and a longer header is rejected.
 const START_BYTES_MAX: u64 = 16 << 10;
 
-/// A reader that yields a file's plaintext.
-pub(super) type DecryptingReader<R> = age::stream::StreamReader<BufReader<LimitedReader<R>>>;
-
 /// The recipients or passphrase that a backup is encrypted to. It deliberately has no `Debug`,
 /// `Clone` or comparison.
 pub enum Lock {
@@ -112,7 +109,7 @@ impl Lock {
     }
 
     /// Returns a writer that encrypts everything written to it.
-    pub(super) fn seal<W: Write>(self, out: W) -> io::Result<age::stream::StreamWriter<W>> {
+    pub fn seal<W: Write>(self, out: W) -> io::Result<age::stream::StreamWriter<W>> {
         let encryptor = match self {
             Self::Recipients(recipients) => {
                 let recipients = recipients.iter().map(|recipient| {
@@ -161,7 +158,7 @@ impl Key {
     }
 
     /// Returns a reader that decrypts the file.
-    pub(super) fn open<R: Read>(self, file: R) -> Result<DecryptingReader<R>, UnlockError> {
+    pub fn open<R: Read>(self, file: R) -> Result<impl Read, UnlockError> {
         let remaining = Rc::new(Cell::new(START_BYTES_MAX));
         let file = BufReader::new(LimitedReader { file, left: Rc::clone(&remaining) });
         let decryptor = Decryptor::new_buffered(file).map_err(|error| unlock_error(&error))?;
@@ -188,7 +185,7 @@ impl Key {
 }
 
 /// A reader with a byte limit.
-pub(super) struct LimitedReader<R> {
+struct LimitedReader<R> {
     file: R,
     left: Rc<Cell<u64>>,
 }

@@ -14,7 +14,6 @@ use std::io::{self, Read, Write};
 
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::time::Timestamp;
-use coffer_storage::seal::array;
 use ring::digest::{Context, SHA256};
 use zeroize::Zeroizing;
 
@@ -52,7 +51,7 @@ pub enum FormatError {
     #[error("the file decrypts, but it is not a Coffer backup")]
     NotABackup,
     #[error(
-        "the format version is {found}, but this program reads version {VERSION}: use a newer cofferd"
+        "the format version is {found}, but this program reads version {VERSION}: use a newer version"
     )]
     Version { found: u16 },
     #[error("offset {offset}: unexpected or out-of-order section")]
@@ -111,7 +110,7 @@ impl Header {
 }
 
 /// A writer that emits a backup's parts in order.
-pub(super) struct Writer<W> {
+pub struct Writer<W> {
     out: W,
     digest: Context,
     bytes: u64,
@@ -120,7 +119,7 @@ pub(super) struct Writer<W> {
 
 impl<W: Write> Writer<W> {
     /// Writes the preamble, the header and the keyring.
-    pub(super) fn start(out: W, header: Header, keyring: &[u8]) -> io::Result<Self> {
+    pub fn start(out: W, header: Header, keyring: &[u8]) -> io::Result<Self> {
         let mut writer = Self { out, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         writer.write_bytes(MAGIC)?;
         writer.write_bytes(&VERSION.to_le_bytes())?;
@@ -131,13 +130,13 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the next record.
-    pub(super) fn write_record(&mut self, record: &[u8]) -> io::Result<()> {
+    pub fn write_record(&mut self, record: &[u8]) -> io::Result<()> {
         self.records += 1;
         self.write_part(RECORD, record)
     }
 
     /// Writes the end part and returns the underlying writer.
-    pub(super) fn finish(mut self) -> io::Result<W> {
+    pub fn finish(mut self) -> io::Result<W> {
         let mut end = Vec::with_capacity(END_BYTES);
         end.extend_from_slice(&self.records.to_le_bytes());
         end.extend_from_slice(&self.bytes.to_le_bytes());
@@ -161,7 +160,7 @@ impl<W: Write> Writer<W> {
 }
 
 /// A reader that consumes a backup's parts in order.
-pub(super) struct Reader<R> {
+pub struct Reader<R> {
     input: R,
     digest: Context,
     bytes: u64,
@@ -170,7 +169,7 @@ pub(super) struct Reader<R> {
 
 impl<R: Read> Reader<R> {
     /// Reads the preamble and the header.
-    pub(super) fn start(input: R) -> Result<(Self, Header), FormatError> {
+    pub fn start(input: R) -> Result<(Self, Header), FormatError> {
         let mut reader = Self { input, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         let mut head = Zeroizing::new(Vec::new());
         if !reader.read_bytes(HEAD_BYTES, &mut head)? || head[..8] != *MAGIC {
@@ -190,7 +189,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the keyring, which follows the header.
-    pub(super) fn read_keyring(&mut self) -> Result<Zeroizing<Vec<u8>>, FormatError> {
+    pub fn read_keyring(&mut self) -> Result<Zeroizing<Vec<u8>>, FormatError> {
         let offset = self.bytes;
         let (kind, bytes) = self.read_part()?;
         if kind == KEYRING { Ok(bytes) } else { Err(FormatError::Order { offset }) }
@@ -198,7 +197,7 @@ impl<R: Read> Reader<R> {
 
     /// Reads the next record. Returns `None` after verifying the end part and that no data follows
     /// it.
-    pub(super) fn read_record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
+    pub fn read_record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
         let offset = self.bytes;
         let digest = self.digest.clone();
         let (kind, bytes) = self.read_part()?;
@@ -230,7 +229,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Returns the number of bytes read so far.
-    pub(super) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.bytes
     }
 
@@ -264,6 +263,10 @@ impl<R: Read> Reader<R> {
         self.bytes += as_u64(bytes_read);
         Ok(bytes_read == count)
     }
+}
+
+fn array<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    *bytes[offset..].first_chunk().expect("the length was checked")
 }
 
 fn as_u64(bytes: usize) -> u64 {

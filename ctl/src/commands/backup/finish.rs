@@ -1,0 +1,86 @@
+//! The steps that follow a restore: `coffer backup confirm` and `coffer backup accept`.
+
+use std::io::{self, IsTerminal as _};
+
+use coffer_proto::v1::{DormantNode, FinishRestoreRequest};
+
+use crate::client::Client;
+use crate::commands::secret::confirm::is_confirmed;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::out;
+
+/// Lists the dormant nodes, and the warnings that `coffer status` shows until they are dealt with.
+pub(super) async fn print_remaining_steps(client: &Client) -> Result<(), Failure> {
+    let nodes = client.finish_restore(FinishRestoreRequest::default()).await?.dormant_nodes;
+    if !nodes.is_empty() {
+        out::progress("")?;
+        print_nodes(&nodes)?;
+    }
+    out::progress("\nLeft to do ('coffer status' repeats each item until it is done):")?;
+    for warning in client.status().await?.warnings {
+        out::progress(format_args!(
+            "- {}\n  {}",
+            out::printable(&warning.text),
+            out::printable(&warning.hint)
+        ))?;
+    }
+    Ok(())
+}
+
+fn print_nodes(nodes: &[DormantNode]) -> io::Result<()> {
+    out::progress(
+        "These nodes are dormant. Any that you removed since the backup are among them:",
+    )?;
+    for DormantNode { id, hostname, was_manager } in nodes {
+        let role = if *was_manager { "former manager; joins as a new node" } else { "worker" };
+        out::progress(format_args!("  {id}  {} ({role})", out::printable(hostname)))?;
+    }
+    Ok(())
+}
+
+fn ask(host: &Host, question: &str, yes: bool) -> Result<(), Failure> {
+    if yes || io::stdin().is_terminal() && is_confirmed(host, question) {
+        return Ok(());
+    }
+    Err(Failure::new("nothing was changed: confirm on a terminal, or pass --yes"))
+}
+
+pub(super) async fn confirm(host: &Host, yes: bool) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let request = FinishRestoreRequest::default();
+    let mut nodes = client.finish_restore(request).await?.dormant_nodes;
+    nodes.retain(|node| !node.was_manager);
+    if nodes.is_empty() {
+        return Ok(out::line("No worker is waiting to return.")?);
+    }
+    print_nodes(&nodes)?;
+    out::progress("To keep one out, run: coffer node rm NODE")?;
+    ask(host, "Let these workers return, with their labels and volumes?", yes)?;
+    client.finish_restore(FinishRestoreRequest { confirm_nodes: true, ..request }).await?;
+    let tokens = client.join_tokens().await?;
+    Ok(out::line(format_args!(
+        "\nRun this on each worker. Do not leave first, which would remove its files:\n\n    coffer cluster join --token {} {}\n",
+        tokens.worker, tokens.advertise_addr
+    ))?)
+}
+
+pub(super) async fn accept(host: &Host, yes: bool) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let request = FinishRestoreRequest::default();
+    let pending = client.finish_restore(request).await?;
+    for file in &pending.newer_files {
+        let effect = if file.contains("/* ") {
+            "stays until its consumers stop"
+        } else {
+            "goes back to the backup"
+        };
+        out::progress(format_args!("{}: {effect}", out::printable(file)))?;
+    }
+    if pending.dormant_nodes.iter().any(|node| !node.was_manager) {
+        out::progress("Some workers have not returned. Their newer files will be replaced too.")?;
+    }
+    ask(host, "Discard the newer values for good?", yes)?;
+    client.finish_restore(FinishRestoreRequest { accept_versions: true, ..request }).await?;
+    Ok(out::line("The nodes now switch to the backup's versions.")?)
+}

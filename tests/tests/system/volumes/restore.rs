@@ -1,0 +1,188 @@
+//! Tests that the workers and containers that survive the loss of all managers also survive the
+//! restore.
+
+use std::fs;
+
+use coffer_tests::engine::Engine;
+use coffer_tests::{Daemon, Node, cluster, wait_until};
+use rustix::mount::{UnmountFlags, unmount};
+
+use super::{assert_refused, create_shop, reads, run, start_reader, try_run, warning, write};
+use crate::backup::{IDENTITY, RECIPIENT};
+use crate::engine::consumers::docker;
+use crate::engine::volumes::{link_driver, node_for_engine};
+
+const DORMANT: &str = "these workers have not returned since the restore";
+const NEWER: &str = "these files are newer than the cluster's";
+
+/// Extracts the arguments of the join command that a command printed.
+pub(super) fn join_command(output: &str) -> String {
+    let line = output.lines().find(|line| line.contains("coffer cluster join --")).unwrap();
+    line.trim().trim_start_matches("coffer ").to_owned()
+}
+
+/// Saves a backup, and returns the arguments of the command that restores it.
+fn save(node: &Node) -> String {
+    let path = node.scratch().path("backup.age");
+    let key = node.scratch().file("key.txt", IDENTITY.as_bytes());
+    run(node, &format!("backup save -r {RECIPIENT} {}", path.display()));
+    format!("backup restore -i {} {}", key.display(), path.display())
+}
+
+fn rejoin(worker: &Node, command: &str) -> coffer_tests::Run {
+    wait_until("the worker has lost its managers", || !cluster::has_session(worker));
+    try_run(worker, command, "")
+}
+
+fn read_file(engine: &Engine, file: &str) -> String {
+    docker(engine, &["exec", "shop", "cat", &format!("/run/secrets/{file}")]).stdout
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn container_on_a_worker_survives_a_restore() {
+    let mut engine = Engine::for_test();
+    let [managers @ .., restored] = &cluster::nodes::<4>();
+    let manager = &managers[0];
+    let worker = &node_for_engine(&engine).with_address();
+    let daemons = cluster::form(managers);
+    let daemon = worker.start();
+    let id = cluster::add_worker(worker, manager);
+    run(manager, &format!("node update --label-add app=shop {id}"));
+    manager.create_secret("other", b"old");
+    create_shop(manager, "--secret other --constraint node.labels.app==shop");
+    let restore = save(manager);
+    for value in ["two", "three"] {
+        write(manager, "secret rotate pw -", value);
+    }
+    manager.create_secret("added", b"added");
+    run(manager, "volume update shop --secret-add added");
+    run(manager, &format!("volume create late --secret pw --node {id}"));
+    start_reader(&engine, "shop", "--restart=always --label=coffer.on-rotation=restart");
+    start_reader(&engine, "late", "--restart=no");
+    wait_until("both are reported", || run(manager, "volume ps").lines().count() == 3);
+    drop(daemons);
+    daemon.stop();
+    let daemon = worker.start();
+
+    let _restored_daemon = restored.start();
+    let output = run(restored, &restore);
+    assert!(output.contains(&id) && output.contains("coffer backup confirm"), "{output}");
+    run(restored, "cluster ca --rotate");
+    rejoin(worker, &join_command(&run(restored, "backup confirm --yes"))).assert_success();
+    assert_eq!(cluster::id(worker), id);
+    let lists = |files: &[&str]| {
+        warning(restored, NEWER).is_some_and(|text| {
+            text.matches('/').count() == files.len() && files.iter().all(|file| text.contains(file))
+        })
+    };
+    wait_until("the newer files are listed", || lists(&["shop/pw", "shop/added", "late/*"]));
+    assert_eq!(warning(restored, DORMANT), None);
+
+    // Neither a label nor another secret's rotation rolls the password back.
+    run(restored, "secret update --label-add a=b pw");
+    assert_eq!(reads(&engine, "shop"), "started three");
+    write(restored, "secret rotate --wait other -", "new");
+    assert_eq!(
+        ["app", "other", "added"].map(|file| read_file(&engine, file)),
+        ["pw=three", "new", "added"]
+    );
+    assert_eq!(reads(&engine, "shop"), "started three started three");
+    write(restored, "secret rotate --wait pw -", "four");
+    wait_until("the password is no longer listed", || lists(&["shop/added", "late/*"]));
+    assert_eq!(reads(&engine, "late"), "started three");
+
+    docker(&engine, &["rm", "-f", "late"]).assert_ok();
+    let before = reads(&engine, "shop");
+    assert!(before.ends_with("started four") && !before.contains("failed"), "{before}");
+    engine.shut_down();
+    daemon.stop();
+    unmount(worker.run_dir().join("volumes"), UnmountFlags::DETACH).unwrap();
+    fs::remove_file(worker.run_dir().join("consumers.json")).unwrap();
+    let _daemon = worker.start();
+    engine.boot(&link_driver(worker));
+    wait_until("the container is back after a reboot", || {
+        reads(&engine, "shop") == format!("{before} started four")
+    });
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn only_node_is_restored_under_its_container() {
+    let engine = &Engine::for_test();
+    let node = &node_for_engine(engine);
+    let daemon = node.start_cluster();
+    create_shop(node, "");
+    start_reader(engine, "shop", "--restart=no");
+    wait_until("the container is reported", || run(node, "volume ps").lines().count() == 2);
+    let restore = save(node);
+    write(node, "secret rotate --wait pw -", "two");
+    daemon.stop();
+    assert!(run(node, &restore.replace("restore", "verify")).contains("2 values decrypted"));
+    fs::remove_dir_all(node.state_dir()).unwrap();
+
+    let mut command = node.cofferd();
+    command.env_remove("COFFERD_VOLUMES");
+    let _daemon = Daemon::start(node, command);
+    run(node, &restore);
+    wait_until("the newer file is listed", || {
+        warning(node, NEWER).is_some_and(|text| text.contains("shop/pw"))
+    });
+    docker(engine, &["restart", "shop"]).assert_ok();
+    wait_until("the container is back", || reads(engine, "shop") == "started one two started two");
+    assert_refused(&try_run(node, "backup accept", ""), "--yes");
+    run(node, "backup accept --yes");
+    wait_until("the backup's version arrives", || read_file(engine, "app") == "pw=one");
+    wait_until("the warning ends", || warning(node, NEWER).is_none());
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn record_is_claimed_once_and_only_after_confirmation() {
+    const TWICE: &str = "a second machine has the key of these restored nodes";
+    let [manager, restored, worker, removed, late] = &cluster::nodes();
+    let old_daemon = manager.start_cluster();
+    let daemon = worker.start();
+    let _daemons = [removed.start(), late.start()];
+    let id = cluster::add_worker(worker, manager);
+    let removed_id = cluster::add_worker(removed, manager);
+    create_shop(manager, "--node self");
+    let restore = format!("{} --replace {}", save(manager), cluster::id(manager));
+    cluster::add_worker(late, manager);
+    // The backup does not list the worker's present key.
+    run(manager, &format!("node renew {id}"));
+    old_daemon.stop();
+    daemon.stop();
+    let copy = worker.copy_disk();
+    let daemon = worker.start();
+
+    let restored_daemon = restored.start();
+    run(restored, &restore);
+    wait_until("the volume has moved", || {
+        run(restored, "volume ls --format {{.State}}") == "ready\n"
+    });
+    assert!(warning(restored, DORMANT).is_some());
+    assert_eq!(run(restored, "node ls -q").lines().count(), 1);
+    let join = join_command(&run(restored, "cluster join-token worker"));
+    assert_refused(&rejoin(worker, &join), "coffer backup confirm");
+    run(restored, &format!("node rm {removed_id}"));
+    run(restored, "backup confirm --yes");
+    restored_daemon.stop();
+    let _restored_daemon = restored.start();
+    assert_refused(&rejoin(removed, &join), "was removed");
+    assert_refused(
+        &rejoin(worker, &join_command(&run(restored, "cluster join-token manager"))),
+        "worker token",
+    );
+    rejoin(late, &join).assert_success();
+    rejoin(worker, &join).assert_success();
+    assert_eq!(cluster::id(worker), id);
+
+    daemon.stop();
+    worker.restore_disk(&copy);
+    let _daemon = worker.start();
+    assert_refused(&rejoin(worker, &join), "already been claimed");
+    assert!(warning(restored, TWICE).is_some());
+    rejoin(worker, &join_command(&run(restored, &format!("node reenroll {id}")))).assert_success();
+    assert_eq!((cluster::id(worker), warning(restored, TWICE)), (id, None));
+}

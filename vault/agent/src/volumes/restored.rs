@@ -1,0 +1,107 @@
+//! Keeps the files that are newer than the backup from which the cluster was restored.
+//!
+//! When a node first hears of a restore, it renumbers the versions that the cluster has lost. Their
+//! numbers will go to other values, and the managers show a number that they never issued as lost.
+
+use std::collections::BTreeSet;
+
+use coffer_core::service::assignment::{Assignment, VolumeAssignment};
+use coffer_core::service::volume::ROOTS_FILE;
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_fusefs::File;
+use serde::{Deserialize, Serialize};
+
+use super::Source;
+
+/// The bit that marks a version number as lost.
+pub(super) const LOST: u32 = 1 << 31;
+
+/// What a volume's files have to do with the last restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RestoreState {
+    epoch: u32,
+    /// The paths whose grants the cluster has lost.
+    pub(super) ungranted: BTreeSet<String>,
+}
+
+impl RestoreState {
+    pub(crate) fn new(volume: &VolumeAssignment) -> Self {
+        Self { epoch: volume.restore_epoch, ungranted: BTreeSet::new() }
+    }
+}
+
+fn is_from(file: &File, grant: &Grant) -> bool {
+    grant.name_in_directory() == Some(file.name.as_str()) && grant.object.as_str() == file.object
+}
+
+/// Returns whether a spec has a certificate or the roots at a file's path.
+pub(super) fn is_certified(file: &File, spec: &TaskSpec) -> bool {
+    let directory = file.name.as_str().split_once('/').map(|(directory, _)| directory);
+    spec.has_roots && file.name.as_str() == ROOTS_FILE
+        || spec.certificates.iter().any(|grant| directory == Some(grant.target.as_str()))
+}
+
+impl Source {
+    /// Marks the files that the cluster has lost, if this is the first assignment since a restore.
+    /// Returns whether it is.
+    pub(crate) fn notice_restore(&mut self, assignment: &Assignment) -> bool {
+        let Some((volume, spec)) = assignment.volume.as_ref().zip(assignment.spec.as_ref()) else {
+            return false;
+        };
+        if volume.restore_epoch == self.restore.epoch {
+            return false;
+        }
+        self.restore.epoch = volume.restore_epoch;
+        let (last_index, _) = std::mem::take(&mut self.last_change);
+        if last_index <= volume.restore_index {
+            // This node is not ahead of the backup.
+            return true;
+        }
+        for file in self.files.iter_mut().filter(|file| !is_certified(file, spec)) {
+            match spec
+                .grants
+                .iter()
+                .zip(&assignment.versions)
+                .find(|(grant, _)| is_from(file, grant))
+            {
+                Some((_, version)) if version.map(u64::from) == Some(file.version) => {}
+                Some(_) => file.version |= u64::from(LOST),
+                None => drop(self.restore.ungranted.insert(file.name.as_str().to_owned())),
+            }
+        }
+        true
+    }
+
+    fn has_lost_version(&self, file: &File) -> bool {
+        file.version >= LOST.into() && !self.is_certificate(file)
+    }
+
+    /// Returns the file of a grant, if it has a version that the cluster has lost.
+    pub(crate) fn lost_version(&self, grant: &Grant) -> Option<&File> {
+        self.files.iter().find(|file| self.has_lost_version(file) && is_from(file, grant))
+    }
+
+    /// Takes over the files whose grants were lost, until someone grants their paths again.
+    pub(crate) fn keep_ungranted(&mut self, previous: &Self, volume: &VolumeAssignment) {
+        let kept = previous.files.iter().filter(|file| {
+            volume.keeps_newer && previous.restore.ungranted.contains(file.name.as_str())
+        });
+        for file in kept {
+            if volume.is_from_backup {
+                self.files.retain(|granted| granted.name != file.name);
+            }
+            if self.files.iter().all(|granted| granted.name != file.name) {
+                self.files.push(file.clone());
+                self.restore.ungranted.insert(file.name.as_str().to_owned());
+            }
+        }
+    }
+
+    /// Returns the paths of the files that the cluster has lost.
+    pub(super) fn newer_paths(&self) -> impl Iterator<Item = &str> {
+        let is_newer = |file: &&File| {
+            self.has_lost_version(file) || self.restore.ungranted.contains(file.name.as_str())
+        };
+        self.files.iter().filter(is_newer).map(|file| file.name.as_str())
+    }
+}
