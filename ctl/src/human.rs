@@ -62,11 +62,15 @@ pub(crate) fn pretty_time(ns: i64) -> String {
     rfc3339(ns).replace('T', " ").replace('Z', " +0000 utc")
 }
 
-/// Formats object counts, such as `1 secret, 2 configs, 0 services, 3 nodes`.
-pub(crate) fn object_counts([secrets, configs, services, nodes]: [u64; 4]) -> String {
-    let counts = [(secrets, "secret"), (configs, "config"), (services, "service"), (nodes, "node")];
+/// Formats object counts, such as `1 secret, 2 configs, 0 services, 3 nodes`. Volumes take the
+/// place of services if there are only volumes.
+pub(crate) fn object_counts([secrets, configs, volumes, services, nodes]: [u64; 5]) -> String {
+    let mut counts = vec![(secrets, "secret"), (configs, "config")];
+    counts.extend((volumes > 0).then_some((volumes, "volume")));
+    counts.extend((services > 0 || volumes == 0).then_some((services, "service")));
+    counts.push((nodes, "node"));
     let count = |(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-    counts.map(count).join(", ")
+    counts.into_iter().map(count).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats an OS error without its code, such as `no such file or directory`.

@@ -17,6 +17,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags};
 
+use crate::FileName;
 use crate::mount::{self, RESTRICTED};
 use crate::tree::{File, SET_DIRECTORY, round_up_to_pages};
 
@@ -106,10 +107,17 @@ impl RamFiles {
         }
         let previous = std::mem::replace(&mut revisions.current, next);
         revisions.replaced.push_back((previous, Instant::now()));
-        let is_expired =
-            |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > REPLACED_RETENTION;
         let bytes = files.iter().map(|file| round_up_to_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
+        drop(revisions);
+        self.remove_replaced(REPLACED_RETENTION);
+        self.link(files)
+    }
+
+    /// Removes the revisions that were replaced longer than `age` ago, or that exceed the limits.
+    pub fn remove_replaced(&self, age: Duration) {
+        let mut revisions = self.revisions.lock();
+        let is_expired = |(_, replaced_at): &(u64, Instant)| replaced_at.elapsed() > age;
         let max_kept = (REPLACED_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, REPLACED_MAX);
         while revisions.replaced.len() > max_kept
             || revisions.replaced.front().is_some_and(is_expired)
@@ -120,7 +128,15 @@ impl RamFiles {
             revisions.pinned_bytes +=
                 oldest.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
         }
-        self.link(files)
+    }
+
+    /// Empties and removes a file in all replaced revisions.
+    pub fn erase_replaced(&self, name: &FileName) {
+        for (number, _) in &self.revisions.lock().replaced {
+            let path = format!("{}/{}", revision_directory(*number), name.as_str());
+            // Ignore errors, because a revision may not have the file.
+            truncate(self.root(), &path).and_then(|()| remove(self.root(), &path)).ok();
+        }
     }
 
     /// Returns an upper bound on the memory used by revisions older than the previous one.
@@ -365,7 +381,7 @@ mod tests {
             coffer_memory::Guarded::filled(REPLACED_BYTES_MAX / 8, |buffer| buffer.fill(1));
         let content = std::sync::Arc::new(content.unwrap());
         let file = |number: u8| File {
-            name: crate::FileName::parse(&number.to_string()).unwrap(),
+            name: FileName::parse(&number.to_string()).unwrap(),
             uid: 0,
             gid: 0,
             mode: 0o444,
@@ -385,6 +401,9 @@ mod tests {
         let _open_files = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
         (0..3).for_each(|_| ram_files.replace(&files).unwrap());
         assert_eq!(ram_files.old_bytes(), 2 * content.len());
+        drop(open("..6", OFlags::PATH));
+        ram_files.remove_replaced(Duration::ZERO);
+        assert_eq!(open_directory(ram_files.root(), "..6").unwrap_err(), Errno::NOENT);
     }
 
     #[test]

@@ -270,9 +270,11 @@ impl Node {
     /// Asserts that no new mounts have appeared on the host since the node was created.
     #[track_caller]
     pub fn assert_no_mount(&self) {
-        // Ignore mounts that belong to other tests.
-        let is_other =
-            |line: &&String| line.contains("coffer-test-") && !line.contains(self.scratch.name());
+        // Ignore mounts that belong to other tests, or to consumers.
+        let is_other = |line: &&String| {
+            line.contains("coffer-test-") && !line.contains(self.scratch.name())
+                || line.contains("/run/volumes") && self.has_used_volumes()
+        };
         wait_until_none("new mounts", || {
             let mounts = processes::mounts();
             mounts.difference(&self.mounts_before).filter(|line| !is_other(line)).cloned().collect()
@@ -285,12 +287,21 @@ impl Node {
         // Ignore `consumers.json`. It records the secret versions used by containers and systemd
         // units, which outlive the daemon.
         let leftovers = fs::read_dir(self.run_dir()).unwrap().flatten();
-        let leftovers: Vec<_> =
-            leftovers.filter(|file| file.file_name() != "consumers.json").collect();
+        let leftovers = leftovers.filter(|file| file.file_name() != "consumers.json");
+        let leftovers: Vec<_> = leftovers
+            .filter(|file| file.file_name() != "volumes" || !self.has_used_volumes())
+            .collect();
         assert!(leftovers.is_empty(), "left in the run directory: {leftovers:?}");
         let running = processes::find_by_argument(self.scratch.name());
         assert!(running.is_empty(), "processes {running:?} are still running");
         self.assert_no_mount();
+    }
+
+    /// Returns whether a container or a unit has used a volume that is still on this node. Its
+    /// files are meant to outlive the daemon.
+    fn has_used_volumes(&self) -> bool {
+        let ledger = fs::read_to_string(self.run_dir().join("consumers.json")).unwrap_or_default();
+        ledger.contains(r#""manifests":{""#)
     }
 }
 

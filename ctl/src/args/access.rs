@@ -301,7 +301,7 @@ fn parse_expiry(text: &str) -> Result<i64, ParseAccessArgError> {
 
 fn parse_object(text: &str) -> Result<(Kind, String), ParseAccessArgError> {
     let (kind, name) = text.split_once('/').unwrap_or((text, ""));
-    let kind = Kind::parse(kind)?;
+    let kind = if kind == "volume" { Kind::Service } else { Kind::parse(kind)? };
     match (kind.has_names(), name) {
         (true, "") => Ok((kind, "*".to_owned())),
         (true, _) | (false, "") => Ok((kind, name.to_owned())),

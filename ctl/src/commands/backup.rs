@@ -100,6 +100,7 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
 }
 
 fn inspect(key: &BackupKeyArgs, format: Option<&str>, path: &Path) -> Result<(), Failure> {
+    coffer_memory::harden();
     let is_json = match format {
         None | Some("") => false,
         Some("json") => true,
@@ -114,6 +115,7 @@ fn inspect(key: &BackupKeyArgs, format: Option<&str>, path: &Path) -> Result<(),
 }
 
 fn verify(key: &BackupKeyArgs, format: JsonArgs, path: &Path) -> Result<(), Failure> {
+    coffer_memory::harden();
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     print_derivation_notice(&key.passphrase);
@@ -211,7 +213,13 @@ fn header_text(header: &BackupHeader) -> String {
         header.node_id,
         header.index,
         header.recovery_epoch,
-        human::object_counts([header.secrets, header.configs, header.services, header.nodes]),
+        human::object_counts([
+            header.secrets,
+            header.configs,
+            header.volumes,
+            header.services,
+            header.nodes
+        ]),
     )
 }
 
@@ -221,6 +229,7 @@ fn header_json(header: &BackupHeader) -> String {
         "RecoveryEpoch": header.recovery_epoch, "Index": header.index,
         "TakenAt": human::rfc3339(header.taken_at), "Secrets": header.secrets,
         "Configs": header.configs, "Services": header.services, "Nodes": header.nodes,
+        "Volumes": header.volumes,
     });
     format!("{object}\n")
 }
@@ -254,6 +263,7 @@ mod tests {
             secrets: 3,
             configs: 2,
             services: 1,
+            volumes: 4,
             nodes: 5,
         }
     }
@@ -275,12 +285,12 @@ mod tests {
         assert_eq!(
             header_text(&header()),
             "Cluster     C\nTaken       1970-01-01T00:00:01.5Z from manager N\n\
-             Index       7, recovery epoch 1\nHolds       3 secrets, 2 configs, 1 service, 5 nodes\n"
+             Index       7, recovery epoch 1\nHolds       3 secrets, 2 configs, 4 volumes, 1 service, 5 nodes\n"
         );
     }
 
     #[test]
-    fn restore_output_includes_next_steps() {
+    fn restore_output_warns_about_the_old_managers() {
         let restored = RestoreResult {
             header: header(),
             node_id: "M".to_owned(),
@@ -288,7 +298,7 @@ mod tests {
             unlock_key: None,
         };
         let text = restored_text(&restored);
-        for part in ["(M)", "Cluster     C", "epoch is 9", "join-token manager", "leave --force"] {
+        for part in ["(M)", "Cluster     C", "epoch is 9", "Never restart the old managers"] {
             assert!(text.contains(part), "{part}");
         }
     }

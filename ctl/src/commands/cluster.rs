@@ -1,6 +1,6 @@
 //! `coffer cluster`: creating, joining, updating and leaving a cluster.
 
-use std::io::{IsTerminal, IsTerminal as _, Read};
+use std::io::{IsTerminal, Read};
 
 use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
 use serde_json::json;
@@ -130,7 +130,13 @@ fn recovery_summary(status: &StatusResponse, state: &RecoverableState, now_ns: i
         state.last_index,
         state.term,
         human::age(now_ns, state.at),
-        human::object_counts([status.secrets, status.configs, status.services, status.nodes]),
+        human::object_counts([
+            status.secrets,
+            status.configs,
+            status.volumes,
+            status.services,
+            status.nodes
+        ]),
         if others.is_empty() { "  none".to_owned() } else { others.join("\n") }
     )
 }

@@ -66,7 +66,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         let disconnected = urgent(
             "this node cannot reach any manager; cofferd will keep retrying",
-            "check the network, this node's clock and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. If they reject this node, leave the cluster and join again",
+            "check the network, this node's clock and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. After a restore, do not leave: run the command that 'coffer backup confirm' prints. If this node was removed, leave and join again",
         );
         return [disconnected, status.warnings.clone()].concat();
     }
@@ -128,7 +128,7 @@ fn status_to_json(status: &StatusResponse) -> String {
         "RootExpiry": status.root_expiry, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
         "Locked": status.locked, "Autolock": status.autolock, "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
         "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
-        "Settings": settings,
+        "Settings": settings, "Volumes": status.volumes,
     });
     format!("{document}\n")
 }
@@ -181,7 +181,9 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
         // Every cluster has at least one node, so a count of 0 means that this manager has not
         // received the cluster's state yet.
         0 => "not known yet: this manager is still catching up".to_owned(),
-        nodes => object_counts([status.secrets, status.configs, status.services, nodes]),
+        nodes => {
+            object_counts([status.secrets, status.configs, status.volumes, status.services, nodes])
+        }
     };
     let [used, budget, free] =
         [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes >> 20);

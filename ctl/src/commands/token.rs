@@ -61,7 +61,8 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(&response.token)?);
     }
-    out::line(join_text(Dialect::Coffer, role, &response.token, &response.advertise_addr))?;
+    let text = join_text(Dialect::Coffer, role, &response.token, &response.advertise_addr);
+    out::line(super::cluster::with_driver(text, response.serves_docker))?;
     Ok(out::line(limits_text(&token))?)
 }
 

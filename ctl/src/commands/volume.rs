@@ -79,7 +79,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let volume = wait_for_nodes(&client, wait, &name).await?;
     if !wait.quiet && volume.total_nodes > 0 {
         out::line(format_args!(
-            "To use it: docker run --volume-driver coffer -v {name}:/run/secrets IMAGE"
+            "To use it:\n  docker run --mount volume-driver=coffer,src={name},dst=/run/secrets IMAGE"
         ))?;
         show::print_driver_hint(&[volume]);
     }

@@ -409,7 +409,6 @@ pub struct NodeVolumes {
     #[prost(message, optional, tag = "2")]
     pub report: ::core::option::Option<VolumeReport>,
 }
-/// The containers and systemd units that hold secrets on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Restore {
     #[prost(uint32, tag = "1")]
@@ -431,12 +430,20 @@ pub struct RestoredNode {
     pub claims: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovedPaths {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Eviction {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
+/// The containers and systemd units that hold secrets on one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeReport {
     #[prost(bool, tag = "1")]
@@ -3206,7 +3213,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801, 802"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3280,6 +3287,8 @@ pub mod snapshot_record {
         Restore(super::Restore),
         #[prost(message, tag = "801")]
         RestoredNode(super::RestoredNode),
+        #[prost(message, tag = "802")]
+        RemovedPaths(super::RemovedPaths),
     }
 }
 /// The subject that started an object's running canary.

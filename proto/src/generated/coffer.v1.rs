@@ -1540,6 +1540,8 @@ pub struct StatusResponse {
     pub configs: u64,
     #[prost(uint64, tag = "19")]
     pub services: u64,
+    #[prost(uint64, tag = "29")]
+    pub volumes: u64,
     #[prost(uint64, tag = "20")]
     pub nodes: u64,
     /// Whether this node's disk is locked, in which case no other status is available.
@@ -1763,6 +1765,9 @@ pub struct CreateTokenResponse {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub index: u64,
+    /// Whether any node serves volumes to Docker.
+    #[prost(bool, tag = "5")]
+    pub serves_docker: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTokensRequest {}
@@ -2828,6 +2833,8 @@ pub struct BackupHeader {
     pub services: u64,
     #[prost(uint64, tag = "9")]
     pub nodes: u64,
+    #[prost(uint64, tag = "10")]
+    pub volumes: u64,
 }
 /// A chunk of a backup being uploaded to the daemon. The first message carries the decryption
 /// credentials.

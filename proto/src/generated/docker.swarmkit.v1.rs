@@ -892,6 +892,9 @@ pub struct CofferVolume {
     pub is_from_backup: bool,
     #[prost(bool, repeated, tag = "6")]
     pub from_backup: ::prost::alloc::vec::Vec<bool>,
+    /// The files and directories that were removed from the volume since the restore.
+    #[prost(string, repeated, tag = "7")]
+    pub removed_paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkAttachment {

@@ -98,7 +98,7 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let new_daemon = new.start();
     let output = output_of(&new, &["backup", "verify", "-i", &key, &backup]);
     assert!(output.contains("Holds       1 secret, 1 config, 1 service, 1 node"), "{output}");
-    assert!(output.contains("intact; 6 values decrypted"), "{output}");
+    assert!(output.contains("intact; 3 values decrypted"), "{output}");
     let json = output_of(&new, &["backup", "inspect", "--format", "json", "-i", &key, &backup]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["RecoveryEpoch"], &json["Secrets"]), (&1.into(), &1.into()), "{json}");

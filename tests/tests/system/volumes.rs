@@ -7,7 +7,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use crate::access::people::words;
+use crate::access::people::{Person, serving_nodes, words};
 use crate::end_to_end::credentials::{self, read_credential, request_credential};
 use crate::engine::consumers::docker;
 use crate::engine::volumes::node_for_engine;
@@ -63,7 +63,7 @@ fn start_reader(engine: &Engine, volume: &str, flags: &str) {
         last=$now; sleep 0.05
     done"#;
     let line = format!(
-        "run -d {flags} --network=none --name {volume} --volume-driver coffer -v {volume}:/run/secrets box:1 sh -c"
+        "run -d {flags} --network=none --name {volume} --mount volume-driver=coffer,src={volume},dst=/run/secrets box:1 sh -c"
     );
     docker(engine, &[words(&line), vec![script]].concat()).assert_ok();
     wait_until("the container has read its file", || reads(engine, volume).contains(' '));
@@ -90,7 +90,6 @@ fn changes_that_cannot_be_rendered_are_refused() {
         ),
         ("volume create web --config new", "", format!("web cannot render config new: {reason}")),
         ("config rotate app -", typo, format!("shop cannot render config app: {reason}")),
-        ("config rotate --force app -", typo, reason.to_owned()),
         ("config rotate --canary 1 app -", typo, reason.to_owned()),
         ("config rotate app -", r#"{{secret (secret "pw")}}"#, "this target. Nothing".to_owned()),
         ("volume update shop --secret-rm pw", "", "target: \"pw\"".to_owned()),
@@ -109,6 +108,34 @@ fn changes_that_cannot_be_rendered_are_refused() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
+fn tenant_cannot_block_a_rotation_or_guess_unnoticed() {
+    let [node] = &serving_nodes();
+    let _daemon = node.start_cluster();
+    let ann = Person::new("ann").invited(node, "");
+    run(node, "access grant ann deployer shop-* --yes");
+    assert_refused(&ann.coffer("volume create bank --ca"), "may not write volume/bank");
+    ann.coffer("can-i write volume/shop-web").assert_success();
+    assert!(!run(node, "audit --changes").contains("Authority"));
+
+    node.create_secret("shop-pw", b"one");
+    let slow = r#"{{if ne (secret "shop-pw") "one"}}{{range 99999999}}{{$x := 1}}{{end}}{{end}}"#;
+    write(node, "config create --template-driver golang shop-app -", slow);
+    let create = |name| {
+        ann.coffer(&format!("volume create -d {name} --secret shop-pw --config shop-app --constraint node.role==worker"))
+    };
+    create("shop-first").assert_success();
+    write(node, "secret rotate --force shop-pw -", "two");
+    write(node, "config rotate --force shop-app -", r#"{{secret "typo"}}"#);
+    assert_refused(&create("shop-guess"), "cannot render");
+    wait_until("the guess is audited", || {
+        run(node, "audit --object shop-pw")
+            .lines()
+            .any(|line| line.contains("CreateVolume") && line.contains("Invalid"))
+    });
+}
+
+#[test]
 fn volumes_have_their_own_commands_and_records() {
     let node = &Node::for_test();
     let daemon = node.start_cluster();
@@ -118,6 +145,7 @@ fn volumes_have_their_own_commands_and_records() {
     let list =
         || run(node, "volume ls --format {{.Name}}:{{.Secrets}}:{{.Certificates}}:{{.State}}");
     assert_eq!(list(), "shop:pw:a, b:ready\n");
+    assert!(node.coffer(&["status"]).stdout.contains("1 config, 1 volume, 1 node"));
     node.create_secret("a-secret-with-a-long-name", b"two");
     let swap = "--secret-rm pw --secret-add source=a-secret-with-a-long-name,target=pw";
     run(node, &format!("volume update shop {swap} --cert-rm a --cert-add c"));
@@ -190,6 +218,10 @@ fn volume_is_only_on_the_chosen_nodes() {
     run(manager, &format!("node update --availability drain {id}"));
     run(manager, &format!("volume update shop --node {id}"));
     assert_eq!([load(manager, "pw"), load(worker, "pw")], [None, Some("one".to_owned())]);
+    run(manager, "volume update shop --secret-rm pw --config-rm app");
+    assert_eq!(load(worker, "pw"), None);
+    run(manager, "volume update shop --secret-add pw");
+    assert!(load(worker, "pw").is_some());
     run(manager, &format!("node rm --force {id}"));
     wait_until("the removed node has no files", || load(worker, "pw").is_none());
     assert!(warning(manager, "these volumes are placed on no node").is_some());
@@ -230,6 +262,11 @@ fn displaced_volume_stays_until_unused_or_evicted() {
         assert_refused(&try_run(node, line, ""), "container shop");
     }
     assert_refused(&try_run(node, "volume evict shop self", ""), "is still placed");
+    run(node, "volume update shop --config-rm app");
+    assert_eq!(
+        docker(engine, &words("exec shop busybox find /run/secrets -name app")).assert_ok(),
+        ""
+    );
 
     run(node, "node update --force --label-rm app self");
     write(node, "secret rotate pw -", "two");
@@ -273,6 +310,7 @@ fn driver_survives_a_rejoin_and_is_missed_when_off() {
     wait_until("the join command has --volumes", || {
         run(manager, "cluster join-token worker").contains("--volumes")
     });
+    assert!(run(manager, "cluster join-token create --role worker").contains("--volumes"));
 
     daemon.stop();
     std::fs::remove_file(worker.state_dir().join("serve-volumes")).unwrap();

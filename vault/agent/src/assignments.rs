@@ -86,7 +86,9 @@ fn parse_error() -> Status {
 
 fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let parse_state = |number| TaskState::from_number(number).ok_or_else(parse_error);
-    let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
+    // The spec of a volume without files has no bytes.
+    let spec =
+        Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty() || task.coffer_volume.is_some());
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
     let spec = spec.and_then(|bytes| decode_task_bytes(bytes).ok()).map(Arc::new);
@@ -117,6 +119,7 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
             keeps_newer: volume.keeps_newer,
             is_from_backup: volume.is_from_backup,
             from_backup: volume.from_backup,
+            removed_paths: volume.removed_paths,
         }),
         seen: task.coffer_seen,
         changed_at: Timestamp::from_nanos(task.coffer_changed_at),

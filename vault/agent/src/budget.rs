@@ -64,7 +64,7 @@ pub(super) struct Charge {
 /// The error for a task that does not fit in the budget.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the task needs {needed} KiB of this node's memory for its specification, files and output, but only {free} KiB are free for services named {prefix}*: run fewer or smaller tasks, or raise cofferd's --task-data-memory"
+    "it needs {needed} KiB of this node's memory for its specification, files and output, but only {free} KiB are free for the names {prefix}*: use fewer or smaller tasks and volumes, or raise cofferd's --task-data-memory"
 )]
 pub(super) struct OverBudget {
     needed: usize,

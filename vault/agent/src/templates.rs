@@ -269,7 +269,7 @@ mod tests {
             &granted_values(1),
         );
         let error = result.err().unwrap().to_string();
-        assert_eq!(error, "line 1 of a template: the task has no config with this target");
+        assert_eq!(error, "line 1 of a template: no granted config has this target");
         let long_template = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
         let result = renderer.render_value(
             Class::Secret,

@@ -101,7 +101,7 @@ impl Agent {
             let copy = match previous.remove(&id) {
                 Some(LocalCopy::Removed) => LocalCopy::Removed,
                 Some(copy @ LocalCopy::Placed { .. }) if is_placed(assignment) => copy,
-                _ if is_placed(assignment) => self.start_updater(id, facts),
+                _ if is_placed(assignment) => self.start_updater(id, assignment, facts),
                 copy => self.retain_or_end(id, assignment, facts, copy.as_ref()),
             };
             self.copies.insert(id, copy);
@@ -127,9 +127,16 @@ impl Agent {
         LocalCopy::Retained(assignment.seen)
     }
 
-    fn start_updater(&self, task: TaskId, facts: &Arc<TaskMetadata>) -> LocalCopy {
+    fn start_updater(
+        &self,
+        task: TaskId,
+        assignment: &Assignment,
+        facts: &Arc<TaskMetadata>,
+    ) -> LocalCopy {
         let volumes = self.setup.volumes.clone();
-        let published = volumes.as_ref().and_then(|volumes| volumes.source(facts));
+        let published = volumes.as_ref().and_then(|volumes| {
+            volumes.source(facts).or_else(|| volumes.adopt(facts, assignment.volume.as_ref()?))
+        });
         let (seen, changed_at) =
             published.as_ref().map(|source| source.last_change).unwrap_or_default();
         let updater = Updater {

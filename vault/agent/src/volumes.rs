@@ -28,7 +28,7 @@ use std::{fs, io};
 use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::name::ServiceName;
-use coffer_core::service::assignment::Assignment;
+use coffer_core::service::assignment::{Assignment, VolumeAssignment};
 use coffer_core::service::task::{HeldVersion, TaskMetadata, TaskState};
 use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
@@ -57,6 +57,8 @@ const DRIVER: &str = "coffer";
 const VOLUMES_DIR: &str = "volumes";
 /// How long a volume that is no longer placed on this node keeps its files for stopped consumers.
 const RETENTION: Duration = Duration::from_mins(10);
+/// How long replaced files stay readable for a consumer that has their directory open.
+const REPLACED_RETENTION: Duration = Duration::from_mins(1);
 /// How long a mount request waits for files that are about to arrive. The engine itself times out
 /// after 30 seconds.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -342,6 +344,13 @@ impl Volumes {
             .cloned()
     }
 
+    /// Returns the files of a volume that the cluster lost in a restore, for the new volume that has
+    /// its name.
+    pub(crate) fn adopt(&self, facts: &TaskMetadata, volume: &VolumeAssignment) -> Option<Source> {
+        let source = self.inner.lock().source(&facts.service_name)?.clone();
+        source.restore.precedes(volume).then_some(Source { service: facts.service, ..source })
+    }
+
     /// Atomically replaces a volume's files, unless it has been taken from this node meanwhile.
     pub(crate) fn publish(&self, name: &str, source: Source) -> io::Result<()> {
         let inner = &mut *self.inner.lock();
@@ -361,7 +370,7 @@ impl Volumes {
             .any(|source| source.newer_paths().next().is_some());
         if let Some(volume) = inner.volumes.get_mut(name) {
             if !is_unchanged {
-                volume.files.replace(&source.files)?;
+                volume.replace(previous.map_or(&[], |previous| &previous.files), &source.files)?;
             }
             volume.is_empty = false;
         }
@@ -533,10 +542,13 @@ impl Volumes {
         }
     }
 
-    /// Removes the volumes that are no longer placed on this node, once their consumers are gone or
-    /// have been stopped for a while. Returns whether any such volume remains.
+    /// Removes replaced files, and the volumes that are no longer placed on this node once their
+    /// consumers are gone or have been stopped for a while. Returns whether any such volume remains.
     fn release_unused(&self, survey: &Survey) -> bool {
         let inner = &mut *self.inner.lock();
+        for volume in inner.volumes.values() {
+            volume.files.remove_replaced(REPLACED_RETENTION);
+        }
         let idle_since = std::mem::take(&mut inner.idle_since);
         let mut retained = inner.names();
         retained.retain(|name| inner.is_absent(name));
@@ -671,7 +683,12 @@ impl Volumes {
     /// Asks the engine for all containers, running or not, that use this driver's volumes.
     async fn containers(&self) -> Result<Vec<VolumeUser>, LocalError> {
         // An engine that started before this daemon may not list the volumes.
-        self.engine.list_volume_users(DRIVER, &self.names()).await
+        let mut names = self.names();
+        // The engine would wait for a driver that is off.
+        if self.serves_docker() {
+            names.extend(self.engine.list_volumes(DRIVER).await?);
+        }
+        self.engine.list_volume_users(DRIVER, &names).await
     }
 
     /// Handles the engine's request to remove a volume.

@@ -21,7 +21,7 @@ const MAGIC: &[u8; 8] = b"COFFBAK1";
 const VERSION: u16 = 1;
 const HEAD_BYTES: usize = 12;
 const PART_HEAD: usize = 5;
-const HEADER_BYTES: usize = 25 + 25 + 4 + 6 * 8;
+const HEADER_BYTES: usize = 25 + 25 + 4 + 7 * 8;
 const END_BYTES: usize = 8 + 8 + 32;
 
 const HEADER: u8 = 1;
@@ -43,6 +43,7 @@ pub struct Header {
     pub configs: u64,
     pub services: u64,
     pub nodes: u64,
+    pub volumes: u64,
 }
 
 /// An error for decrypted data that is not a complete backup. Offsets refer to the plaintext.
@@ -83,6 +84,7 @@ impl Header {
             self.configs,
             self.services,
             self.nodes,
+            self.volumes,
         ] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
@@ -105,6 +107,7 @@ impl Header {
             configs: number_at(3),
             services: number_at(4),
             nodes: number_at(5),
+            volumes: number_at(6),
         })
     }
 }

@@ -87,6 +87,7 @@ impl From<Header> for v1::BackupHeader {
             secrets: header.secrets,
             configs: header.configs,
             services: header.services,
+            volumes: header.volumes,
             nodes: header.nodes,
         }
     }

@@ -25,6 +25,7 @@ fn header() -> Header {
         secrets: 6,
         configs: 7,
         services: 8,
+        volumes: 10,
         nodes: 9,
     }
 }

@@ -15,6 +15,8 @@ pub mod raft_peer;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use coffer_pki::identity::Claim;
+use coffer_pki::pem::pem_to_der;
 use coffer_pki::rotation::{Ack, Generation};
 
 use crate::feature::Level;
@@ -242,6 +244,13 @@ impl Node {
             !confirmed.hostname.is_empty() && *confirmed == self.reported()
         };
         self.confirmed.as_ref().is_none_or(is_current)
+    }
+
+    /// Returns whether the node's last certificate was issued to it as a manager.
+    pub fn has_manager_certificate(&self) -> bool {
+        let chain = pem_to_der(&self.certificate).unwrap_or_default();
+        let claim = chain.first().and_then(|leaf| Claim::from_der(leaf).ok());
+        claim.is_some_and(|claim| claim.role == coffer_pki::leaf::Role::Manager)
     }
 
     /// Returns whether the node's hostname is confirmed.

@@ -25,7 +25,7 @@ use crate::cluster::hold::TimeHistory;
 use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::restore::Restore;
 use crate::cluster::settings::SettingsChange;
-use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
@@ -449,27 +449,13 @@ impl State {
         {
             return None;
         }
-        let state = TaskState::Assigned;
-        let at = stamp.at;
-        let error = String::new();
-        let exit_code = None;
         Some(Task {
-            id,
-            service: service_id,
-            created_index: stamp.index,
-            created_at: stamp.at,
             slot,
-            node,
             spec_index: service.spec_index,
-            status: TaskStatus { state, at, error, exit_code, container: None },
-            started: None,
             attempt,
-            desired: TaskState::Running,
-            stopping_since: None,
-            is_draining: false,
             claim: spec.task.claim().map(Arc::new),
             held: self.initial_versions(&spec.task),
-            seen: stamp.index,
+            ..assigned_task(stamp, id, service_id, node)
         })
     }
 
@@ -514,6 +500,34 @@ impl State {
             after.held.clear();
         }
         self.put_task(stamp, after);
+    }
+}
+
+/// Returns a new task that has no slot or spec.
+fn assigned_task(stamp: &Stamp, id: TaskId, service: ServiceId, node: NodeId) -> Task {
+    Task {
+        id,
+        service,
+        created_index: stamp.index,
+        created_at: stamp.at,
+        slot: 0,
+        node,
+        spec_index: 0,
+        status: TaskStatus {
+            state: TaskState::Assigned,
+            at: stamp.at,
+            error: String::new(),
+            exit_code: None,
+            container: None,
+        },
+        started: None,
+        attempt: 0,
+        desired: TaskState::Running,
+        stopping_since: None,
+        is_draining: false,
+        claim: None,
+        held: Vec::new(),
+        seen: stamp.index,
     }
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn accept(host: &Host, yes: bool) -> Result<(), Failure> {
         let effect = if file.contains("/* ") {
             "stays until its consumers stop"
         } else {
-            "goes back to the backup"
+            "gets the backup's version, or is deleted if it has none"
         };
         out::progress(format_args!("{}: {effect}", out::printable(file)))?;
     }

@@ -18,6 +18,7 @@ impl Tokens for FakeService {
             .ttl_secs
             .map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
         respond(v1::CreateTokenResponse {
+            serves_docker: false,
             token: "SWMTKN-1-f".to_owned(),
             listed: Some(v1::Token {
                 id: "tok3".to_owned(),

@@ -38,11 +38,13 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
     let rows = ["web Running 1 of 1 running pw", "crash Not running"];
     assert!(!wait_for_texts(&console, "services", &rows).contains("name=shop"));
     assert!(!wait_for_texts(&console, "services?after=crash", &["web"]).contains("name=crash"));
-    assert!(!wait_for_texts(&console, "volumes", &["shop Running"]).contains("name=web"));
+    assert!(
+        !wait_for_texts(&console, "volumes", &["shop Ready 1 of 1 ready pw"]).contains("name=web")
+    );
     wait_for_texts(&console, "service?name=crash", &["Failed", "exit"]);
     wait_for_texts(
         &console,
-        "service?name=shop",
+        "volume?name=shop",
         &["Containers and units", "coffer volume ps shop"],
     );
     wait_for_texts(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);

@@ -150,7 +150,7 @@ fn granted_key_is_live_and_cannot_be_deleted() {
     let id = cluster::add_worker(&worker, &node);
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/a", "") && put(&client, "app/mode", "one"));
-    node.coffer(&words("volume create shop --config consul/app/mode")).assert_success();
+    node.coffer(&words("volume create shop --all-nodes --config consul/app/mode")).assert_success();
     let create_command =
         format!("service create -d --name web --constraint node.id=={id} --config consul/app/mode");
     let script = "while :; do mode=$(cat /run/configs/mode) && echo \"<$mode>\"; sleep 0.1; done";
@@ -165,7 +165,7 @@ fn granted_key_is_live_and_cannot_be_deleted() {
         });
     }
     for path in ["kv/app/mode", "kv/app?recurse"] {
-        client.delete(path).assert_failed(409, "shop, web");
+        client.delete(path).assert_failed(409, "volume shop, the following service: web");
     }
     assert_eq!(client.get("kv/?keys").json, json!(["app/a", "app/mode"]));
 }
@@ -178,7 +178,7 @@ fn key_changes_inside_a_running_container() {
     let _daemon = node.start_cluster();
     let client = consul_api::enable(&node);
     assert!(put(&client, "app/mode", "one"));
-    node.coffer(&words("volume create shop --config consul/app/mode")).assert_success();
+    node.coffer(&words("volume create shop --all-nodes --config consul/app/mode")).assert_success();
     let run_command =
         "run -d --network=none --name web --volume-driver coffer -v shop:/in box:1 sleep 1000";
     docker(&engine, &words(run_command)).assert_ok();

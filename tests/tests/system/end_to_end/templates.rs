@@ -56,8 +56,7 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     coffer_tests::wait_until("the task reports why it cannot start", || {
         let output = node.coffer(&["service", "ps", "--no-trunc", "no"]).assert_ok();
         assert!(!output.contains("hunter"), "{output}");
-        output
-            .contains("secret lost: line 2 of a template: the task has no secret with this target")
+        output.contains("secret lost: line 2 of a template: no granted secret has this target")
     });
     daemon.stop();
     node.assert_nothing_runs();

@@ -54,7 +54,7 @@ fn state(engine: &Engine, name: &str, field: &str) -> String {
 
 fn create_volume(node: &Node) {
     node.create_secret("pw", b"one");
-    node.coffer(&["volume", "create", "shop", "--secret", "pw"]).assert_ok();
+    node.coffer(&words("volume create shop --secret pw --all-nodes")).assert_ok();
 }
 
 pub(crate) fn wait_for_consumers(node: &Node, expected: &str) {
@@ -195,7 +195,7 @@ fn hostile_reader_cannot_block_daemon_or_hide_audit_gaps() {
     holder.wait().unwrap();
 
     let (mut holder, started_at) = take_lease("F_RDLCK");
-    node.coffer(&["cluster", "leave", "--force"]).assert_success();
+    node.coffer(&["cluster", "leave", "--force", "--yes"]).assert_success();
     wait_until("the volume is emptied", || fs::metadata(&path).is_err());
     assert!(started_at.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
     holder.wait().unwrap();

@@ -117,7 +117,8 @@ fn worker_receives_only_the_granted_field() {
     let [granted, other] = [(); 2].map(|()| random_text() + &random_text());
     let json = serde_json::json!({ "a": granted, "b": other, "c": "" }).to_string();
     coffer(&manager, "secret create --json db -", &json).assert_ok();
-    let create_command = "volume create shop --secret source=db,field=a --secret source=db,field=c";
+    let create_command =
+        "volume create shop --all-nodes --secret source=db,field=a --secret source=db,field=c";
     coffer(&manager, create_command, "").assert_success();
     let read_field = |id| read_credential(request_credential(&worker, "shop.service", id));
     wait_until("the unit reads its field", || read_field("a").as_deref() == Some(&granted));

@@ -65,6 +65,7 @@ fn make_random_changes(host: &mut impl Host) {
     );
     host.shell(&setup).assert_success();
     host.start_consumer();
+    wait_until("the consumer is reading", || host.output() == "0\n");
     let rotation = |value| format!("echo {value} >value; coffer secret rotate a=value b=value");
     // systemd loads a unit's files one by one, so it starts only once a rotation has arrived.
     let restart_consumer = |host: &dyn Host| {
@@ -112,7 +113,7 @@ impl Host for DockerHost<'_> {
     }
 
     fn start_consumer(&self) {
-        let line = "run -d --network=none --name app --volume-driver coffer -v shop:/run/secrets box:1 nice -n 19 sh -c";
+        let line = "run -d --network=none --name app --volume-driver coffer -v shop:/run/secrets box:1 sh -c";
         docker(self.engine, &[words(line), vec![READER]].concat()).assert_ok();
     }
 

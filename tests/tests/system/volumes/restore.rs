@@ -4,10 +4,10 @@
 use std::fs;
 
 use coffer_tests::engine::Engine;
-use coffer_tests::{Daemon, Node, cluster, wait_until};
+use coffer_tests::{Daemon, Node, cluster, needs, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::{assert_refused, create_shop, reads, run, start_reader, try_run, warning, write};
+use super::{assert_refused, create_shop, load, reads, run, start_reader, try_run, warning, write};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::engine::consumers::docker;
 use crate::engine::volumes::{link_driver, node_for_engine};
@@ -51,6 +51,8 @@ fn container_on_a_worker_survives_a_restore() {
     run(manager, &format!("node update --label-add app=shop {id}"));
     manager.create_secret("other", b"old");
     create_shop(manager, "--secret other --constraint node.labels.app==shop");
+    run(manager, &format!("volume create unused --secret pw --node {id}"));
+    start_reader(&engine, "unused", "--restart=no");
     let restore = save(manager);
     for value in ["two", "three"] {
         write(manager, "secret rotate pw -", value);
@@ -60,7 +62,7 @@ fn container_on_a_worker_survives_a_restore() {
     run(manager, &format!("volume create late --secret pw --node {id}"));
     start_reader(&engine, "shop", "--restart=always --label=coffer.on-rotation=restart");
     start_reader(&engine, "late", "--restart=no");
-    wait_until("both are reported", || run(manager, "volume ps").lines().count() == 3);
+    wait_until("all are reported", || run(manager, "volume ps").lines().count() == 4);
     drop(daemons);
     daemon.stop();
     let daemon = worker.start();
@@ -69,6 +71,7 @@ fn container_on_a_worker_survives_a_restore() {
     let output = run(restored, &restore);
     assert!(output.contains(&id) && output.contains("coffer backup confirm"), "{output}");
     run(restored, "cluster ca --rotate");
+    run(restored, "volume rm unused");
     rejoin(worker, &join_command(&run(restored, "backup confirm --yes"))).assert_success();
     assert_eq!(cluster::id(worker), id);
     let lists = |files: &[&str]| {
@@ -92,7 +95,13 @@ fn container_on_a_worker_survives_a_restore() {
     wait_until("the password is no longer listed", || lists(&["shop/added", "late/*"]));
     assert_eq!(reads(&engine, "late"), "started three");
 
-    docker(&engine, &["rm", "-f", "late"]).assert_ok();
+    // A new volume takes over the lost one's files.
+    run(restored, &format!("volume create late --secret other --node {id}"));
+    wait_until("the lost file is listed", || lists(&["shop/added", "late/pw"]));
+    assert_eq!(reads(&engine, "late"), "started three");
+    assert!(reads(&engine, "unused").ends_with("failed"));
+
+    docker(&engine, &["rm", "-f", "late", "unused"]).assert_ok();
     let before = reads(&engine, "shop");
     assert!(before.ends_with("started four") && !before.contains("failed"), "{before}");
     engine.shut_down();
@@ -185,4 +194,42 @@ fn record_is_claimed_once_and_only_after_confirmation() {
     assert!(warning(restored, TWICE).is_some());
     rejoin(worker, &join_command(&run(restored, &format!("node reenroll {id}")))).assert_success();
     assert_eq!((cluster::id(worker), warning(restored, TWICE)), (id, None));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn file_that_was_removed_after_the_restore_is_not_kept() {
+    needs::root();
+    let [manager, restored, worker] = &cluster::nodes();
+    let old_daemon = manager.start_cluster();
+    let _daemon = worker.start();
+    cluster::add_worker(worker, manager);
+    create_shop(manager, "--all-nodes");
+    let restore = save(manager);
+    write(manager, "secret rotate --wait pw -", "two");
+    assert_eq!(load(worker, "app").unwrap(), "pw=two");
+    old_daemon.stop();
+
+    let _restored_daemon = restored.start();
+    run(restored, &restore);
+    run(restored, "volume update shop --config-rm app");
+    rejoin(worker, &join_command(&run(restored, "backup confirm --yes"))).assert_success();
+    wait_until("the file is removed", || load(worker, "app").is_none());
+    assert_eq!(load(worker, "pw").unwrap(), "two");
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn manager_that_missed_its_demotion_cannot_return() {
+    let [managers @ .., restored] = &cluster::nodes::<4>();
+    let mut daemons = cluster::form(managers);
+    let id = cluster::id(&managers[2]);
+    daemons.pop();
+    cluster::wait_for_write(&managers[0]);
+    run(&managers[0], &format!("node demote {id}"));
+    let restore = save(&managers[0]);
+    drop(daemons);
+    let _daemon = restored.start();
+    run(restored, &restore);
+    assert_eq!(run(restored, "backup confirm --yes"), "No worker is waiting to return.\n");
 }

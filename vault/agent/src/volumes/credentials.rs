@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unit_waits_then_gets_secret_from_newest_task() {
+    async fn unit_waits_then_gets_the_newest_file() {
         let dir = coffer_testkit::temp_dir();
         let volumes = volumes_in(dir.path());
         let request =
@@ -355,7 +355,9 @@ mod tests {
         assert!(matches!(result, Err(CredentialError::NotPlaced(_))));
         assert!(start.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
-            volumes.publish("shop", source(number, vec![file("pw", value)])).unwrap();
+            let source = source(number, vec![file("pw", value)]);
+            volumes.assign([("shop".to_owned(), source.task)].into());
+            volumes.publish("shop", source).unwrap();
             let (_, file) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }

@@ -4,6 +4,7 @@
 //! numbers will go to other values, and the managers show a number that they never issued as lost.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use coffer_core::service::assignment::{Assignment, VolumeAssignment};
 use coffer_core::service::volume::ROOTS_FILE;
@@ -28,10 +29,19 @@ impl RestoreState {
     pub(crate) fn new(volume: &VolumeAssignment) -> Self {
         Self { epoch: volume.restore_epoch, ungranted: BTreeSet::new() }
     }
+
+    /// Returns whether the files date from before the last restore.
+    pub(super) fn precedes(&self, volume: &VolumeAssignment) -> bool {
+        self.epoch != volume.restore_epoch
+    }
 }
 
 fn is_from(file: &File, grant: &Grant) -> bool {
     grant.name_in_directory() == Some(file.name.as_str()) && grant.object.as_str() == file.object
+}
+
+fn was_removed(file: &File, volume: &VolumeAssignment) -> bool {
+    volume.removed_paths.iter().any(|path| Path::new(file.name.as_str()).starts_with(path))
 }
 
 /// Returns whether a spec has a certificate or the roots at a file's path.
@@ -48,7 +58,7 @@ impl Source {
         let Some((volume, spec)) = assignment.volume.as_ref().zip(assignment.spec.as_ref()) else {
             return false;
         };
-        if volume.restore_epoch == self.restore.epoch {
+        if !self.restore.precedes(volume) {
             return false;
         }
         self.restore.epoch = volume.restore_epoch;
@@ -66,6 +76,7 @@ impl Source {
             {
                 Some((_, version)) if version.map(u64::from) == Some(file.version) => {}
                 Some(_) => file.version |= u64::from(LOST),
+                None if was_removed(file, volume) => {}
                 None => drop(self.restore.ungranted.insert(file.name.as_str().to_owned())),
             }
         }

@@ -155,6 +155,16 @@ impl Volume {
         })
     }
 
+    /// Switches to `files`, and leaves no trace of the previous ones that are not among them.
+    pub(super) fn replace(&self, previous: &[File], files: &[File]) -> io::Result<()> {
+        self.files.replace(files)?;
+        let paths: BTreeSet<_> = files.iter().map(|file| file.name.as_str()).collect();
+        for file in previous.iter().filter(|file| !paths.contains(file.name.as_str())) {
+            self.files.erase_replaced(&file.name);
+        }
+        Ok(())
+    }
+
     /// Records opens of the current files, which are those of `source`.
     pub(super) fn observe(
         &mut self,

@@ -432,11 +432,11 @@ mod tests {
             Call::CertAuthorityRequest,
             Call::CertAuthorityImport,
             Call::ServicesKill,
-            Call::BackupFinishRestore,
             Call::WebhookSet,
             Call::WebhookInspect,
             Call::WebhookTest,
             Call::WebhookRemove,
+            Call::BackupFinishRestore,
         ];
         assert_eq!(calls_where(|rule| matches!(rule, CallRule::Admin(_))), admin_calls);
     }

@@ -23,6 +23,8 @@ use crate::time::Timestamp;
 pub struct RequiredRight {
     pub verb: Verb,
     pub kind: Kind,
+    /// Whether a message should speak of a volume, which the rights on services cover.
+    pub is_volume: bool,
     /// A name or a name pattern. For a pattern, the right is required on every matching name.
     pub name: Arc<str>,
     /// The time until which the caller must hold the right. Callers cannot grant access that
@@ -41,6 +43,7 @@ impl RequiredRight {
         Self {
             verb,
             kind: kind.into(),
+            is_volume: false,
             name: name.into(),
             until: Timestamp::default(),
             id: None,
@@ -79,6 +82,7 @@ impl fmt::Display for RequiredRight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
         match (kind.has_names(), name.contains(['*', ' '])) {
+            _ if self.is_volume => write!(f, "{verb} volume/{name}"),
             (false, _) => write!(f, "{verb} {kind}"),
             (true, false) => write!(f, "{verb} {kind}/{name}"),
             (true, true) => write!(f, "{verb} '{kind}/{name}'"),
@@ -312,7 +316,8 @@ impl Rights {
             (Verb::See, Kind::Access) => format!("{caller} may not view identities and their rights. To view your own rights, run: coffer whoami"),
             (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
             _ => format!(
-                "{caller} may not {verb} any {kind}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
+                "{caller} may not {verb} any {kind}{}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
+                if kind == Kind::Service { " or volume" } else { "" },
                 self.request_hint_for(verb, kind, "NAME")
             ),
         }))

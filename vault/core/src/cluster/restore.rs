@@ -1,10 +1,16 @@
 //! What a restored cluster remembers of its backup, so that the workers that survived can return.
 
+use std::collections::BTreeSet;
+
 use imbl::OrdMap;
 
-use crate::id::NodeId;
+use crate::id::{NodeId, ServiceId};
 use crate::node::{Node, Role};
+use crate::service::{Service, ServiceSpec};
 use crate::time::Timestamp;
+
+/// The number of removed paths that are remembered for one volume.
+const REMOVED_PATHS_MAX: usize = 256;
 
 /// The last restore. The default value stands for a cluster that was never restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +26,9 @@ pub struct Restore {
     pub is_accepted: bool,
     /// The backup's nodes. They are kept apart from the cluster's, so they grant and block nothing.
     pub nodes: OrdMap<NodeId, RestoredNode>,
+    /// The paths that the backup's volumes have lost since, which a returning node would otherwise
+    /// take for newer files. A volume that was removed has an entry too.
+    pub removed_paths: OrdMap<ServiceId, Vec<String>>,
 }
 
 /// A node's record as it was in the backup.
@@ -59,7 +68,36 @@ pub enum ClaimError {
     ManagerToken,
 }
 
+impl RestoredNode {
+    /// A manager that was demoted while it was down still has its key, so it counts as a manager.
+    pub(crate) fn dormant(node: &Node) -> Self {
+        let role = if node.has_manager_certificate() { Role::Manager } else { node.role };
+        Self { node: Box::new(Node { role, ..node.clone() }), claims: 0 }
+    }
+}
+
 impl Restore {
+    /// Returns whether nodes keep the files that are newer than the backup.
+    pub(crate) fn keeps_newer(&self) -> bool {
+        self.epoch > 0 && !self.is_accepted
+    }
+
+    /// Notes that a volume is replaced by `next`, or else removed.
+    pub(crate) fn record_removals(&mut self, volume: &Service, next: Option<&ServiceSpec>) {
+        if !volume.spec.is_volume()
+            || volume.meta.created_at > self.at
+            || self.dormant_workers().next().is_none()
+        {
+            return;
+        }
+        let removed = self.removed_paths.entry(volume.id).or_default();
+        let Some(next) = next else { return removed.clear() };
+        let kept: BTreeSet<_> = next.paths().collect();
+        removed.retain(|path| !kept.contains(path.as_str()));
+        removed.extend(volume.spec.paths().filter(|path| !kept.contains(path)).map(str::to_owned));
+        removed.truncate(REMOVED_PATHS_MAX);
+    }
+
     /// Returns the records that no machine has claimed.
     pub fn dormant_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.values().filter(|record| record.claims == 0).map(|record| record.node.as_ref())

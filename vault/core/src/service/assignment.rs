@@ -84,6 +84,8 @@ pub struct VolumeAssignment {
     pub is_from_backup: bool,
     /// For each grant, whether it has not got another version since then. Empty unless `keeps_newer`.
     pub from_backup: Vec<bool>,
+    /// The files and directories that were removed since then, and so are not newer than the backup.
+    pub removed_paths: Vec<String>,
 }
 
 /// All tasks assigned to one node.

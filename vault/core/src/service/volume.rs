@@ -162,14 +162,21 @@ impl ServiceSpec {
         format!("{}{}", if self.is_volume() { VOLUME_PREFIX } else { "" }, self.name)
     }
 
+    /// Returns the paths of a volume's files, and of its certificates' directories.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        let files = self.task.grants.iter().filter_map(Grant::name_in_directory);
+        let directories = self.task.certificates.iter().map(|grant| grant.target.as_str());
+        files.chain(directories).chain(self.task.has_roots.then_some(ROOTS_FILE))
+    }
+
     /// Checks that a volume holds only files, and that they fit in one directory.
     pub(super) fn validate_volume(&self) -> Result<(), SpecError> {
-        let mut paths = Vec::from_iter(self.task.has_roots.then_some(ROOTS_FILE));
-        paths.extend(self.task.certificates.iter().map(|grant| grant.target.as_str()));
-        for grant in &self.task.grants {
-            let path = grant.name_in_directory().filter(|_| grant.variable.is_none());
-            paths.push(path.ok_or_else(|| SpecError::NotAFile { name: grant.name.clone() })?);
+        let is_misplaced =
+            |grant: &&Grant| grant.name_in_directory().is_none() || grant.variable.is_some();
+        if let Some(grant) = self.task.grants.iter().find(is_misplaced) {
+            return Err(SpecError::NotAFile { name: grant.name.clone() });
         }
+        let mut paths: Vec<_> = self.paths().collect();
         paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
         let conflict = paths.iter().zip(paths.iter().skip(1)).find(|(path, next)| {
             next.strip_prefix(**path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

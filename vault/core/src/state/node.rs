@@ -116,6 +116,7 @@ impl State {
         if let Some(record) = self.restore.nodes.get_mut(&id) {
             record.claims = 1;
             self.removed.remove(&id);
+            self.assign_missed_removals(stamp, id);
         }
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);

@@ -262,6 +262,7 @@ impl State {
         let Some(service) = self.services.remove(id.object()) else {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
+        self.restore.record_removals(&service, None);
         self.unindex_grants(&service);
         self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);

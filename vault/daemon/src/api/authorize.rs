@@ -380,7 +380,10 @@ fn is_one_change(path: &str) -> bool {
     let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
     matches!(
         service,
-        Some(("Secrets" | "Kv" | "Mounts" | "Configs" | "Services" | "Nodes" | "Sessions", _))
+        Some((
+            "Secrets" | "Kv" | "Mounts" | "Configs" | "Services" | "Volumes" | "Nodes" | "Sessions",
+            _
+        ))
     )
 }
 

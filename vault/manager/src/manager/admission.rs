@@ -170,13 +170,6 @@ fn build_issued_chain(
     Ok(Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer })
 }
 
-/// Returns whether a PEM chain belongs to a manager.
-fn is_manager_chain(chain: &str) -> Result<bool, IssueError> {
-    let der = pem_to_der(chain)?;
-    let claim = Claim::from_der(der.first().map_or(&[], Vec::as_slice))?;
-    Ok(claim.role == coffer_pki::leaf::Role::Manager)
-}
-
 /// Like `issue`, but uses an external CA. `tls` is `None` if this node has no certificate yet.
 pub(super) async fn issue_externally(
     cluster: &Cluster,
@@ -314,7 +307,7 @@ impl Manager {
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
         may_reenroll(node, cluster.roots.resumed_at_secs, self.now().secs())?;
         let may_rejoin = self.now().secs() <= node.trust.rejoin_deadline_secs;
-        if node.role == Role::Worker && !may_rejoin && is_manager_chain(&node.certificate)? {
+        if node.role == Role::Worker && !may_rejoin && node.has_manager_certificate() {
             return Err(AdmitError::WasManager(id));
         }
         let id = self.renew(id, proven_key, request).await?;

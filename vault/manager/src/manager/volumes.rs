@@ -4,6 +4,7 @@
 //! concurrent changes can still conflict, so a node keeps its files if it cannot render new ones.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
@@ -23,11 +24,14 @@ use coffer_memory::Guarded;
 use coffer_os::entropy;
 use coffer_os::simulation::blocking_or_never;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use super::{CallError, Changed, Manager, RequestContext};
 
 /// The number of a volume's nodes for which its templates are rendered.
 const NODES_CHECKED_MAX: usize = 4;
+/// After this time a change goes ahead unchecked, so that slow templates cannot hold up a rotation.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A decrypted file of a volume, before rendering.
 struct Input {
@@ -133,37 +137,68 @@ impl Manager {
             return Ok(());
         }
         let rights = self.rights(&before, context);
-        let changes_values = matches!(action, Action::Secret(_));
-        if !context.is_forced && !changes_values {
-            before.refuse_displacement(&after, &rights)?;
+        match (action, context.is_forced) {
+            (Action::Secret(_), true) => return Ok(()),
+            (Action::Secret(_), false) | (_, true) => {}
+            (_, false) => before.refuse_displacement(&after, &rights)?,
         }
-        for (id, volume) in volumes_to_render(&after, action) {
-            let mut failures = self.render_volume(&after, volume).await?;
-            let can_override = |failure: &RenderFailure| {
-                changes_values && !action.objects().contains(&failure.grant.object)
-            };
+        // A template can fail depending on a value, so each refusal tells something about it.
+        let guess = self.charge_guess(context, &rights)?;
+        let check = self.find_broken_volume(&before, &after, action, &rights);
+        let broken = timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(|_| {
+            tracing::warn!("accepting a change whose templates took too long to check");
+            Ok(None)
+        });
+        let Some((volume, failure)) = broken? else {
+            guess.refund();
+            return Ok(());
+        };
+        if let Some(audited) = &context.audited {
+            let inputs = volume.spec.task.grants.iter().filter(|grant| grant.class.is_secret());
+            audited.objects.lock().extend(inputs.map(|grant| grant.object));
+        }
+        let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
+        if matches!(action, Action::Secret(_)) {
+            text.push_str(". With --force, the volume keeps its present files");
+        }
+        Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into())
+    }
+
+    /// Finds a template that an action breaks. In a volume that the caller may not change, only the
+    /// templates that the action itself changes count.
+    async fn find_broken_volume<'a>(
+        &self,
+        before: &State,
+        after: &'a State,
+        action: &Action,
+        rights: &Rights,
+    ) -> Result<Option<(&'a Service, RenderFailure)>, CallError> {
+        let mut templates = action.objects();
+        templates.retain(|id| after.any_value(*id).is_some_and(|object| object.is_template));
+        for (id, volume) in volumes_to_render(after, action) {
             let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
-            failures.retain(|failure| !can_override(failure) || may_change && !context.is_forced);
+            if !may_change && templates.is_empty() {
+                continue;
+            }
+            let mut failures = self.render_volume(after, volume).await?;
+            failures.retain(|failure| may_change || templates.contains(&failure.grant.object));
             // A template that is already broken must not block other changes.
             let old_failures = match before.services().get(id.object()) {
                 Some(previous) if !failures.is_empty() => {
-                    self.render_volume(&before, previous).await?
+                    self.render_volume(before, previous).await?
                 }
                 _ => Vec::new(),
             };
-            let is_new = |new: &&RenderFailure| {
+            let is_new = |new: &RenderFailure| {
                 old_failures
                     .iter()
                     .all(|old| (&new.grant, new.version) != (&old.grant, old.version))
             };
-            let Some(failure) = failures.iter().find(is_new) else { continue };
-            let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
-            if can_override(failure) {
-                text.push_str(". With --force, the volume keeps its present files");
+            if let Some(failure) = failures.into_iter().find(is_new) {
+                return Ok(Some((volume, failure)));
             }
-            return Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into());
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn render_volume(

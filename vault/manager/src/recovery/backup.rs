@@ -103,7 +103,8 @@ fn build_header(cluster: &Cluster, state: &State) -> Header {
         taken_at: state.clock(),
         secrets: to_u64(state.of_class(Class::Secret).len()),
         configs: to_u64(state.of_class(Class::Config).len()),
-        services: to_u64(state.services().len()),
+        services: to_u64(state.services().len() - state.volumes().count()),
+        volumes: to_u64(state.volumes().count()),
         nodes: to_u64(state.nodes().count()),
     }
 }

@@ -99,7 +99,8 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
 }
 
 fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
-    let Restore { epoch, index, at, is_confirmed, is_accepted, ref nodes } = *restore;
+    let Restore { epoch, index, at, is_confirmed, is_accepted, ref nodes, ref removed_paths } =
+        *restore;
     let head = Record::Restore(stored::Restore {
         epoch,
         index,
@@ -113,7 +114,13 @@ fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
             claims: record.claims,
         })
     });
-    (epoch > 0).then_some(head).into_iter().chain(nodes)
+    let removals = removed_paths.iter().map(|(volume, paths)| {
+        Record::RemovedPaths(stored::RemovedPaths {
+            volume: volume.to_string(),
+            paths: paths.clone(),
+        })
+    });
+    (epoch > 0).then_some(head).into_iter().chain(nodes).chain(removals)
 }
 
 /// Decodes one snapshot record.
@@ -165,6 +172,9 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::RestoredNode(stored::RestoredNode { node, claims }) => {
             let node = Box::new(decode_node(node.ok_or(CodecError::Range { field: "node" })?)?);
             state.last_restore().nodes.insert(node.id, RestoredNode { node, claims });
+        }
+        Record::RemovedPaths(stored::RemovedPaths { volume, paths }) => {
+            state.last_restore().removed_paths.insert(ServiceId::parse(&volume)?, paths);
         }
         Record::Token(token) => state.token(token::decode_token(token)?),
         Record::Issued(issued) => {

@@ -203,20 +203,21 @@ impl Engine {
         self.local.fetch(Method::POST, &path, (JSON, String::new()), ACTION_TIMEOUT).await.map(drop)
     }
 
-    /// Lists the containers, running or not, that use a driver's volumes.
-    ///
-    /// The request also makes the engine load the driver, which Docker Swarm requires before it
-    /// places such containers on a node. `expected` names volumes that the engine may fail to list.
-    pub async fn list_volume_users(
-        &self,
-        driver: &str,
-        expected: &[String],
-    ) -> Result<Vec<VolumeUser>, LocalError> {
+    /// Returns the names of a driver's volumes.
+    pub async fn list_volumes(&self, driver: &str) -> Result<Vec<String>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", percent_encode_for_docker(&filters));
         let listing: VolumeList = self.local.call_as(Method::GET, &path, None).await?;
-        let listed = listing.volumes.iter().flatten().map(|volume| volume.name.as_str());
-        let names: BTreeSet<&str> = listed.chain(expected.iter().map(String::as_str)).collect();
+        Ok(listing.volumes.into_iter().flatten().map(|volume| volume.name).collect())
+    }
+
+    /// Returns the containers, running or not, that use any of these volumes through a driver.
+    pub async fn list_volume_users(
+        &self,
+        driver: &str,
+        names: &[String],
+    ) -> Result<Vec<VolumeUser>, LocalError> {
+        let names = BTreeSet::from_iter(names);
         if names.is_empty() {
             return Ok(Vec::new());
         }

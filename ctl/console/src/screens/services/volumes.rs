@@ -8,7 +8,6 @@ use coffer_proto::spec::ServiceSpec;
 use coffer_proto::v1::volumes_client::VolumesClient;
 use coffer_proto::v1::{self};
 use futures_util::{StreamExt as _, stream};
-use serde::Deserialize;
 
 use super::detail::{BACKLOG_MAX, ROWS_MAX, Selection, class};
 use super::{Kind, PAGE_ROWS, Paging, ServiceList, Summary, VOLUMES};

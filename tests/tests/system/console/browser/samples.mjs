@@ -17,7 +17,7 @@ const { HOME, PROGRAM, CONSOLE_PICTURE } = process.env;
 async function everyScreenIsAccessible(page) {
   const screens = new Map(Object.entries({
     secret: SECRET,
-    volume: 'service?name=shop',
+    volume: 'volume?name=shop',
     schedule: 'rotate?kind=secret&name=session-key',
     missing: 'missing',
   }));

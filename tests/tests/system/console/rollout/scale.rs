@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use coffer_proto::{stored, swarmkit, v1};
 use coffer_tests::console::Console;
-use coffer_tests::wire::field;
-use coffer_tests::{Impostor, Node, Wire, cluster, wait_for};
+use coffer_tests::{Impostor, Node, cluster, wait_for};
 use prost::Message as _;
 
 use super::{FEED, PAGE, create_service, wait_for_texts};
-use crate::access::people::words;
+use crate::access::people::{assert_refused, words};
 
 const TASKS: usize = 1_000;
 const BATCH: usize = 250;
@@ -51,25 +50,36 @@ impl<'a> Worker<'a> {
         self.identity.call(self.manager, path, &request).unwrap();
     }
 
-    fn wait_for_tasks(&self, service: &str, count: usize) -> Vec<v1::Task> {
-        let wire = Wire::of(self.manager);
+    fn wait_for_tasks(&self, name: &str, count: usize) -> Vec<swarmkit::Task> {
+        let request = swarmkit::AssignmentsRequest { session_id: self.session_id.clone() };
+        let path = "/docker.swarmkit.v1.Dispatcher/Assignments";
+        let to_task = |change: swarmkit::AssignmentChange| match change.assignment?.item? {
+            swarmkit::assignment::Item::Task(task)
+                if task.service_annotations.as_ref()?.name == name =>
+            {
+                Some(task)
+            }
+            _ => None,
+        };
         wait_for("the tasks are assigned", || {
             self.send(Vec::new(), None);
-            let list = wire.call("/coffer.v1.Services/Tasks", field(1, service.as_bytes())).ok()?;
-            let tasks = v1::ListTasksResponse::decode(list.as_slice()).unwrap().tasks;
+            let (first, _) =
+                self.identity.open_stream(self.manager, path, request.encode_to_vec()).ok()?;
+            let changes = swarmkit::AssignmentsMessage::decode(first.as_slice()).unwrap().changes;
+            let tasks: Vec<_> = changes.into_iter().filter_map(to_task).collect();
             (tasks.len() == count).then_some(tasks)
         })
     }
 
-    fn report_tasks(&self, tasks: &[v1::Task], version: u32) {
+    fn report_tasks(&self, tasks: &[swarmkit::Task], version: u32) {
         let held_version =
             swarmkit::HeldVersion { object: self.secret.clone(), version, is_standby: false };
         let state = v1::TaskState::Running.into();
-        let update = |task: &v1::Task| swarmkit::TaskStatusUpdate {
+        let update = |task: &swarmkit::Task| swarmkit::TaskStatusUpdate {
             task_id: task.id.clone(),
             status: Some(swarmkit::TaskStatus { state, ..Default::default() }),
             coffer_held: vec![held_version.clone()],
-            coffer_seen: 0,
+            coffer_seen: task.coffer_seen,
         };
         for batch in tasks.chunks(BATCH) {
             self.send(batch.iter().map(update).collect(), None);
@@ -119,6 +129,8 @@ fn panel_keeps_up_with_a_thousand_tasks() {
         assert!(panel.len() < FRAGMENT_BYTES_MAX);
     }
 
+    let by_name = node.coffer(&words("volume create shop --secret shop-db --node host-2"));
+    assert_refused(by_name, "coffer node confirm");
     std::thread::scope(|scope| {
         scope
             .spawn(|| node.coffer(&words(&format!("volume create shop {flags}"))).assert_success());
@@ -128,5 +140,5 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     let panel =
         stream.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
     assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
-    wait_for_texts(&console, "service?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
+    wait_for_texts(&console, "volume?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
 }

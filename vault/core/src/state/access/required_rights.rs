@@ -237,6 +237,7 @@ fn on_cluster() -> Vec<RequiredRight> {
 fn on_service(verb: Verb, service: &Service) -> RequiredRight {
     RequiredRight {
         id: Some(service.id.object()),
+        is_volume: service.spec.is_volume(),
         ..RequiredRight::new(verb, Kind::Service, service.spec.name.as_str())
     }
 }

@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
+use ring::digest::{SHA256, digest};
+
 use crate::access::RefusalKind;
 use crate::cluster::restore::{ClaimError, Restore, RestoreChange, RestoredNode};
-use crate::id::NodeId;
+use crate::id::{NodeId, TaskId};
 use crate::node::raft_peer::RaftPeer;
 use crate::node::{KeyPin, Node, Role};
 use crate::secret::{Meta, Secret, VersionRef};
 use crate::service::Grant;
-use crate::service::task::Task;
+use crate::service::task::{Task, TaskState};
 use crate::service::volume::VolumeReport;
 use crate::state::command::{Action, ClusterAction, Outcome, Refusal};
-use crate::state::{NodeTable, Stamp, State, VolumeReports};
+use crate::state::{NodeTable, Stamp, State, VolumeReports, assigned_task};
 
 impl From<RestoreChange> for Action {
     fn from(change: RestoreChange) -> Self {
@@ -40,9 +42,7 @@ impl State {
         // A Docker Engine cannot claim a record.
         let records = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
         let records = records.chain(self.restore.dormant_workers());
-        let nodes = records
-            .map(|node| (node.id, RestoredNode { node: Box::new(node.clone()), claims: 0 }))
-            .collect();
+        let nodes = records.map(|node| (node.id, RestoredNode::dormant(node))).collect();
         self.restore =
             Restore { epoch, index: self.index, at: self.clock, nodes, ..Restore::default() };
         let id = node.id;
@@ -93,18 +93,24 @@ impl State {
         }
     }
 
-    /// Finds a node like `find_node`, or else a dormant record.
+    /// Finds a node like `find_node`, or a dormant record. A former manager gives way to the node
+    /// that has its host name now.
     pub fn find_node_or_dormant(&self, reference: &str) -> Result<NodeId, Refusal> {
-        self.find_node(reference).map(|node| node.id).or_else(|refusal| {
-            let mut matches = self
-                .restore
-                .dormant_nodes()
-                .filter(|node| node.hostname == reference || node.id.as_str() == reference);
-            match (&refusal, matches.next(), matches.next()) {
-                (Refusal::NotFound { .. }, Some(node), None) => Ok(node.id),
-                _ => Err(refusal),
-            }
-        })
+        let active = self.find_node(reference);
+        let dormant = self.restore.dormant_nodes().filter(|node| {
+            node.id.as_str() == reference
+                || node.hostname == reference && (node.role == Role::Worker || active.is_err())
+        });
+        let mut matches: Vec<_> = dormant.take(2).collect();
+        match active {
+            Err(Refusal::NotFound { .. }) if !matches.is_empty() => {}
+            active => matches.push(active?),
+        }
+        if let [node] = matches[..] {
+            return Ok(node.id);
+        }
+        let nodes = matches.iter().map(|node| format!("{} ({})", node.id, node.hostname)).collect();
+        Err(Refusal::AmbiguousNode { reference: reference.to_owned(), nodes })
     }
 
     /// Returns a dormant record as that of a worker.
@@ -112,6 +118,22 @@ impl State {
         let node =
             Node::clone(&self.restore.nodes.get(&id).filter(|record| record.claims == 0)?.node);
         Some(Node { role: Role::Worker, raft_id: None, raft_peer: RaftPeer::default(), ..node })
+    }
+
+    /// Tells a returning node to remove the volumes that were removed while it was dormant.
+    pub(in crate::state) fn assign_missed_removals(&mut self, stamp: &Stamp, node: NodeId) {
+        let volumes = self.restore.removed_paths.keys();
+        for volume in volumes.filter(|id| self.services.get(id.object()).is_none()) {
+            // Every manager must choose the same ID.
+            let hash = digest(&SHA256, format!("{volume} {node} {}", stamp.index).as_bytes());
+            let id =
+                TaskId::from_entropy(*hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes"));
+            self.tasks.insert(Task {
+                desired: TaskState::Remove,
+                stopping_since: Some(stamp.at),
+                ..assigned_task(stamp, id, *volume, node)
+            });
+        }
     }
 
     pub(in crate::state) fn change_restore(

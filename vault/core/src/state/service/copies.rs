@@ -43,13 +43,14 @@ impl State {
     ) -> Option<VolumeAssignment> {
         let volume = self.volume_of(task)?;
         let authority = self.workload.authority.as_ref().filter(|_| volume.spec.task.has_roots);
-        let keeps_newer = self.restore.epoch > 0 && !self.restore.is_accepted;
+        let keeps_newer = self.restore.keeps_newer();
         let grants = volume.spec.task.grants.iter().zip(versions).filter(|_| keeps_newer);
         Some(VolumeAssignment {
             roots: authority.map(|authority| authority.bundle()).unwrap_or_default(),
             restore_epoch: self.restore.epoch,
             restore_index: self.restore.index,
             keeps_newer,
+            removed_paths: self.restore.removed_paths.get(&volume.id).cloned().unwrap_or_default(),
             is_from_backup: volume.meta.version_index <= self.restore.index,
             from_backup: grants
                 .map(|(grant, version)| self.is_from_backup(grant, *version))
@@ -136,6 +137,7 @@ impl State {
             }
             self.workload_mut().services.entry(volume.id).or_default().changed = stamp.index;
         }
+        self.restore.record_removals(&volume, Some(&spec));
         let meta = Meta { created_at: volume.meta.created_at, ..stamp.meta() };
         let changed_by = stamp.author.clone();
         self.put_service(stamp, EventAction::Update, Service { meta, spec, changed_by, ..volume });

@@ -123,13 +123,16 @@ impl State {
         self.shows_newest(usage) && !self.volume_uses(&usage.volume).any(blocks)
     }
 
-    /// Returns whether a volume on a node contains only the versions that its service should have
-    /// now.
+    /// Returns whether a volume on a node contains only the versions that it should have now, and
+    /// those that it keeps after a restore.
     pub(in crate::state) fn shows_newest(&self, usage: &VolumeUse) -> bool {
         let Some(service) = self.service_named(&usage.volume) else { return false };
         let is_expected = |held: &HeldVersion| {
             let object = self.any_value(held.object);
+            let is_lost = object.is_none_or(|object| held.version >= object.next)
+                || !service.spec.task.grants.iter().any(|grant| grant.delivers(held));
             object.is_some_and(|object| service.expects(object, held))
+                || is_lost && self.restore.keeps_newer()
         };
         // Certificates are exempt, because each node may have its own.
         usage.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)

@@ -97,7 +97,7 @@ fn units_wait_for_restarts_and_down_nodes() {
         (vec![1], Some(2), Lagging(Lag::AwaitsRestart))
     );
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
-    for name in ["shop.service", "shop.2"] {
-        assert_eq!(find(state, name).status, Lagging(Lag::NodeDown), "{name}");
-    }
+    let recipients = groups(state).flat_map(|group| group.recipients);
+    let down = recipients.filter(|recipient| recipient.status == Lagging(Lag::NodeDown));
+    assert_eq!(down.map(|recipient| recipient.name).collect::<Vec<_>>(), ["shop", "shop.service"]);
 }

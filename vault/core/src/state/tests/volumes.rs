@@ -184,3 +184,13 @@ fn claim_needs_a_worker_key_and_a_confirmation() {
         assert_eq!(state.check_claim(id, |_| has_key), Err(ClaimError::NoProof(id)));
     }
 }
+
+#[test]
+fn node_cannot_take_the_name_of_a_dormant_worker() {
+    let mut before = managers(3);
+    run(&mut before, Action::Node(NodeAction::Admit(Box::new(nodes::node(7, Role::Worker)))));
+    let node = Node { hostname: "host-7".to_owned(), ..nodes::node(9, Role::Manager) };
+    let state = before.into_restored(node, 1, "").unwrap();
+    assert!(matches!(state.find_node_or_dormant("host-7"), Err(Refusal::AmbiguousNode { .. })));
+    assert_eq!(state.find_node_or_dormant(node_id(7).as_str()), Ok(node_id(7)));
+}

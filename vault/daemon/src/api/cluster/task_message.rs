@@ -36,6 +36,7 @@ pub(in crate::api) fn task_to(id: TaskId, task: &Assignment) -> swarmkit::Task {
             keeps_newer: volume.keeps_newer,
             is_from_backup: volume.is_from_backup,
             from_backup: volume.from_backup,
+            removed_paths: volume.removed_paths,
         }),
         coffer_team: facts.map_or_else(String::new, |facts| facts.team.clone()),
         ..Default::default()

@@ -92,6 +92,10 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
     }
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let warnings = warnings(&facts).into_iter().map(warning);
+    let volumes = rights
+        .list(Kind::Service, state.services(), None)
+        .filter(|service| service.spec.is_volume())
+        .count();
     v1::StatusResponse {
         cluster_id: manager.membership().cluster.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -114,7 +118,8 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         level: state.level().0,
         secrets: count(rights.count(Kind::Secret, state.secrets())),
         configs: count(rights.count(Kind::Config, state.configs())),
-        services: count(rights.count(Kind::Service, state.services())),
+        services: count(rights.count(Kind::Service, state.services()) - volumes),
+        volumes: count(volumes),
         nodes: count(state.nodes().count()),
         node_id: manager.node_id().to_string(),
         managers: managers.into_iter().map(manager_state).collect(),

@@ -36,6 +36,7 @@ impl Tokens for Daemon {
         let response = v1::CreateTokenResponse {
             token: token.to_string(),
             listed,
+            serves_docker: view.state.volume_reports().any(|(_, report)| report.serves_docker),
             advertise_addr: local.addr,
             index: local.index,
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
 use coffer_core::id::NodeId;
 use coffer_core::limits::NODES_MAX;
 use coffer_core::service::volume::{CopyState, VolumeSpec};
@@ -35,9 +35,9 @@ impl Volumes for Daemon {
         request: Request<v1::CreateVolumeRequest>,
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &request.get_ref().request_id)?;
-        let (manager, view, _) = self.view_for(&request).await?;
+        let (manager, view, rights) = self.view_for(&request).await?;
         let spec = request.into_inner().spec.unwrap_or_default();
-        let spec = prepare_spec(&manager, &view.state, spec, &BTreeSet::new()).await?;
+        let spec = prepare_spec(&manager, &view.state, &rights, spec, &BTreeSet::new()).await?;
         change_response(manager.create_volume(context, spec).await)
     }
 
@@ -50,7 +50,8 @@ impl Volumes for Daemon {
         let v1::UpdateVolumeRequest { spec, expected, force } = request.into_inner();
         let spec = spec.unwrap_or_default();
         let volume = rights.find_volume(&view.state, &spec.name).or_status()?;
-        let spec = prepare_spec(&manager, &view.state, spec, &volume.spec.placement.nodes).await?;
+        let spec = prepare_spec(&manager, &view.state, &rights, spec, &volume.spec.placement.nodes)
+            .await?;
         change_response(
             manager.update_volume(context.forced_if(force), volume.id, expected, spec).await,
         )
@@ -142,6 +143,7 @@ fn find_node(manager: &Manager, state: &State, reference: &str) -> Result<NodeId
 async fn prepare_spec(
     manager: &Manager,
     state: &State,
+    rights: &Rights,
     mut message: v1::VolumeSpec,
     listed: &BTreeSet<NodeId>,
 ) -> Result<VolumeSpec, Status> {
@@ -155,14 +157,25 @@ async fn prepare_spec(
         None if state.nodes().count() == 1 => vec!["self".to_owned()],
         None => {
             return Err(Status::invalid_argument(
-                "choose the volume's nodes with --node, --constraint or --all-nodes. Whoever steals one of them gets its secrets",
+                "choose the volume's nodes with --node, --constraint or --all-nodes. Root on those nodes can read it",
             ));
         }
     };
     let mut spec = message::decode_volume(message).map_err(RequestError::from)?;
+    let required = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
+    rights.require(&RequiredRight { is_volume: true, ..required }).or_status()?;
     for reference in BTreeSet::from_iter(references) {
         let id = NodeId::parse(&reference).ok().filter(|id| listed.contains(id));
-        spec.placement.nodes.insert(id.map_or_else(|| find_node(manager, state, &reference), Ok)?);
+        let id = id.map_or_else(|| find_node(manager, state, &reference), Ok)?;
+        if state
+            .node(id)
+            .is_some_and(|node| node.hostname == reference && !node.has_confirmed_hostname())
+        {
+            return Err(Status::failed_precondition(format!(
+                "node {id} calls itself {reference}, which any worker could. If that is right, use its ID, or run: coffer node confirm {id}"
+            )));
+        }
+        spec.placement.nodes.insert(id);
     }
     if spec.has_roots {
         Box::pin(manager.workload_view()).await?;
