@@ -43,7 +43,7 @@ fn audit_names_the_manager_that_forwarded_a_call() {
         let output = nodes[leader_index]
             .coffer(&["audit", "tail", "-n", "50", "--format", "json"])
             .assert_ok();
-        let record = output.lines().find(|line| line.contains("4321"));
+        let record = output.lines().find(|line| line.contains(r#""UID":4321,"#));
         let record = record.ok_or_else(|| format!("the call is not in the audit log: {output}"))?;
         let expected = format!("\"Node\":\"{}\"", impostor.id());
         if record.contains(&expected) { Ok(()) } else { Err(record.to_owned()) }
