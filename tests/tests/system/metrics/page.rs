@@ -34,6 +34,7 @@ fn leader_reports_each_managers_progress() {
         first.create_secret(&format!("s{n}"), b"value");
     }
     first.coffer_with_input(&["secret", "create", "s1", "-"], b"value");
+    first.coffer(&["volume", "create", "-d", "shop", "--secret=s0", "--all-nodes"]).assert_ok();
     let series = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
     let clock_series = series("coffer_clock_difference_seconds", &second_id);
     wait_until("the other manager's clock offset is reported", || {
@@ -48,6 +49,8 @@ fn leader_reports_each_managers_progress() {
         ("coffer_raft_leader_known", 1.0),
         ("coffer_secrets", 3.0),
         ("coffer_configs", 0.0),
+        ("coffer_volumes", 1.0),
+        ("coffer_services", 0.0),
         ("coffer_manager", 1.0),
         ("coffer_nodes{state=\"ready\"}", 2.0),
         ("coffer_refusals_total{reason=\"name_taken\"}", 1.0),

@@ -367,10 +367,12 @@ fn write_state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
         ),
         number(facts.memory_budget),
     );
+    let volumes = state.volumes().count();
     for (name, help, value) in [
         ("coffer_secrets", "Number of secrets.", count(state.of_class(Class::Secret).len())),
         ("coffer_configs", "Number of configs.", count(state.of_class(Class::Config).len())),
-        ("coffer_services", "Number of services.", count(state.services().len())),
+        ("coffer_services", "Number of services.", count(state.services().len() - volumes)),
+        ("coffer_volumes", "Number of volumes.", count(volumes)),
         (
             "coffer_key_epoch",
             "The epoch of the data key that new values are sealed under.",
