@@ -130,6 +130,13 @@ pub(crate) fn error_line(text: impl Display) {
     write(&mut io::stderr(), format_args!("{text}\n")).ok();
 }
 
+/// Writes a label and its text to standard error. On a terminal, the text wraps.
+pub(crate) fn notice(label: &str, text: &str) {
+    let mut notice = Page::for_stream(&Term::stderr());
+    notice.entry(Tone::Plain, label, text);
+    page(&mut io::stderr(), &notice).ok();
+}
+
 /// Writes a prompt to standard error, without a newline.
 pub(crate) fn prompt(text: &str) {
     let mut stderr = io::stderr();

@@ -154,18 +154,20 @@ pub(super) fn print_driver_hint(volumes: &[Volume]) {
     let nodes = nodes.filter(|node| node.state == "ready" && !node.serves_docker);
     let names: BTreeSet<_> = nodes.map(|node| out::printable(&node.hostname)).collect();
     if !names.is_empty() {
-        out::error_line(format_args!(
-            "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
-            truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
-        ));
+        out::notice(
+            "",
+            &format!(
+                "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
+                truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
+            ),
+        );
     }
 }
 
 /// Explains the first few nodes that do not have a volume's newest files.
 pub(super) fn warn_about_nodes(volume: &Volume) {
     for node in volume.nodes.iter().filter(|node| node.state != "ready").take(NODES_NAMED_MAX) {
-        let text = format!("warning: volume {} on {}", name_of(volume), describe_node(node));
-        out::error_line(out::printable(&text));
+        out::notice("warning: ", &format!("volume {} on {}", name_of(volume), describe_node(node)));
     }
 }
 
@@ -197,7 +199,7 @@ pub(super) async fn list_consumers(
     let rows = volumes.iter().flat_map(consumer_rows).collect();
     Listing { columns: CONSUMER_COLUMNS, rows }.print(&format)?;
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
-        out::error_line(format_args!("warning: {}", out::printable(&text)));
+        out::notice("warning: ", &text);
     }
     if format == Format::Table {
         volumes
@@ -213,7 +215,15 @@ fn warnings(volume: &Volume) -> Vec<String> {
     let failure = Some(&volume.restart_failure).filter(|reason| !reason.is_empty());
     let failure = failure
         .map(|reason| format!("restarts for volume {} have stopped: {reason}", name_of(volume)));
-    volume.blind_spots.iter().cloned().chain(failure).collect()
+    let ahead = volume.nodes.iter().filter(|node| node.held.iter().any(|held| held.version == 0));
+    let lost = ahead.take(NODES_NAMED_MAX).map(|node| {
+        format!(
+            "volume {} on {} has values that the cluster has lost: see 'coffer status'",
+            name_of(volume),
+            node.hostname
+        )
+    });
+    volume.blind_spots.iter().cloned().chain(failure).chain(lost).collect()
 }
 
 fn version_names(held: &[HeldVersion]) -> Vec<String> {

@@ -202,3 +202,17 @@ fn get_subcommand_suggests_read_or_inspect() {
         assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");
     }
 }
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn volume_tables_and_hints_fit_the_terminal() {
+    let node = &Node::for_test();
+    let _daemon = node.start_cluster();
+    node.create_secret("db-password", b"value");
+    node.coffer(&["volume", "create", "shop-production", "--secret", "db-password"]).assert_ok();
+    for command in ["volume ls", "volume ps"] {
+        let screen = run_in_terminal(node, "NO_COLOR=1", command);
+        assert!(screen.contains("Docker cannot mount volumes"), "{screen}");
+        assert!(screen.lines().all(|line| line.len() <= 80), "{screen}");
+    }
+}

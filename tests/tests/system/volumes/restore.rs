@@ -137,6 +137,9 @@ fn only_node_is_restored_under_its_container() {
     wait_until("the newer file is listed", || {
         warning(node, NEWER).is_some_and(|text| text.contains("shop/pw"))
     });
+    wait_until("the volume shows it too", || {
+        run(node, "volume inspect --pretty shop").contains("values that the cluster has lost")
+    });
     docker(engine, &["restart", "shop"]).assert_ok();
     wait_until("the container is back", || reads(engine, "shop") == "started one two started two");
     assert_refused(&try_run(node, "backup accept", ""), "--yes");
