@@ -209,7 +209,8 @@ fn volume_tables_and_hints_fit_the_terminal() {
     let node = &Node::for_test();
     let _daemon = node.start_cluster();
     node.create_secret("db-password", b"value");
-    node.coffer(&["volume", "create", "shop-production", "--secret", "db-password"]).assert_ok();
+    node.coffer(&["volume", "create", "shop-production", "--secret", "db-password"])
+        .assert_success();
     for command in ["volume ls", "volume ps"] {
         let screen = run_in_terminal(node, "NO_COLOR=1", command);
         assert!(screen.contains("Docker cannot mount volumes"), "{screen}");
