@@ -43,7 +43,7 @@ fn unshare(namespaces: libc::c_int) -> io::Result<()> {
 /// is killed, its other descriptors are closed even if this thread is in an uninterruptible wait.
 ///
 /// `work` cannot capture anything, so it cannot drop a value that owns a descriptor in the main
-/// table.
+/// table. The thread blocks all signals, because their handlers write to such a descriptor.
 pub fn spawn_with_own_fds<const N: usize>(
     name: &str,
     keep_fds: [OwnedFd; N],
@@ -52,7 +52,7 @@ pub fn spawn_with_own_fds<const N: usize>(
     let raw_fds = keep_fds.each_ref().map(AsRawFd::as_raw_fd);
     let (result_sender, result_receiver) = mpsc::sync_channel(1);
     let run = move || {
-        let unshared = unshare(libc::CLONE_FILES);
+        let unshared = block_all_signals().and_then(|()| unshare(libc::CLONE_FILES));
         let is_unshared = unshared.is_ok();
         if is_unshared {
             close_all_but(raw_fds);
@@ -71,6 +71,17 @@ pub fn spawn_with_own_fds<const N: usize>(
         drop(unsafe { OwnedFd::from_raw_fd(fd) });
     }
     Ok(())
+}
+
+fn block_all_signals() -> io::Result<()> {
+    // SAFETY: on Linux a signal set is a bit mask, so all zeros is a valid empty set.
+    let mut set: libc::sigset_t = unsafe { std::mem::zeroed() };
+    // SAFETY: the set outlives the call.
+    unsafe { libc::sigfillset(&raw mut set) };
+    // SAFETY: the set is initialized and is only read, and the old mask is not requested.
+    checked(
+        unsafe { libc::sigprocmask(libc::SIG_BLOCK, &raw const set, std::ptr::null_mut()) }.into(),
+    )
 }
 
 /// Closes all descriptors except `keep_fds`. The calling thread must have its own descriptor table
