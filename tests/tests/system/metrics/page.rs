@@ -34,7 +34,7 @@ fn leader_reports_each_managers_progress() {
         first.create_secret(&format!("s{n}"), b"value");
     }
     first.coffer_with_input(&["secret", "create", "s1", "-"], b"value");
-    first.coffer(&["volume", "create", "-d", "shop", "--secret=s0", "--all-nodes"]).assert_ok();
+    first.coffer(&["volume", "create", "-dq", "shop", "--secret=s0", "--all-nodes"]).assert_ok();
     let series = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
     let clock_series = series("coffer_clock_difference_seconds", &second_id);
     wait_until("the other manager's clock offset is reported", || {
