@@ -4,7 +4,7 @@
 //! Any process can give its socket a name that looks like a unit's, so the kernel's peer
 //! credentials are used to check that the client is root.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::fd::AsFd as _;
 use std::os::unix::net;
@@ -112,16 +112,20 @@ impl PendingConnection {
         let key = format!("{SUPERVISOR_KEY_PREFIX}{:016x}", u64::from_le_bytes(entropy::random()));
         // If the supervisor does not respond, the connection closes when this process exits.
         supervisor.save_descriptors(&key, &[], &[stream.as_fd()]).ok();
-        // With a large enough buffer, the kernel accepts the whole response without blocking. If
-        // the buffer cannot be enlarged, the write waits briefly for the reader.
-        set_socket_send_buffer_size_force(&stream, 2 * REFUSAL_BYTES).ok();
-        stream.set_nonblocking(false).ok();
-        stream.set_write_timeout(Some(WRITE_DEADLINE)).ok();
         Self { stream, key, supervisor, is_answered: false }
     }
 
     fn respond(mut self, value: &[u8]) {
-        self.is_answered = self.stream.write_all(value).is_ok();
+        self.is_answered = self.send(value).is_ok();
+    }
+
+    fn send(&mut self, response: &[u8]) -> io::Result<()> {
+        // With a large enough buffer, the kernel accepts the whole response without blocking. If
+        // the buffer cannot be enlarged, the write waits briefly for the reader.
+        set_socket_send_buffer_size_force(&self.stream, 2 * REFUSAL_BYTES).ok();
+        self.stream.set_nonblocking(false).ok();
+        self.stream.set_write_timeout(Some(WRITE_DEADLINE)).ok();
+        self.stream.write_all(response)
     }
 }
 
@@ -129,7 +133,7 @@ impl Drop for PendingConnection {
     fn drop(&mut self) {
         if !self.is_answered {
             // Ignore errors: a client that is not reading does not get a secret either.
-            self.stream.write_all(&REFUSAL.repeat(REFUSAL_BYTES.div_ceil(REFUSAL.len()))).ok();
+            self.send(&REFUSAL.repeat(REFUSAL_BYTES.div_ceil(REFUSAL.len()))).ok();
         }
         // Closing is not enough, because the supervisor also holds the connection.
         self.stream.shutdown(Shutdown::Write).ok();
@@ -366,21 +370,35 @@ mod tests {
     }
 
     /// Runs `action` on a connection, and returns the bytes that systemd would read.
-    fn capture_response(action: impl FnOnce(PendingConnection)) -> Vec<u8> {
+    fn capture_response(action: impl FnOnce(net::UnixStream)) -> Vec<u8> {
         let (server, mut client) = net::UnixStream::pair().unwrap();
         let reader = std::thread::spawn(move || {
             let mut bytes = Vec::new();
             client.read_to_end(&mut bytes).unwrap();
             bytes
         });
-        action(PendingConnection::new(server, SupervisorClient::default()));
+        action(server);
         reader.join().unwrap()
     }
 
     #[test]
     fn dropped_connection_sends_an_oversized_credential() {
-        assert_eq!(capture_response(|connection| connection.respond(b"value")), b"value");
-        let refusal = capture_response(drop);
+        let connection = |stream| PendingConnection::new(stream, SupervisorClient::default());
+        assert_eq!(capture_response(|stream| connection(stream).respond(b"value")), b"value");
+        let refusal = capture_response(|stream| drop(connection(stream)));
         assert!(refusal.len() > 1 << 20 && refusal.starts_with(REFUSAL), "{}", refusal.len());
+    }
+
+    /// systemd would accept a truncated refusal as the secret.
+    #[test]
+    fn inherited_nonblocking_connection_gets_the_whole_refusal() {
+        let refusal = capture_response(|stream| {
+            stream.set_nonblocking(true).unwrap();
+            rustix::net::sockopt::set_socket_send_buffer_size(&stream, 1).unwrap();
+            let key = SUPERVISOR_KEY_PREFIX.to_owned();
+            let saved = SavedDescriptors { key, note: Vec::new(), files: vec![stream.into()] };
+            refuse_inherited(&mut vec![saved], &SupervisorClient::default());
+        });
+        assert!(refusal.len() > 1 << 20, "{}", refusal.len());
     }
 }
