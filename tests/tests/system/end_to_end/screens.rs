@@ -204,7 +204,7 @@ fn get_subcommand_suggests_read_or_inspect() {
 }
 
 #[test]
-#[ignore = "slow: run .ci/run"]
+#[ignore = "needs the script program: run .ci/run"]
 fn volume_tables_and_hints_fit_the_terminal() {
     let node = &Node::for_test();
     let _daemon = node.start_cluster();
