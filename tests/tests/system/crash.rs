@@ -8,6 +8,7 @@ mod faults;
 mod hang;
 mod model;
 mod nonces;
+mod restart;
 mod rotation;
 mod sweep;
 mod values;

@@ -145,6 +145,8 @@ impl WorkerFiles {
         let path = Path::new(CLUSTER);
         let io_error = |file| move |source| ManagerError::Io { file, source };
         let dir = home.existing(CLUSTER).map_err(io_error(CLUSTER))?;
+        // The previous daemon may have replaced a file, such as the key, without flushing its name.
+        dir.flush().map_err(io_error(CLUSTER))?;
         let read = |name| {
             home.read_closed(&path.join(name)).map_err(|error| match error {
                 StateDirError::Io { source, .. } => io_error(name)(source),

@@ -62,7 +62,7 @@ enum StartError {
     Opens(#[source] io::Error),
     #[error("cannot start a thread")]
     Pulse(#[source] io::Error),
-    #[error("cannot remove the files left by an interrupted cluster initialization")]
+    #[error("cannot flush the state directory or remove its unfinished files; check its disk")]
     Draft(#[source] io::Error),
     #[error("cannot set up {what}")]
     Runtime {

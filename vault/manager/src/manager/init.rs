@@ -77,9 +77,13 @@ pub enum ClusterInitError {
     Call(#[from] CallError),
 }
 
-/// Removes the draft directory left by a crash during cluster creation.
+/// Makes the current cluster directory durable, and removes any draft next to it.
 pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
-    match home::at(state_dir).remove_all(DRAFT) {
+    let home = home::at(state_dir);
+    // A crash or an error may have left a rename of these directories unflushed. A power loss could
+    // then turn the cluster back into a draft, or bring back the directory that is deleted here.
+    home.root()?.flush()?;
+    match home.remove_all(DRAFT) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(_) | Ok(()) => Ok(()),
     }
