@@ -20,7 +20,7 @@ impl Catalog for FakeCatalog {
 
 /// Checks that every query gets a bounded response, and that nothing else gets one.
 pub fn dns(data: &[u8]) {
-    for (transport, limit) in [(Transport::Udp, 4_096), (Transport::Tcp, 65_535)] {
+    for (transport, limit) in [(Transport::Udp, 1_232), (Transport::Tcp, 65_535)] {
         let response = respond(data, transport, &FakeCatalog, 0);
         assert_eq!(response.is_some(), data.len() >= 12 && data[2] & 0x80 == 0);
         let Some(response) = response else { return };

@@ -131,7 +131,7 @@ fn check_missing_names(dig: &Dig<'_>) {
 
 fn check_large_responses(dig: &Dig<'_>) {
     dig.expect("+noedns many.service.consul SRV", &["Truncated", "ANSWER: 40,", "(TCP)"]);
-    dig.expect("+bufsize=4096 many.service.consul SRV", &["ANSWER: 40,", "(UDP)"]);
+    dig.expect("+bufsize=4096 many.service.consul SRV", &["Truncated", "ANSWER: 40,", "(TCP)"]);
     let order = || dig.query("+short many.service.consul SRV");
     assert_ne!(order(), order());
 }

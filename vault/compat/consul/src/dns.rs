@@ -24,7 +24,7 @@ pub const QUERY_BYTES_MAX: usize = 1_232;
 /// The size limit for a UDP response without EDNS.
 const PLAIN_BYTES_MAX: u16 = 512;
 /// The size limit with EDNS. It bounds the traffic that a forged query can direct at a victim.
-const EDNS_BYTES_MAX: u16 = 4_096;
+const EDNS_BYTES_MAX: u16 = 1_232;
 const TCP_BYTES_MAX: usize = 65_535;
 /// The size of an OPT record without options.
 const OPT_BYTES: usize = 11;

@@ -35,7 +35,7 @@ fn dns_responses_are_truncated_at_the_size_limit() {
         (QUERY.to_vec(), Transport::Udp, 512),
         (with_edns(0), Transport::Udp, 512),
         (with_edns(1_232), Transport::Udp, 1_232),
-        (with_edns(u16::MAX), Transport::Udp, 4_096),
+        (with_edns(u16::MAX), Transport::Udp, 1_232),
         (with_edns(512), Transport::Tcp, 65_535),
     ] {
         let bytes = respond(&query, transport, &Instances(2_000), 0).unwrap();
