@@ -23,6 +23,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A registry server that runs for the rest of the test.
 pub struct Registry {
     port: u16,
+    /// The digest of the image's manifest.
+    pub digest: String,
 }
 
 /// The content type and body for each path.
@@ -97,7 +99,7 @@ impl Registry {
                 std::thread::spawn(move || respond(stream, &pages));
             }
         });
-        Self { port }
+        Self { port, digest: format!("sha256:{digest}") }
     }
 
     pub fn port(&self) -> u16 {

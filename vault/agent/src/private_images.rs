@@ -1,8 +1,8 @@
 //! Keeps one team from running another team's private image out of the engine's cache.
 //!
 //! For each image that was pulled with a credential there is a directory, named by the image's ID.
-//! It has an empty file for each secret that the registry accepted. A task with none of these
-//! secrets has to pull the image itself.
+//! It has an empty file for each secret that the registry accepted, and for each name under which
+//! the image is public. Any other task has to pull the image itself.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,9 @@ use std::path::Path;
 
 use coffer_core::id::ObjectId;
 use coffer_http::unix::LocalError;
+use coffer_pki::pem::encode_url;
 use coffer_runner::{Engine, IMAGE_PULL_MAX};
+use ring::digest::{SHA256, digest};
 use tokio::time::timeout;
 
 /// The credential for pulling a task's image. It deliberately does not implement `Debug`.
@@ -46,31 +48,33 @@ pub(super) async fn authorize(
     if credential.is_none() && !dir.exists() {
         return Ok(());
     }
-    let is_allowed = match engine.image_id(repository, tag).await?.map(|id| dir.join(id)) {
-        Some(image_dir) => {
-            !image_dir.exists()
-                || credential
-                    .is_some_and(|credential| image_dir.join(credential.secret.as_str()).exists())
-        }
-        None => credential.is_none(),
+    let name = format!("{repository}:{tag}");
+    let proof = match credential {
+        Some(credential) => credential.secret.to_string(),
+        None => encode_url(digest(&SHA256, name.as_bytes()).as_ref()),
     };
-    if is_allowed {
+    let is_allowed = |id: &str| !dir.join(id).exists() || dir.join(id).join(&proof).exists();
+    if engine.image_id(repository, tag).await?.is_some_and(|id| is_allowed(&id)) {
         return Ok(());
     }
-    let name = format!("{repository}:{tag}");
     let header = credential.map_or("", |credential| &credential.header);
-    match timeout(IMAGE_PULL_MAX, engine.pull(repository, tag, header)).await {
+    let pull = async {
+        engine.pull(repository, tag, header).await?;
+        let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
+        // An engine may serve a pull by digest from its cache, without asking the registry.
+        if tag.contains(':') && !is_allowed(&id) {
+            engine.fetch_manifest(repository, tag, header).await?;
+        }
+        Ok(dir.join(id))
+    };
+    let image_dir = match timeout(IMAGE_PULL_MAX, pull).await {
         Ok(result) => result.map_err(|error| ImageError::Pull(name, error))?,
         Err(_) => return Err(ImageError::Timeout(name)),
-    }
-    let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
-    let image_dir = dir.join(id);
-    let Some(Credential { secret, .. }) = credential else {
-        // The image is public. Another task may already have removed the record.
-        fs::remove_dir_all(image_dir).ok();
-        return Ok(());
     };
+    if credential.is_none() && !image_dir.exists() {
+        return Ok(());
+    }
     fs::create_dir_all(&image_dir)?;
-    File::create(image_dir.join(secret.as_str()))?;
+    File::create(image_dir.join(proof))?;
     Ok(File::open(dir)?.sync_all()?)
 }

@@ -259,6 +259,18 @@ fn private_image_is_pulled_with_a_registry_secret() {
     assert!(reason.contains("cannot fetch image") && !reason.contains("password"), "{reason}");
     create("friend", &["--registry-secret", "ghcr"]);
     node.wait_for_logs("friend", "it runs");
+    let by_digest = format!("{registry_addr}/private/box@{}", registry.digest);
+    node.create_secret("wrong", b"user:wrong");
+    node.create_secret("second", b"user:password");
+    for (name, flags, state) in [
+        ("anonymous", &[][..], "a private image needs"),
+        ("guesser", &["--registry-secret", "wrong"], "a private image needs"),
+        ("partner", &["--registry-secret", "second"], "Complete"),
+    ] {
+        node.coffer(&[&create_once[..], &[name], flags, &[&by_digest, "true"]].concat())
+            .assert_success();
+        wait_until(&format!("{name}: {state}"), || states(&node, name).contains(state));
+    }
     create("thief", &[]);
     wait_until("the cached image is refused", || {
         states(&node, "thief").contains("a private image needs")
@@ -286,6 +298,6 @@ fn private_image_is_pulled_with_a_registry_secret() {
     let names = || node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert!(names().contains("other.registry-auth"), "{}", names());
     docker(&["service", "rm", "other"]).assert_ok();
-    assert_eq!(names(), "ghcr\n");
+    assert_eq!(names(), "ghcr\nsecond\nwrong\n");
     daemon.stop();
 }

@@ -134,6 +134,18 @@ impl Engine {
         Ok(())
     }
 
+    /// Asks the registry for an image's manifest, bypassing the engine's cache.
+    pub async fn fetch_manifest(
+        &self,
+        repository: &str,
+        tag: &str,
+        registry: &str,
+    ) -> Result<(), LocalError> {
+        let path = format!("/distribution/{}/json", image_name(repository, tag));
+        let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
+        self.local.open_with(Method::GET, &path, (JSON, String::new()), header).await.map(drop)
+    }
+
     /// Returns the ID of a local image, without the `sha256:` prefix.
     pub async fn image_id(
         &self,
