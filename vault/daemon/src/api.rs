@@ -44,7 +44,7 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use tower::{Layer, ServiceExt};
+use tower::ServiceExt;
 
 use crate::node::{CallError, Daemon};
 
@@ -64,7 +64,8 @@ pub(crate) async fn serve(
     let [(owner, owner_incoming), (grpc, caller_incoming), (logins, login_incoming)] =
         [(); 3].map(|()| listener::incoming());
     let is_rootless = daemon.is_rootless();
-    let vault = compat::CompatServer::new(&daemon);
+    let gate = authorize::GateLayer::new(Arc::clone(&daemon));
+    let vault = compat::CompatServer::new(&daemon, gate.clone());
     let docker = Arc::new(docker_handler(Arc::clone(&daemon), Arc::clone(&vault)));
     let is_owner =
         Arc::new(move |peer: &_| authorize::classify_caller(peer, is_rootless).owns_daemon());
@@ -79,8 +80,7 @@ pub(crate) async fn serve(
     let _remote = remote.start(&daemon, servers.clone(), vault).await;
     tokio::spawn(listener::route_connections(socket, servers));
     let server = |incoming, streams_max, stop| {
-        let gate = authorize::GateLayer::new(Arc::clone(&daemon));
-        serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
+        serve_grpc(Arc::clone(&daemon), gate.clone(), incoming, streams_max, stop)
     };
     let stop = stop.shared();
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
@@ -126,22 +126,20 @@ fn docker_handler(
     vault: Arc<compat::CompatServer>,
 ) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::new(socket.to_owned())));
-    let quotas = quota::Quotas::default();
-    let lists = quota::Quotas::default();
-    let calls = authorize::GateLayer::new(Arc::clone(&daemon))
-        .layer(dispatch::Dispatch(Arc::clone(&daemon)));
+
     move |mut connection| {
         let peer = connection.connect_info();
         let caller = authorize::classify_caller(&peer, daemon.is_rootless());
         let key = Some(peer.counted_as).filter(|_| !caller.owns_daemon());
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
-        let [quota, lists] =
-            [&quotas, &lists].map(|pool| key.map_or_else(unlimited, |key| pool.for_caller(key)));
+        let [quota, lists] = [&vault.gate.quotas, &vault.gate.queues]
+            .map(|pool| key.map_or_else(unlimited, |key| pool.for_caller(key)));
         // Watching for a disconnect needs a second file descriptor. Drop the connection if none is
         // available.
         let Ok(other_end) = connection.prepare_http1() else { return };
+        let calls = vault.gate.calls();
         let vault = Arc::clone(&vault).handler(peer.clone());
-        let calls = calls.clone().map_request(move |mut request: Request<Body>| {
+        let calls = calls.map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());
             request
         });

@@ -7,7 +7,7 @@ use std::thread;
 
 use coffer_tests::http::http_get;
 use coffer_tests::vault_api::{Client, api_addr, create_token_with_role, nodes};
-use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
+use coffer_tests::{Daemon, Node, Run, cluster, consul_api, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -210,6 +210,14 @@ fn unread_responses_count_against_their_identity() {
         ["slow", "other"].map(|name| create_token_with_role(&node, name, "reader", "shop-*"));
     let unread: Vec<_> = (0..22).map(|_| request(&slow)).collect();
     assert_eq!([request(&slow).1, request(&other).1], ["429", "200"]);
+
+    // The same quota covers the other APIs.
+    let consul = consul_api::enable(&node);
+    for number in 0..4 {
+        consul.put(&format!("kv/{number}"), vec![1; 500_000]).expect(200);
+    }
+    node.coffer(&["access", "grant", "slow", "reader", "consul/*"]).assert_success();
+    assert_eq!(consul.with_token(&slow).get("kv/?recurse").status, 429);
     drop(unread);
     wait_until("the quota is released", || request(&slow).1 == "200");
 }

@@ -1,7 +1,5 @@
 //! The `Acme` service, and the routes through which ACME clients reach it.
 
-use std::sync::Arc;
-
 use axum::routing::any;
 use axum::{Extension, Router};
 use coffer_core::acme::{Account, AcmeReply, Order};
@@ -15,19 +13,18 @@ use prost::Message as _;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Response, Status};
-use tower::{Layer as _, ServiceExt as _};
+use tower::ServiceExt as _;
 
 use super::authorize::GateLayer;
 use super::convert::request_context;
-use super::dispatch::Dispatch;
 use super::listener::{Peer, Proof};
 use super::public::PublicClient;
 use crate::node::Daemon;
 
 /// Returns the routes below `/acme/`. Their calls pass the gate like those of any other caller who
 /// has not logged in.
-pub(super) fn routes(daemon: &Arc<Daemon>) -> Router {
-    let calls = GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon)));
+pub(super) fn routes(gate: &GateLayer) -> Router {
+    let calls = gate.calls();
     let serve = |Extension(PublicClient { address, origin }), request| {
         let calls = calls.map_request(move |mut call: http::Request<Body>| {
             call.extensions_mut().insert(Peer::remote(Proof::Anonymous, address.into(), address));

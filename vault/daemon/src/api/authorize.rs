@@ -6,14 +6,21 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
+use axum::body::to_bytes;
 use coffer_audit::{Record, RecordedCall};
 use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredRight, Rights, Verb, may_call};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
-use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use coffer_core::kv;
+use coffer_core::limits::{
+    AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, READ_VALUES_MAX, REQUEST_BYTES_MAX,
+};
 use coffer_core::node::connection_slots::LimitKey;
+use coffer_core::secret::Class;
 use coffer_core::state::command::Actor;
+use coffer_proto::v1::{KvGetRequest, ReadValuesRequest};
 use coffer_raft::{Freshness, with_call_deadline};
+use prost::Message;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -22,7 +29,8 @@ use tower::{Layer, Service};
 
 use super::admission::{Admission, admit};
 use super::blocking::{self, WaitContext, Waiters, can_block};
-use super::convert::{Admitted, Denied, DryRun, TouchedObjects};
+use super::convert::{Admitted, DryRun, TouchedObjects};
+use super::dispatch::Dispatch;
 use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, CallLimits, Quotas, Reservation};
@@ -60,11 +68,15 @@ fn limits_for(call: Call) -> CallLimits {
     CallLimits { max_bytes, min_kib, is_prompt: true }
 }
 
-/// A tower layer that wraps services in the gate.
+/// A tower layer that wraps services in the gate. All APIs share one, and with it the quotas.
 #[derive(Clone)]
 pub(super) struct GateLayer {
     daemon: Arc<Daemon>,
-    quotas: Quotas,
+    /// Each caller's memory for running calls and unread responses.
+    pub quotas: Quotas,
+    /// Each caller's memory for HTTP requests that wait for their turn. If it were part of
+    /// `quotas`, /// they would leave no room for the calls that they go on to make.
+    pub queues: Quotas,
     waiters: Arc<Waiters>,
     /// The main runtime, which runs Raft. It is the current runtime when the gate is created.
     main: Handle,
@@ -73,7 +85,18 @@ pub(super) struct GateLayer {
 impl GateLayer {
     pub(super) fn new(daemon: Arc<Daemon>) -> Self {
         let waiters = Waiters::new(Arc::clone(&daemon));
-        Self { daemon, waiters, quotas: Quotas::default(), main: Handle::current() }
+        Self {
+            daemon,
+            waiters,
+            quotas: Quotas::default(),
+            queues: Quotas::default(),
+            main: Handle::current(),
+        }
+    }
+
+    /// Returns all of the API's services, behind the gate.
+    pub(super) fn calls(&self) -> Gate<Dispatch> {
+        self.layer(Dispatch(Arc::clone(&self.daemon)))
     }
 }
 
@@ -137,9 +160,7 @@ where
             let protection = protection.map(|_| gate.daemon.completions.clone());
             // The deadline, audit record and quota still apply if the client disconnects.
             let future = async move {
-                let denied = request.extensions().get::<Denied>().cloned();
                 let response = with_deadline(inner.call(request), is_one_change).await?;
-                let response = denied.map_or(response, |Denied(status)| status.into_http());
                 audit.record(&gate.daemon, &response);
                 Ok(match reservation {
                     Some(reservation) => quota::meter_response(response, reservation).await,
@@ -203,13 +224,13 @@ impl GateLayer {
                 admit(&self.daemon, actor, call, freshness).await?;
             audit.rights = rights;
             match denial {
-                // Defer the denial until the handler has recorded the requested secrets for the
-                // audit.
                 Some(status)
                     if matches!(call, Call::SecretsRead | Call::KvGet)
                         && status.code() == Code::PermissionDenied =>
                 {
-                    head.extensions.insert(Denied(status));
+                    let secrets = Box::pin(requested_secrets(&self.daemon, call, body)).await;
+                    *audit.admitted.audited.objects.lock() = secrets.unwrap_or_default();
+                    return Err(status);
                 }
                 Some(status) => return Err(status),
                 None => {}
@@ -230,6 +251,22 @@ impl GateLayer {
         head.extensions.insert(audit.admitted.clone());
         Ok((Request::from_parts(head, body), reservation))
     }
+}
+
+/// Returns the secrets that a denied read asked for, so that the audit finds it by their names.
+async fn requested_secrets(daemon: &Daemon, call: Call, body: Body) -> Option<Vec<ObjectId>> {
+    let frame = to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await.ok()?;
+    let message = frame.get(quota::HEAD_BYTES..)?;
+    let state = daemon.manager().ok()?.consensus().view().state;
+    if call == Call::KvGet {
+        let name = kv::parse_path(&KvGetRequest::decode(message).ok()?.path).ok()?;
+        return Some(vec![state.secrets().by_name(&name.folded())?.id]);
+    }
+    let values = ReadValuesRequest::decode(message).ok()?.values;
+    let secrets = values.iter().take(READ_VALUES_MAX).filter_map(|value| {
+        Rights::root().find_secret(&state, Class::Secret, &value.reference).ok()
+    });
+    Some(secrets.map(|secret| secret.id).collect())
 }
 
 /// The details of one call that the gate collects for the audit.

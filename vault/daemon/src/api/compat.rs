@@ -23,13 +23,11 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use tower::{Layer as _, ServiceExt as _};
+use tower::ServiceExt as _;
 
-use super::authorize::{Gate, GateLayer};
-use super::dispatch::Dispatch;
+use super::authorize::GateLayer;
 use super::listener::{Peer, Proof, REMOTE_UID};
 use super::public;
-use super::quota::Quotas;
 use crate::node::Daemon;
 
 /// The start of every path. Docker's paths start with `/v1.NN/`.
@@ -61,24 +59,16 @@ const VAULT: Adapter = Adapter {
 pub(super) struct CompatServer {
     daemon: Arc<Daemon>,
     adapter: Adapter,
-    calls: Gate<Dispatch>,
-    requests: Quotas,
-    responses: Quotas,
+    pub gate: GateLayer,
 }
 
 impl CompatServer {
-    pub(super) fn new(daemon: &Arc<Daemon>) -> Arc<Self> {
-        Self::with_adapter(daemon, VAULT)
+    pub(super) fn new(daemon: &Arc<Daemon>, gate: GateLayer) -> Arc<Self> {
+        Arc::new(Self { daemon: Arc::clone(daemon), adapter: VAULT, gate })
     }
 
-    pub(super) fn with_adapter(daemon: &Arc<Daemon>, adapter: Adapter) -> Arc<Self> {
-        Arc::new(Self {
-            adapter,
-            daemon: Arc::clone(daemon),
-            calls: GateLayer::new(Arc::clone(daemon)).layer(Dispatch(Arc::clone(daemon))),
-            requests: Quotas::default(),
-            responses: Quotas::default(),
-        })
+    pub(super) fn with_adapter(&self, adapter: Adapter) -> Arc<Self> {
+        Arc::new(Self { daemon: Arc::clone(&self.daemon), adapter, gate: self.gate.clone() })
     }
 
     /// Returns the sender of a request, and removes its token. A token replaces the credentials of
@@ -163,7 +153,7 @@ impl CompatServer {
             .await
             .map_err(timeout_error)??;
         let key = response_quota(&sender);
-        let calls = self.calls.clone().map_request(move |mut call: Request<tonic::body::Body>| {
+        let calls = self.gate.calls().map_request(move |mut call: Request<tonic::body::Body>| {
             call.extensions_mut().insert(sender.clone());
             call
         });
@@ -192,7 +182,7 @@ impl CompatServer {
         let declared_len = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
         let length = declared_len.filter(|length| *length <= limit).ok_or_else(too_large)?;
         let permit =
-            self.requests.for_caller(sender.counted_as).acquire_many_owned(kib(length)).await;
+            self.gate.queues.for_caller(sender.counted_as).acquire_many_owned(kib(length)).await;
         let mut bytes = Vec::new();
         while let Some(chunk) = body.next().await {
             let chunk =
@@ -212,7 +202,7 @@ impl CompatServer {
             return Ok(response);
         }
         let permit =
-            self.responses.for_caller(key).try_acquire_many_owned(kib(length)).map_err(|_| {
+            self.gate.quotas.for_caller(key).try_acquire_many_owned(kib(length)).map_err(|_| {
                 Status::resource_exhausted("too many unread responses: read or cancel some of them")
             })?;
         let (mut head, body) = response.into_parts();

@@ -55,11 +55,6 @@ pub(super) fn payer<T>(request: &Request<T>) -> Option<LimitKey> {
 #[derive(Clone, Copy)]
 pub(super) struct DryRun;
 
-/// A request extension with a permission error, which the handler must return after it has recorded
-/// the requested objects for the audit.
-#[derive(Clone)]
-pub(super) struct Denied(pub Status);
-
 /// The objects that a response refers to, for the audit.
 #[derive(Clone)]
 pub(super) struct TouchedObjects {

@@ -81,7 +81,7 @@ pub(super) struct PublicServer {
 impl PublicServer {
     pub(super) fn new(daemon: &Arc<Daemon>, vault: Arc<CompatServer>) -> Self {
         let plain = certs::router(daemon);
-        let over_tls = plain.clone().merge(super::acme::routes(daemon));
+        let over_tls = plain.clone().merge(super::acme::routes(&vault.gate));
         let needs_login = async || {
             let message = "this request requires a client certificate: run 'coffer login'";
             error_response(StatusCode::UNAUTHORIZED, message)

@@ -21,7 +21,7 @@ use tonic::codegen::Bytes;
 use tonic::codegen::http::Response;
 
 /// The size of a gRPC message header, which holds a compression flag and the length.
-const HEAD_BYTES: usize = 5;
+pub(super) const HEAD_BYTES: usize = 5;
 
 /// One quota per caller, in KiB.
 #[derive(Clone, Default)]

@@ -155,8 +155,8 @@ impl Remote {
             trust: watch::Sender::new(None),
             slots: ConnectionSlots::new(CONNECTIONS),
             servers,
+            consul: ConsulServer::new(daemon, &vault),
             public: PublicServer::new(daemon, vault),
-            consul: ConsulServer::new(daemon),
         };
         // Open the port before the first local call can ask for its address.
         self.refresh(&server).await;

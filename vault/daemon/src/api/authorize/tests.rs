@@ -5,6 +5,8 @@ use std::sync::atomic::AtomicBool;
 
 use coffer_agent::Delivery;
 use coffer_audit::{Filter, Span};
+use coffer_core::access::{Policy, PolicyChange};
+use coffer_core::state::command::Action;
 use coffer_manager::Limits;
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
@@ -230,4 +232,18 @@ fn successful_polls_have_their_own_audit_limit() {
     assert_eq!(audit_key(key, poll, Code::Ok), LimitKey::Polls(id));
     assert_eq!(audit_key(key, poll, Code::PermissionDenied), key);
     assert_eq!(audit_key(key, Some(Call::ConfigsInspect), Code::Ok), key);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denied_read_never_reaches_its_handler() {
+    let (_dir, daemon) = daemon().await;
+    let developer = Policy::default().bindings().next().unwrap().clone();
+    daemon.manager().unwrap().act(Action::Access(PolicyChange::Revoke(developer))).await.unwrap();
+    let peer = Peer { uid: rustix::process::geteuid().as_raw().wrapping_add(1), ..PEER };
+    for read in [Call::SecretsRead, Call::KvGet] {
+        assert_eq!(
+            call(&daemon, read.path(), Some(peer.clone())).await,
+            (Code::PermissionDenied, false)
+        );
+    }
 }

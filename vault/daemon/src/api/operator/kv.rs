@@ -17,7 +17,7 @@ use coffer_proto::v1;
 use coffer_raft::Freshness;
 use tonic::{Request, Response, Status};
 
-use crate::api::convert::{self, Denied, nanos, request_context};
+use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::{OrStatus as _, refusal_status};
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
@@ -39,9 +39,7 @@ impl v1::kv_server::Kv for Daemon {
         {
             *audited.objects.lock() = vec![secret.id];
         }
-        if let Some(Denied(status)) = request.extensions().get() {
-            return Err(status.clone());
-        }
+
         let number = request.get_ref().version;
         let mut result = read(&manager, &context, state, &rights, &name, number).await;
         // A version may be deleted or pruned before its read is logged. The secret itself may still

@@ -20,7 +20,7 @@ use coffer_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::{holders, schedules, transfer, trash};
-use crate::api::convert::{self, Denied, request_context, required_field};
+use crate::api::convert::{self, request_context, required_field};
 use crate::api::errors::OrStatus as _;
 use crate::api::expiry;
 use crate::api::request_error::RequestError;
@@ -182,9 +182,7 @@ async fn read_secrets(
     let context = request_context(&request, &[])?;
     let references = request.get_ref().values.iter().map(|value| value.reference.as_str());
     audit_requested(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
-    if let Some(Denied(status)) = request.extensions().get() {
-        return Err(status.clone());
-    }
+
     let freshness = crate::api::read_consistency::requested_freshness(&request);
     let requested = check_batch_size(request.into_inner().values)?
         .into_iter()

@@ -63,13 +63,13 @@ pub(super) struct ConsulServer {
 }
 
 impl ConsulServer {
-    pub(super) fn new(daemon: &Arc<Daemon>) -> Self {
+    pub(super) fn new(daemon: &Arc<Daemon>, vault: &CompatServer) -> Self {
         let max_files =
             getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
         let [anonymous, with_token] = shares(max_files.unwrap_or(usize::MAX));
         Self {
             daemon: Arc::clone(daemon),
-            api: CompatServer::with_adapter(daemon, CONSUL),
+            api: vault.with_adapter(CONSUL),
             open: Arc::new(Semaphore::new(anonymous.total + with_token.total + CLOSING_MAX)),
             anonymous: ConnectionSlots::new(anonymous),
             with_token: ConnectionSlots::new(with_token),
