@@ -56,6 +56,26 @@ const CLIENTS: &str = "tls_api_reloads_its_ca_and_rejects_server_certificates";
 
 pub const WARNINGS: &[Warning] = &[
     other(
+        "these ACME keys were revoked or removed",
+        &[],
+        "acme_key_is_revoked_with_its_token_or_creator",
+    ),
+    other(
+        "these ACME keys are suspended since the restore",
+        &[],
+        "restored_acme_keys_are_suspended_until_resumed",
+    ),
+    other(
+        "{subject} have reached {percent}% of their limit",
+        &[],
+        "root_frees_the_certificate_records_of_a_tenant",
+    ),
+    other(
+        "changes by these callers are slowed down",
+        &[],
+        "audit_flood_does_not_evict_other_callers_records",
+    ),
+    other(
         "certificates for these services are not being renewed or reloaded",
         &["CofferRenewalsFail"],
         RENEWALS,

@@ -32,6 +32,8 @@ manager always has full access.
 
 Roles (see 'coffer access roles' for details):
   reader     Reads secrets and configs
+  viewer     Sees services and nodes, as a proxy that reads the catalog must
+  certifier  Gets certificates, and nothing else
   deployer   Runs services that use secrets, but cannot read secrets directly
   developer  Reads and changes secrets, configs and services
   operator   Manages nodes, runs services and reads their logs, but cannot read
@@ -125,6 +127,16 @@ pub(crate) enum AccessCommand {
         #[arg(value_name = "SUBJECT", required = true)]
         names: Vec<String>,
     },
+    /// List what an identity created or changed that outlives its access
+    #[command(
+        after_help = "Works for removed identities too. Each line has the command that removes the item.\n\nExample:\n  coffer access leftovers alice"
+    )]
+    Leftovers {
+        #[arg(value_name = "IDENTITY")]
+        name: String,
+        #[command(flatten)]
+        list: ListArgs,
+    },
     #[command(flatten)]
     Request(RequestCommand),
     #[command(flatten)]
@@ -173,7 +185,7 @@ pub(crate) struct MemberArgs {
 #[derive(Debug, Args)]
 #[command(mut_group("EndArgs", |end| end.requires("role")))]
 pub(crate) struct InviteArgs {
-    /// Also grant a role: reader, registrar, deployer, developer, operator, auditor or admin
+    /// Also grant a role, such as reader or deployer (see 'coffer access roles')
     #[arg(long, requires = "names", value_parser = Role::parse)]
     pub(crate) role: Option<Role>,
     /// Names that the role applies to: a prefix such as 'shop-*', a single name, or '*'
@@ -202,7 +214,7 @@ pub(crate) struct BindingArgs {
     /// An identity or a group
     #[arg(value_name = "SUBJECT", value_parser = SubjectName::parse)]
     pub(crate) subject: SubjectName,
-    /// reader, registrar, deployer, developer, operator, auditor or admin
+    /// reader, viewer, registrar, certifier, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
     /// A prefix such as 'shop-*', a single name, or '*' (quote it so the shell does not expand it)
@@ -223,6 +235,9 @@ pub(crate) struct UpdateIdentityArgs {
     /// Remove an SSH key, Unix user or JWT login (as shown by 'inspect') and revoke its sessions
     #[arg(long, value_name = "LOGIN")]
     pub(crate) rm_login: Option<String>,
+    /// Keep the ACME keys that the removed login created
+    #[arg(long, requires = "rm_login")]
+    pub(crate) keep_acme_keys: bool,
     #[arg(value_name = "IDENTITY", value_parser = SubjectName::parse)]
     pub(crate) name: SubjectName,
 }

@@ -76,7 +76,7 @@ pub(crate) struct RequestArgs {
     /// Only display the request's ID
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// reader, registrar, deployer, developer, operator, auditor or admin
+    /// reader, viewer, registrar, certifier, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
     /// A prefix such as 'shop-*', a single name, or '*' (quote it so the shell does not expand it)

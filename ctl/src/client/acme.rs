@@ -33,4 +33,9 @@ impl Client {
         let request = v1::RemoveAcmeKeyRequest { id: id.to_owned() };
         self.request(self.acme_client().remove(request)).await.map(drop)
     }
+
+    pub(crate) async fn resume_acme_key(&self, id: &str) -> Result<(), CallError> {
+        let request = v1::ResumeAcmeKeyRequest { id: id.to_owned() };
+        self.request(self.acme_client().resume(request)).await.map(drop)
+    }
 }

@@ -96,4 +96,15 @@ impl Client {
         let request = v1::ApplyPolicyRequest { file: file.to_owned(), index };
         self.request(PolicyClient::new(self.channel.clone()).apply(request)).await.map(drop)
     }
+
+    /// Returns what an identity has left behind.
+    pub(crate) async fn leftovers(&self, subject: &str) -> Result<Vec<v1::Leftover>, CallError> {
+        let fetch_page = async |after| {
+            let request = v1::LeftoversRequest { subject: subject.to_owned(), after };
+            let page =
+                self.request(PolicyClient::new(self.channel.clone()).leftovers(request)).await?;
+            Ok((page.leftovers, page.next))
+        };
+        all_pages("leftovers", fetch_page).await
+    }
 }

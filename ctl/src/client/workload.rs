@@ -62,17 +62,10 @@ impl Client {
         self.request(self.certs_client().inspect(request)).await
     }
 
-    pub(crate) async fn revoke_cert(
+    pub(crate) async fn revoke_certs(
         &self,
-        serial: &str,
-        reason: &str,
-        is_unlisted: bool,
+        request: v1::RevokeCertRequest,
     ) -> Result<(), CallError> {
-        let request = v1::RevokeCertRequest {
-            serial: serial.to_owned(),
-            reason: reason.to_owned(),
-            is_unlisted,
-        };
         self.request(self.certs_client().revoke(request)).await.map(drop)
     }
 

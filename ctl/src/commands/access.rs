@@ -4,6 +4,7 @@
 mod display;
 mod effects;
 mod issuers;
+mod leftovers;
 mod list;
 mod policy;
 mod requests;
@@ -14,18 +15,18 @@ pub(crate) mod whoami;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 
-use coffer_core::access::{Kind, Names, Verb};
+use coffer_core::access::{Kind, Names, SubjectName, Verb};
 
 use crate::args::EndArgs;
 use crate::args::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
 };
-use crate::client::{self, Binding, Client, GrantResponse, IdentityChange};
+use crate::client::{self, Binding, CallError, Client, GrantResponse, IdentityChange};
 use crate::commands::for_each;
 use crate::commands::secret::confirm;
 use crate::exit::Failure;
 use crate::host::{Host, HostSelection};
-use crate::{human, out};
+use crate::{exit, human, out};
 
 /// A client-side error from an access command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +65,7 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
         AccessCommand::Update(args) => update(host, args).await,
         AccessCommand::Group(command) => group(host, command).await,
         AccessCommand::Rm { names } => remove(host, &names).await,
+        AccessCommand::Leftovers { name, list } => leftovers::list(host, &name, &list).await,
         AccessCommand::Roles(format) => Ok(roles::show(format)?),
         AccessCommand::LoginLine { addr, rotate, yes } => {
             login_line(host, addr.unwrap_or_default(), rotate, yes).await
@@ -201,35 +203,70 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
         suspended: Some(suspended),
         ..IdentityChange::default()
     };
-    let outcome =
-        for_each::run_and_print(names, async |name| client.update_identity(change(name)).await)
-            .await;
+    let update = async |name: &str| client.update_identity(change(name)).await;
     if suspended {
-        rotation_advice(&client, names).await.iter().try_for_each(out::progress)?;
+        cut_off(&client, names, update).await
+    } else {
+        for_each::run_and_print(names, update).await
     }
-    outcome
 }
 
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let advice = rotation_advice(&client, names).await;
-    let outcome =
-        for_each::run_and_print(names, async |name| client.remove_subject(name).await).await;
-    advice.iter().try_for_each(out::progress)?;
-    outcome
+    cut_off(&client, names, async |name| client.remove_subject(name).await).await
 }
 
-/// Returns a message for each subject that can access secrets, recommending that those secrets be
-/// rotated. Errors are ignored, so that they never prevent a subject from being suspended or
-/// removed.
-async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
-    let mut advice = Vec::new();
-    for subject in subjects {
-        let reach = client.accessible_secrets(subject).await.unwrap_or_default();
-        let lines: String = reach.iter().filter_map(effects::rotation_line).collect();
-        advice.extend((!lines.is_empty()).then(|| {
-            format!("{subject} had access to these secrets; consider rotating them:{lines}")
+/// Suspends or removes subjects, and says what is left to do for each.
+async fn cut_off(
+    client: &Client,
+    names: &[String],
+    change: impl AsyncFn(&str) -> Result<(), CallError>,
+) -> Result<(), Failure> {
+    let mut errors = Vec::new();
+    let mut changed = Vec::new();
+    for name in names {
+        let advice = rotation_advice(client, name).await;
+        match change(name).await {
+            Ok(()) => changed.push((name, advice)),
+            Err(error) => errors.push(error),
+        }
+    }
+    changed.iter().try_for_each(|(name, _)| out::progress(name))?;
+    for (name, advice) in changed {
+        leftovers::report(client, name).await?;
+        advice.iter().try_for_each(out::progress)?;
+    }
+    exit::combine_errors(errors)
+}
+
+/// Says which secrets and keys a subject could obtain. Errors are ignored, so that they never
+/// prevent it from being suspended or removed.
+async fn rotation_advice(client: &Client, name: &str) -> Vec<String> {
+    let reach = client.accessible_secrets(name).await.unwrap_or_default();
+    let lines: String = reach.iter().filter_map(effects::rotation_line).collect();
+    let mut advice =
+        Vec::from_iter((!lines.is_empty()).then(|| {
+            format!("{name} had access to these secrets; consider rotating them:{lines}")
         }));
+    advice.extend(join_token_advice(client, name).await);
+    advice
+}
+
+async fn join_token_advice(client: &Client, name: &str) -> Vec<String> {
+    let mut advice = Vec::new();
+    let Ok(subject) = SubjectName::parse(name) else { return advice };
+    let may = async |verb, kind| {
+        client.can_i((verb, kind, "*"), Some(&subject)).await.is_ok_and(|response| response.allowed)
+    };
+    if may(Verb::Write, Kind::Node).await && may(Verb::Read, Kind::Secret).await {
+        advice.push(format!(
+            "{name} could add nodes. Check 'coffer node ls', and run: coffer cluster join-token --rotate worker"
+        ));
+    }
+    if may(Verb::Write, Kind::Cluster).await {
+        advice.push(format!(
+            "{name} could administer '*'. Also rotate the managers' join token and the unlock key, and check for\nnew issuers, profiles and settings: coffer audit --changes --who {name}"
+        ));
     }
     advice
 }
@@ -240,6 +277,7 @@ async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
         until: resolve_expiry(host, args.end).await?,
         add_user: args.add_user.unwrap_or_default(),
         remove_login: args.rm_login.unwrap_or_default(),
+        keep_acme_keys: args.keep_acme_keys,
         ..IdentityChange::default()
     };
     Client::connect(host).await?.update_identity(change).await?;

@@ -40,7 +40,10 @@ pub(crate) async fn run(host: &Host, command: CertCommand) -> Result<(), Failure
         CertCommand::Inspect { format, serials } => {
             records::inspect(host, format.as_deref(), &serials).await
         }
-        CertCommand::Revoke { reason, unlisted, yes, serials } => {
+        CertCommand::Revoke { reason, holder: Some(holder), yes, .. } => {
+            records::revoke_holder(host, reason, &holder, yes).await
+        }
+        CertCommand::Revoke { reason, unlisted, holder: None, yes, serials } => {
             records::revoke(host, &reason, unlisted, yes, &serials).await
         }
         CertCommand::Roots { crl, format } => {
@@ -70,7 +73,7 @@ fn read_public(file: &Path, bytes_max: usize) -> Result<Vec<u8>, InputError> {
     }
 }
 
-fn plain_row(cells: Vec<String>) -> Row {
+pub(super) fn plain_row(cells: Vec<String>) -> Row {
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

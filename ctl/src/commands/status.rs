@@ -350,6 +350,7 @@ mod tests {
 
     fn status(warnings: Vec<Warning>) -> StatusResponse {
         let manager = |name: &str, leader| ManagerState {
+            has_audit_sink: None,
             node_id: format!("id-{name}"),
             hostname: name.to_owned(),
             addr: "10.0.0.1:2377".to_owned(),

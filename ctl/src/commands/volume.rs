@@ -94,7 +94,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let name = spec.name.clone();
     if is_hidden {
         return Err(Failure::new(format_args!(
-            "you may not read or change volume {name}: ask for the role deployer on that name"
+            "you may not read or change volume {name}: ask for the role deployer on that name and on its secrets and configs"
         )));
     }
     let placement = placement(args.placement).or_else(|| spec.placement.clone());

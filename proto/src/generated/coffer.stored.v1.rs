@@ -296,8 +296,8 @@ pub mod rotation_action {
         Advance(bool),
         #[prost(message, tag = "7")]
         Create(super::NewVersion),
-        #[prost(bool, tag = "8")]
-        FailToCreate(bool),
+        #[prost(string, tag = "8")]
+        FailToCreate(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -343,6 +343,8 @@ pub struct SecretRotation {
     pub trusted_version: u32,
     #[prost(uint64, optional, tag = "17")]
     pub canceled_run: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "18")]
+    pub set_by: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(oneof = "secret_rotation::Step", tags = "7, 8, 9, 10, 11")]
     pub step: ::core::option::Option<secret_rotation::Step>,
 }
@@ -469,6 +471,8 @@ pub struct VolumeUse {
     pub shown: ::prost::alloc::vec::Vec<Held>,
     #[prost(message, repeated, tag = "3")]
     pub consumers: ::prost::alloc::vec::Vec<Consumer>,
+    #[prost(bool, tag = "7")]
+    pub is_truncated: bool,
     /// Absent if there is nothing to restart.
     #[prost(oneof = "volume_use::Restart", tags = "4, 5, 6")]
     pub restart: ::core::option::Option<volume_use::Restart>,
@@ -754,7 +758,10 @@ pub struct VersionAt {
 /// Workload certificates. `coffer_core::workload` describes the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CertAction {
-    #[prost(oneof = "cert_action::Action", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "cert_action::Action",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub action: ::core::option::Option<cert_action::Action>,
 }
 /// Nested message and enum types in `CertAction`.
@@ -783,11 +790,20 @@ pub mod cert_action {
         RequestCa(super::WorkloadKey),
         #[prost(uint64, tag = "11")]
         Sweep(u64),
+        #[prost(message, tag = "12")]
+        Release(super::ReleaseCerts),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseCerts {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub serials: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    #[prost(string, optional, tag = "2")]
+    pub reason: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkloadPart {
-    #[prost(oneof = "workload_part::Part", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "workload_part::Part", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub part: ::core::option::Option<workload_part::Part>,
 }
 /// Nested message and enum types in `WorkloadPart`.
@@ -808,7 +824,16 @@ pub mod workload_part {
         Service(super::CertRevision),
         #[prost(message, tag = "7")]
         Holding(super::CertReport),
+        #[prost(message, tag = "8")]
+        FormerAuthors(super::FormerAuthors),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerAuthors {
+    #[prost(string, tag = "1")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WorkloadStart {
@@ -963,6 +988,10 @@ pub struct CertRecord {
     pub is_replaced: bool,
     #[prost(bool, tag = "22")]
     pub is_archived: bool,
+    #[prost(string, optional, tag = "23")]
+    pub charged_team: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "24")]
+    pub is_released: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertRevocation {
@@ -1070,7 +1099,7 @@ pub struct CheckStatuses {
 /// ACME. `coffer_core::acme` describes the fields.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AcmeAction {
-    #[prost(oneof = "acme_action::Action", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "acme_action::Action", tags = "1, 2, 3, 4, 5")]
     pub action: ::core::option::Option<acme_action::Action>,
 }
 /// Nested message and enum types in `AcmeAction`.
@@ -1085,6 +1114,8 @@ pub mod acme_action {
         Client(super::AcmeChange),
         #[prost(message, tag = "4")]
         Revoke(super::AcmeRevocation),
+        #[prost(string, tag = "5")]
+        ResumeKey(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1148,6 +1179,18 @@ pub struct AcmeKey {
     pub expiry_secs: u64,
     #[prost(message, repeated, tag = "11")]
     pub spent: ::prost::alloc::vec::Vec<AcmeNonce>,
+    #[prost(message, optional, tag = "12")]
+    pub credential: ::core::option::Option<Credential>,
+    #[prost(string, repeated, tag = "13")]
+    pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "14")]
+    pub team: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "15")]
+    pub is_revoked: bool,
+    #[prost(bool, tag = "16")]
+    pub is_restored: bool,
+    #[prost(string, repeated, tag = "17")]
+    pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcmeNonce {
@@ -1688,6 +1731,60 @@ pub struct Identity {
     pub tokens: ::prost::alloc::vec::Vec<AccessToken>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Credential {
+    #[prost(oneof = "credential::Kind", tags = "1, 2, 3, 4")]
+    pub kind: ::core::option::Option<credential::Kind>,
+}
+/// Nested message and enum types in `Credential`.
+pub mod credential {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Login(super::Login),
+        #[prost(bytes, tag = "2")]
+        Session(::prost::alloc::vec::Vec<u8>),
+        #[prost(bytes, tag = "3")]
+        Invitation(::prost::alloc::vec::Vec<u8>),
+        #[prost(bytes, tag = "4")]
+        Token(::prost::alloc::vec::Vec<u8>),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Author {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub credential: ::core::option::Option<Credential>,
+    #[prost(bool, tag = "3")]
+    pub is_cluster_admin: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub sponsors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Who gave a subject a binding, a group or a credential.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Delegation {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub author: ::core::option::Option<Author>,
+    #[prost(oneof = "delegation::Kind", tags = "3, 4, 5, 6")]
+    pub kind: ::core::option::Option<delegation::Kind>,
+}
+/// Nested message and enum types in `Delegation`.
+pub mod delegation {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "3")]
+        Binding(super::Binding),
+        #[prost(string, tag = "4")]
+        Group(::prost::alloc::string::String),
+        #[prost(message, tag = "5")]
+        Credential(super::Credential),
+        #[prost(message, tag = "6")]
+        Reinstatement(super::Blank),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Login {
     #[prost(oneof = "login::Method", tags = "1, 2, 40")]
     pub method: ::core::option::Option<login::Method>,
@@ -2021,6 +2118,8 @@ pub struct IdentityChange {
     pub add_token: ::core::option::Option<AccessToken>,
     #[prost(bytes = "vec", optional, tag = "41")]
     pub remove_token: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    #[prost(bool, tag = "42")]
+    pub keeps_acme_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupChange {
@@ -2584,6 +2683,8 @@ pub struct Token {
     pub revoked_at: ::core::option::Option<u64>,
     #[prost(string, tag = "10")]
     pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "11")]
+    pub author: ::core::option::Option<Author>,
 }
 /// Allows a node to rejoin until a deadline, in seconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2906,6 +3007,8 @@ pub struct Service {
     pub changed_by: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "9")]
     pub team: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "10")]
+    pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An earlier task spec, with the log index that introduced it. Only the task-related fields are
 /// set.
@@ -3213,7 +3316,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801, 802"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801, 802, 65, 66"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3289,6 +3392,10 @@ pub mod snapshot_record {
         RestoredNode(super::RestoredNode),
         #[prost(message, tag = "802")]
         RemovedPaths(super::RemovedPaths),
+        #[prost(message, tag = "65")]
+        Delegation(super::Delegation),
+        #[prost(string, tag = "66")]
+        PinnedTeam(::prost::alloc::string::String),
     }
 }
 /// The subject that started an object's running canary.

@@ -307,6 +307,9 @@ pub struct UpdateIdentityRequest {
     /// The ID of a token to remove. Its sessions are revoked.
     #[prost(string, tag = "40")]
     pub remove_token: ::prost::alloc::string::String,
+    /// Keeps the ACME keys that the removed login or token created, instead of revoking them.
+    #[prost(bool, tag = "41")]
+    pub keep_acme_keys: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateGroupRequest {
@@ -1626,6 +1629,9 @@ pub struct ManagerState {
     pub clock_ahead_ms: ::core::option::Option<i64>,
     #[prost(uint64, tag = "10")]
     pub clock_uncertainty_ms: u64,
+    /// Whether it copies its audit records elsewhere. Absent if it did not respond.
+    #[prost(bool, optional, tag = "11")]
+    pub has_audit_sink: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Warning {
@@ -5401,9 +5407,19 @@ pub struct AcmeKey {
     pub expires_at: u64,
     #[prost(string, tag = "8")]
     pub creator: ::prost::alloc::string::String,
-    /// `open`, `used up`, `expired`, `closed` or `suspended`.
+    /// `open`, `used up`, `expired`, `closed`, `suspended` or `revoked`.
     #[prost(string, tag = "9")]
     pub status: ::prost::alloc::string::String,
+    /// The login or token that created the key, and the networks that the key inherited from it.
+    #[prost(string, tag = "10")]
+    pub credential: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "11")]
+    pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResumeAcmeKeyRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveAcmeKeyRequest {
@@ -5583,6 +5599,14 @@ pub mod acme_keys_client {
             let path = PathAndQuery::from_static("/coffer.v1.AcmeKeys/Remove");
             client::unary(&mut self.0, path, request.into_request()).await
         }
+        /// Lets the accounts of a revoked or restored key work again. Only for admins over `*`.
+        pub async fn resume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResumeAcmeKeyRequest>,
+        ) -> Reply<super::ChangeResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.AcmeKeys/Resume");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
     }
 }
 pub mod acme_keys_server {
@@ -5605,6 +5629,11 @@ pub mod acme_keys_server {
             &self,
             request: tonic::Request<super::RemoveAcmeKeyRequest>,
         ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
+        /// Lets the accounts of a revoked or restored key work again. Only for admins over `*`.
+        fn resume(
+            &self,
+            request: tonic::Request<super::ResumeAcmeKeyRequest>,
+        ) -> impl Future<Output = Reply<super::ChangeResponse>> + Send;
     }
     pub type AcmeKeysServer<T> = Server<T, AcmeKeysRoutes>;
     pub struct AcmeKeysRoutes;
@@ -5625,6 +5654,11 @@ pub mod acme_keys_server {
                 "/coffer.v1.AcmeKeys/Remove" => {
                     call.unary(|request| async move {
                         server::erase_message(T::remove(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.AcmeKeys/Resume" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::resume(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -7299,6 +7333,29 @@ pub struct ReachResponse {
     #[prost(message, repeated, tag = "1")]
     pub effects: ::prost::alloc::vec::Vec<Effect>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeftoversRequest {
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    /// The `next` value of the previous page.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeftoversResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub leftovers: ::prost::alloc::vec::Vec<Leftover>,
+    #[prost(string, tag = "2")]
+    pub next: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Leftover {
+    #[prost(string, tag = "1")]
+    pub item: ::prost::alloc::string::String,
+    /// The command that removes it.
+    #[prost(string, tag = "2")]
+    pub remedy: ::prost::alloc::string::String,
+}
 pub mod requests_client {
     use tonic::codegen::http::uri::PathAndQuery;
     use crate::Reply;
@@ -7486,6 +7543,14 @@ pub mod policy_client {
             let path = PathAndQuery::from_static("/coffer.v1.Policy/Reach");
             client::unary(&mut self.0, path, request.into_request()).await
         }
+        /// Returns what an identity created or changed that outlives its access, even after its removal.
+        pub async fn leftovers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LeftoversRequest>,
+        ) -> Reply<super::LeftoversResponse> {
+            let path = PathAndQuery::from_static("/coffer.v1.Policy/Leftovers");
+            client::unary(&mut self.0, path, request.into_request()).await
+        }
     }
 }
 pub mod policy_server {
@@ -7515,6 +7580,11 @@ pub mod policy_server {
             &self,
             request: tonic::Request<super::ReachRequest>,
         ) -> impl Future<Output = Reply<super::ReachResponse>> + Send;
+        /// Returns what an identity created or changed that outlives its access, even after its removal.
+        fn leftovers(
+            &self,
+            request: tonic::Request<super::LeftoversRequest>,
+        ) -> impl Future<Output = Reply<super::LeftoversResponse>> + Send;
     }
     pub type PolicyServer<T> = Server<T, PolicyRoutes>;
     pub struct PolicyRoutes;
@@ -7540,6 +7610,11 @@ pub mod policy_server {
                 "/coffer.v1.Policy/Reach" => {
                     call.unary(|request| async move {
                         server::erase_message(T::reach(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Policy/Leftovers" => {
+                    call.unary(|request| async move {
+                        server::erase_message(T::leftovers(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8058,6 +8133,8 @@ pub struct ReportResponse {
     /// The latest digests of this manager's state.
     #[prost(message, repeated, tag = "8")]
     pub digests: ::prost::alloc::vec::Vec<StateDigest>,
+    #[prost(bool, tag = "9")]
+    pub has_audit_sink: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateDigest {
@@ -9126,7 +9203,8 @@ pub struct Volume {
     pub updated_at: i64,
     #[prost(message, optional, tag = "5")]
     pub spec: ::core::option::Option<VolumeSpec>,
-    /// Whether the contents and errors are omitted, because the caller may not read the volume.
+    /// Whether the contents and errors are omitted, because the caller may not read the volume or may
+    /// not see one of its secrets and configs.
     #[prost(bool, tag = "6")]
     pub is_hidden: bool,
     /// The most serious state of any node, or "unplaced".
@@ -9666,6 +9744,10 @@ pub struct RevokeCertRequest {
     /// Accepts a whole serial number that has no record. Only admins over `*` may set it.
     #[prost(bool, tag = "3")]
     pub is_unlisted: bool,
+    /// Instead of `serial`, revokes all certificates of a holder such as `team shop-*`, and frees
+    /// their // quota. Only admins over `*` may set it.
+    #[prost(string, tag = "4")]
+    pub holder: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewCertsRequest {

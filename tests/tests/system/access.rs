@@ -10,5 +10,6 @@ mod oidc;
 pub(crate) mod people;
 mod pipelines;
 mod policy;
+mod revocation;
 mod story;
 mod tenants;

@@ -1,6 +1,6 @@
 //! Certificates for workloads.
 
-mod acme_client;
+pub(crate) mod acme_client;
 mod acme_clients;
 mod acme_protocol;
 mod api_port;

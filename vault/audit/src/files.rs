@@ -7,9 +7,11 @@ use std::sync::{Arc, OnceLock};
 use coffer_core::audit::Log;
 use coffer_storage::log::{Fault, LogError, LogKey, LogLocation, MarkFile};
 use coffer_storage::watch::DiskActivity;
+use parking_lot::Mutex;
 
 use super::Record;
 use super::chain::{Chain, Writer};
+use super::pacing::Pacer;
 use super::sink::Sinks;
 
 /// If the logs have more files than this, they are loaded in the background at startup. Loading
@@ -29,6 +31,7 @@ pub(super) struct Files {
     pub chains: [Arc<Chain>; 3],
     pub rescued: [OnceLock<Arc<Chain>>; 3],
     pub sinks: Sinks,
+    pub pacer: Arc<Mutex<Pacer>>,
 }
 
 /// A cell that holds the logs once they have been loaded.

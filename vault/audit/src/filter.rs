@@ -132,7 +132,8 @@ impl<'a> Matcher<'a> {
 impl Record {
     pub(super) fn terms(&self) -> impl Iterator<Item = Term<'_>> + Clone {
         let actor = &self.actor;
-        let identity = self.attribution.identity.as_str();
+        // The records of ACME clients name the owner of their quota, as in `user alice`.
+        let identity = self.attribution.identity.trim_start_matches("user ");
         let call_terms = [
             (!identity.is_empty()).then_some(Term::Who(identity)),
             actor.client.as_deref().map(|client| Term::Who(client.name())),

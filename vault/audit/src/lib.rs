@@ -13,6 +13,7 @@ mod aggregate;
 mod chain;
 mod files;
 mod filter;
+mod pacing;
 mod queue;
 mod record;
 mod refusal;
@@ -29,8 +30,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
-use coffer_core::access::Caller;
+use coffer_core::access::{Caller, Rights};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
@@ -49,7 +51,7 @@ pub use filter::{Filter, OPEN_CALL, Page, Span};
 use queue::RecordQueue;
 pub use record::{Record, RemovedObject};
 pub use refusal::code_of;
-pub use repeats::{ReadAllowance, ReadKey};
+pub use repeats::{ReadAllowance, ReadKey, ReadKind};
 pub use sink::Sink;
 use writer_thread::{WriterGuard, WriterThread};
 
@@ -191,6 +193,10 @@ impl Audit {
         files.sinks.progress.iter().map(|sink| sink.facts(&files.chains)).collect()
     }
 
+    pub fn has_working_sink(&self) -> bool {
+        self.sinks().iter().any(|sink| sink.problem.is_none())
+    }
+
     /// Sends a checkpoint to every sink. A lagging sink writes only the newest one.
     pub fn send_checkpoint(&self, checkpoint: &str) {
         self.files()
@@ -261,21 +267,39 @@ impl Audit {
     }
 
     /// Starts counting the repeats of a read that has been committed to the Raft log.
-    pub fn allow_repeats(&self, key: ReadKey, allowance: Option<ReadAllowance>) {
+    pub fn allow_repeats(&self, key: ReadKey, actor: &Actor, allowance: Option<ReadAllowance>) {
         if let Some(shared) = &self.0 {
-            shared.queue.allow_repeats(key, allowance);
+            shared.queue.allow_repeats(key, actor, allowance);
         }
     }
 
-    /// Counts a read if it repeats one whose window is open. If this returns false, the read must
-    /// go through the Raft log.
+    /// Counts a read if it repeats one whose window is open. Any other kind of read must go
+    /// through the Raft log.
     pub fn count_repeat(
         &self,
         key: &ReadKey,
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
-    ) -> bool {
-        self.0.as_ref().is_some_and(|shared| shared.queue.count_repeat(key, actor, attribute))
+    ) -> ReadKind {
+        self.0
+            .as_ref()
+            .map_or(ReadKind::First, |shared| shared.queue.count_repeat(key, actor, attribute))
+    }
+
+    /// Returns how long a caller must wait before this call, because its changes fill the log.
+    pub fn delay_for(&self, actor: &Actor, rights: &Rights) -> Option<Duration> {
+        let pacer = self.files()?.pacer.lock();
+        if !pacer.is_slowing() {
+            return None;
+        }
+        let attribution = Attribution::of(rights, None, String::new());
+        let record =
+            Record { index: 1, ..Record::new(Timestamp::default(), actor.clone(), attribution) };
+        pacer.delay(&rescue::caller_of(&record)).filter(|_| record.is_paced())
+    }
+
+    pub fn slowed_callers(&self) -> Vec<String> {
+        self.files().map(|files| files.pacer.lock().slowed_callers()).unwrap_or_default()
     }
 
     /// Waits until everything recorded so far is on disk, except some counts of repeated reads.

@@ -12,7 +12,7 @@ use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
 use super::aggregate::Aggregator;
-use super::repeats::{ReadAllowance, ReadKey, RepeatCounter};
+use super::repeats::{ReadAllowance, ReadKey, ReadKind, RepeatCounter};
 use super::{Record, RecordedCall};
 
 /// The maximum time for which the record of a read-only call is buffered. This bounds how much a
@@ -81,12 +81,17 @@ impl RecordQueue {
         Ok(())
     }
 
-    pub(super) fn allow_repeats(&self, key: ReadKey, allowance: Option<ReadAllowance>) {
+    pub(super) fn allow_repeats(
+        &self,
+        key: ReadKey,
+        actor: &Actor,
+        allowance: Option<ReadAllowance>,
+    ) {
         let mut pending = self.pending.lock();
         if pending.is_idle() {
             self.work.notify_one();
         }
-        let replaced = pending.repeats.open(key, allowance, clock::now().secs());
+        let replaced = pending.repeats.open(key, actor, allowance, clock::now().secs());
         pending.records.extend(replaced);
     }
 
@@ -95,9 +100,12 @@ impl RecordQueue {
         key: &ReadKey,
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
-    ) -> bool {
+    ) -> ReadKind {
         let mut pending = self.pending.lock();
-        !pending.has_ended && pending.repeats.count(key, clock::now(), actor, attribute)
+        if pending.has_ended {
+            return ReadKind::First;
+        }
+        pending.repeats.count(key, clock::now(), actor, attribute)
     }
 
     /// Waits until everything recorded so far is on disk.

@@ -18,6 +18,7 @@ const VERSION: u8 = 1;
 /// The placeholder for an unknown node.
 const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
 const ID_BYTES: usize = 25;
+const ENTRY_HEADER_BYTES: usize = 32;
 /// The maximum number of objects in one record. A larger change is split across several records.
 /// For other calls, the list is truncated.
 const OBJECTS_MAX: usize = 1_000;
@@ -84,6 +85,9 @@ impl Record {
     /// Creates a record of a single successful call that touched no objects.
     pub fn new(timestamp: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
         let mut attribution = attribution.unwrap_or_default();
+        // A refusal may quote what the caller sent, which must not pass for another line of the
+        // log.
+        attribution.detail = replace_controls(attribution.detail);
         let note = std::mem::take(&mut attribution.note);
         if actor.note.as_str().is_empty() {
             actor.note = note;
@@ -168,6 +172,19 @@ impl Record {
             _ if is_read() || self.changes_consul_keys() => Log::Reads,
             _ => Log::Changes,
         }
+    }
+
+    /// Returns whether this is a change whose caller can be slowed down. Root never is.
+    pub(super) fn is_paced(&self) -> bool {
+        let is_root = self.actor.uid == 0
+            && self.actor.client.is_none()
+            && self.attribution.identity.is_empty();
+        !is_root && !self.has_no_caller() && self.log() == Log::Changes
+    }
+
+    /// Estimates the space that the record takes on disk.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        u64::try_from(self.encode(&[0; 32]).len() + ENTRY_HEADER_BYTES).unwrap_or(u64::MAX)
     }
 
     /// Returns whether this record equals `other`, apart from the time and count.
@@ -313,6 +330,14 @@ impl Record {
         }
         rest.is_empty().then_some(record)
     }
+}
+
+/// Replaces the characters that break or reorder a line. Escaping them could make a long text too
+/// long to store, and so hide its end.
+fn replace_controls(text: String) -> String {
+    let is_control =
+        |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if text.contains(is_control) { text.replace(is_control, "?") } else { text }
 }
 
 fn put_count(bytes: &mut Vec<u8>, count: usize) {

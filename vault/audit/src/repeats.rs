@@ -3,8 +3,11 @@
 //!
 //! A read that went through the Raft log opens a window. Until the window closes, the same read
 //! only adds to one counted record. A crash can lose that count, but never the first read.
+//! The first read from each further source, which is an address with a login, also goes through the
+//! Raft log, so that a thief cannot hide among the owner's polls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use coffer_core::audit::attribution::Attribution;
@@ -14,6 +17,7 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
 use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::{Rate, TokenBucket};
+use coffer_pki::public::KeyDigest;
 
 use super::Record;
 
@@ -28,8 +32,26 @@ const CALLER_VERSIONS_MAX: usize = VERSIONS_MAX / 5;
 /// caller could alternate reads and queries to fill the log.
 const EARLY_RECORDS: Rate = Rate { burst: 1_000, every_secs: 10 };
 
+/// How many first reads from further sources are recorded for a caller in a long window. After
+/// that, only one read of each source is recorded, up to the second limit.
+const SOURCE_READS_MAX: usize = 3_000;
+const SOURCES_MAX: usize = 4_000;
+/// The limit for all callers together.
+const ALL_SOURCES_MAX: usize = 500_000;
+const TOO_MANY_SOURCES: &str =
+    "includes reads from more addresses or logins than can be recorded one by one";
+
+/// How a read relates to earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    First,
+    /// The first read from another address or login.
+    NewSource,
+    Repeat,
+}
+
 /// The details that two reads must share for one to be a repeat of the other.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadKey {
     versions: Vec<(ObjectId, u32)>,
     call: u16,
@@ -65,10 +87,18 @@ pub(super) struct RepeatCounter {
     versions_by_caller: BTreeMap<Option<LimitKey>, usize>,
     early: TokenBucket,
     swept_at_secs: u64,
+    /// For each caller, the hashes of its recorded sources, and of their reads.
+    sources: BTreeMap<Option<LimitKey>, BTreeSet<u64>>,
+    source_count: usize,
+    sources_since_secs: u64,
+    /// It is keyed, so that a caller cannot choose a session that collides with another.
+    hasher: RandomState,
 }
 
 struct Window {
     caller: Option<LimitKey>,
+    /// The hash of the source that opened the window.
+    source: u64,
     opened_at_secs: u64,
     length_secs: u64,
     counted: Option<Box<Record>>,
@@ -89,21 +119,41 @@ impl Default for RepeatCounter {
             versions_by_caller: BTreeMap::new(),
             early,
             swept_at_secs: 0,
+            sources: BTreeMap::new(),
+            source_count: 0,
+            sources_since_secs: 0,
+            hasher: RandomState::new(),
         }
     }
 }
 
 impl RepeatCounter {
-    /// Opens a window if there is room. Returns the count of the window that it replaces.
+    fn source_of(&self, actor: &Actor) -> u64 {
+        self.hasher.hash_one((actor.address, actor.key.as_ref().map(KeyDigest::bytes)))
+    }
+
+    /// Opens a window if there is room, or adds a source to the open one. Returns the count of the
+    /// window that it replaces.
     pub(super) fn open(
         &mut self,
         key: ReadKey,
+        actor: &Actor,
         allowance: Option<ReadAllowance>,
         now_secs: u64,
     ) -> Option<Record> {
         let is_low = allowance.is_some_and(|allowance| allowance.left < u64::from(READS.burst / 2));
         let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
+        let source = self.source_of(actor);
         if let Some(window) = self.windows.get_mut(&key) {
+            if window.is_open(now_secs) {
+                let recorded = self.sources.entry(window.caller).or_default();
+                let read = (recorded.len() < SOURCE_READS_MAX)
+                    .then(|| self.hasher.hash_one((source, &key)));
+                self.source_count +=
+                    read.into_iter().chain([source]).filter(|hash| recorded.insert(*hash)).count();
+                return None;
+            }
+            window.source = source;
             (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
             return window.counted.take().map(|record| *record);
         }
@@ -114,24 +164,38 @@ impl RepeatCounter {
         {
             self.versions += added;
             self.versions_by_caller.insert(caller, caller_total);
-            let window = Window { caller, opened_at_secs: now_secs, length_secs, counted: None };
+            let window =
+                Window { caller, source, opened_at_secs: now_secs, length_secs, counted: None };
             self.windows.insert(key, window);
         }
         None
     }
 
-    /// Counts a read, or returns false if it has no open window.
+    /// Classifies a read, and counts it if it is a repeat.
     pub(super) fn count(
         &mut self,
         key: &ReadKey,
         now: Timestamp,
         actor: &Actor,
         attribute: impl FnOnce() -> Option<Attribution>,
-    ) -> bool {
+    ) -> ReadKind {
+        if now.secs().abs_diff(self.sources_since_secs) >= LONG_WINDOW_SECS {
+            self.sources.clear();
+            self.source_count = 0;
+            self.sources_since_secs = now.secs();
+        }
+        let source = self.source_of(actor);
         let Some(window) = self.windows.get_mut(key).filter(|window| window.is_open(now.secs()))
         else {
-            return false;
+            return ReadKind::First;
         };
+        let recorded = self.sources.entry(window.caller).or_default();
+        let is_recorded =
+            source == window.source || recorded.contains(&self.hasher.hash_one((source, key)));
+        let max = if recorded.contains(&source) { SOURCE_READS_MAX } else { SOURCES_MAX };
+        if !is_recorded && recorded.len() < max && self.source_count < ALL_SOURCES_MAX {
+            return ReadKind::NewSource;
+        }
         let counted = window.counted.get_or_insert_with(|| {
             let (touched, versions) = key.versions.iter().copied().unzip();
             let record = Record::new(now, actor.clone(), attribute());
@@ -146,7 +210,10 @@ impl RepeatCounter {
         if counted.actor.pid != actor.pid {
             counted.actor.pid = 0;
         }
-        true
+        if !is_recorded {
+            TOO_MANY_SOURCES.clone_into(&mut counted.attribution.detail);
+        }
+        ReadKind::Repeat
     }
 
     /// Removes the windows that have closed, or all of them, and returns their counts.
@@ -198,15 +265,15 @@ mod tests {
     }
 
     fn count(repeats: &mut RepeatCounter, key: &ReadKey, secs: u64) -> bool {
-        let address = format!("10.0.0.{secs}").parse().ok();
-        let actor = Actor { call: Call::SecretsRead.number(), address, ..Actor::CLUSTER };
+        let actor = Actor { call: Call::SecretsRead.number(), ..Actor::CLUSTER };
         repeats.count(key, Timestamp::from_nanos(secs * 1_000_000_000), &actor, || None)
+            == ReadKind::Repeat
     }
 
     #[test]
     fn repeats_share_one_record_for_a_minute() {
         let mut repeats = RepeatCounter::default();
-        repeats.open(key(1), None, 100);
+        repeats.open(key(1), &Actor::CLUSTER, None, 100);
         for (secs, is_counted) in [(100, true), (159, true), (160, false), (5, false)] {
             assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
         }
@@ -216,17 +283,44 @@ mod tests {
         assert!(repeats.is_empty());
     }
 
+    #[test]
+    fn further_sources_are_recorded_up_to_a_stated_bound() {
+        let mut repeats = RepeatCounter::default();
+        let mut read = |versions, host: usize| {
+            let address = Some(u32::try_from(host).unwrap().to_be_bytes().into());
+            let actor = Actor { address, ..Actor::CLUSTER };
+            let kind = repeats.count(&key(versions), Timestamp::default(), &actor, || None);
+            if kind != ReadKind::Repeat {
+                repeats.open(key(versions), &actor, None, 0);
+            }
+            kind
+        };
+        assert_eq!([read(1, 0), read(2, 0)], [ReadKind::First; 2]);
+        assert_eq!([read(1, 1), read(2, 1)], [ReadKind::NewSource; 2]);
+        assert_eq!([read(2, 0), read(2, 1)], [ReadKind::Repeat; 2]);
+        let recorded =
+            (2..2 * SOURCES_MAX).filter(|host| read(1, *host) == ReadKind::NewSource).count();
+        assert!((SOURCES_MAX / 2..SOURCES_MAX).contains(&recorded), "{recorded}");
+        let counts = repeats.take_closed(0, true);
+        let details: Vec<_> = counts.iter().map(|record| &record.attribution.detail).collect();
+        assert_eq!(details, [TOO_MANY_SOURCES, ""]);
+        assert_eq!(counts[1].actor.address, None);
+    }
+
     // Covers case 55 in docs/attacks.md.
     #[test]
     fn queries_cannot_turn_every_repeat_into_a_record() {
         let mut repeats = RepeatCounter::default();
         let mut written = 0;
-        repeats.open(key(1), None, 0);
+        repeats.open(key(1), &Actor::CLUSTER, None, 0);
         for _ in 0..3_000 {
             count(&mut repeats, &key(1), 0);
             written += repeats.take_early(0).len();
         }
-        assert_eq!((written, repeats.open(key(1), None, 60).unwrap().times), (1_000, 2_000));
+        assert_eq!(
+            (written, repeats.open(key(1), &Actor::CLUSTER, None, 60).unwrap().times),
+            (1_000, 2_000)
+        );
     }
 
     #[test]
@@ -234,11 +328,16 @@ mod tests {
         let mut repeats = RepeatCounter::default();
         for uid in 1..=5 {
             let allowance = ReadAllowance { caller: LimitKey::User(uid), left: u64::MAX };
-            repeats.open(ReadKey { uid, ..key(CALLER_VERSIONS_MAX) }, Some(allowance), 0);
+            repeats.open(
+                ReadKey { uid, ..key(CALLER_VERSIONS_MAX) },
+                &Actor::CLUSTER,
+                Some(allowance),
+                0,
+            );
         }
         for (secs, is_counted) in [(1, false), (60, true)] {
             repeats.take_closed(secs, false);
-            repeats.open(key(1), None, secs);
+            repeats.open(key(1), &Actor::CLUSTER, None, secs);
             assert_eq!(count(&mut repeats, &key(1), secs), is_counted, "at {secs}");
         }
     }
@@ -251,7 +350,7 @@ mod tests {
         {
             let allowance = ReadAllowance { caller: LimitKey::User(uid), left: u64::MAX };
             repeats.take_closed(secs, false);
-            repeats.open(key(versions), Some(allowance), secs);
+            repeats.open(key(versions), &Actor::CLUSTER, Some(allowance), secs);
             assert_eq!(count(&mut repeats, &key(versions), secs), is_counted, "{uid} at {secs}");
         }
     }
@@ -268,7 +367,7 @@ mod tests {
                 bucket.take(1);
                 let caller = LimitKey::User(1);
                 let left = bucket.available(secs);
-                repeats.open(key, Some(ReadAllowance { caller, left }), secs);
+                repeats.open(key, &Actor::CLUSTER, Some(ReadAllowance { caller, left }), secs);
             }
         }
     }

@@ -2,11 +2,11 @@
 //!
 //! A full log drops its oldest records, regardless of who filled it. They are first copied to a
 //! second log in which each caller has a fixed share, so a flood exhausts only the flooding
-//! caller's share.
+//! caller's share. A user's own changes are kept even beyond that; see `pacing`.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::RangeInclusive;
+use std::{fmt, io};
 
 use coffer_core::audit::Log;
 use coffer_os::accounting_uid;
@@ -30,6 +30,8 @@ const RECORDS_AT_ONCE: u64 = 1_024;
 pub(super) struct RescueLog {
     pub writer: Writer,
     capacity: u64,
+    /// The additional space for changes that exceed their callers' shares.
+    overflow_capacity: u64,
     used: BTreeMap<Caller, Usage>,
     /// The newest rescued record at startup. After a crash, its original may still be in the main
     /// log.
@@ -38,15 +40,39 @@ pub(super) struct RescueLog {
 
 /// The caller whose share a record is charged to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Caller {
+pub(super) enum Caller {
     Cluster,
     Identity(String),
     /// An identity's changes to Consul's keys, which must not evict its own reads of secrets.
     KeyWriter(String),
+    /// What the cluster does for an identity or a team, such as its scheduled rounds.
+    Automatic(String),
     /// The name in a client certificate signed by `--tls-ca`.
     Client(String),
     /// A user ID. All unauthenticated callers share the same one.
     User(u32),
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => f.write_str("the cluster"),
+            Self::Identity(name)
+            | Self::KeyWriter(name)
+            | Self::Client(name)
+            | Self::Automatic(name) => write!(f, "{}", name.escape_debug()),
+            Self::User(uid) => write!(f, "local user {uid}"),
+        }
+    }
+}
+
+/// Returns the space for all callers' shares, given the main log's size limit.
+pub(super) fn capacity(max_bytes: u64) -> u64 {
+    (max_bytes / CAPACITY_DIVISOR).max(CAPACITY_MIN)
+}
+
+pub(super) fn share_bytes(max_bytes: u64) -> u64 {
+    capacity(max_bytes) / CALLER_SHARE
 }
 
 /// The space used by one caller's rescued records.
@@ -60,7 +86,7 @@ struct Usage {
 impl Usage {
     fn add(&mut self, record: &Record) {
         self.records += 1;
-        self.bytes += u64::try_from(record.encode(&[0; 32]).len()).unwrap_or(0);
+        self.bytes += record.stored_bytes();
     }
 
     /// Removes one record from the totals. It subtracts the average record size, because padding is
@@ -71,9 +97,12 @@ impl Usage {
     }
 }
 
-fn caller_of(record: &Record) -> Caller {
+pub(super) fn caller_of(record: &Record) -> Caller {
     match (&record.attribution.identity, &record.actor.client) {
         (identity, _) if record.changes_consul_keys() => Caller::KeyWriter(identity.clone()),
+        (identity, _) if !identity.is_empty() && record.has_no_caller() => {
+            Caller::Automatic(identity.clone())
+        }
         (identity, _) if !identity.is_empty() => Caller::Identity(identity.clone()),
         _ if record.has_no_caller() => Caller::Cluster,
         (_, Some(client)) => Caller::Client(client.name().to_owned()),
@@ -100,6 +129,7 @@ impl RescueLog {
         audit_dir: &AuditDirectory,
         log: Log,
         max_bytes: u64,
+        on_record: &mut dyn FnMut(&Record),
     ) -> Result<Self, LogError> {
         let writer = audit_dir.open_rescued(log, &mut |_| {})?;
         let mut used = BTreeMap::<_, Usage>::new();
@@ -108,12 +138,14 @@ impl RescueLog {
         for chunk in read_in_chunks(&writer.chain, writer.chain.numbers()) {
             for record in chunk.map_err(super::files::io_error("reading"))? {
                 used.entry(caller_of(&record)).or_default().add(&record);
+                on_record(&record);
                 newest = Some(record);
             }
         }
         Ok(Self {
             writer,
-            capacity: (max_bytes / CAPACITY_DIVISOR).max(CAPACITY_MIN),
+            capacity: capacity(max_bytes),
+            overflow_capacity: if log == Log::Changes { capacity(max_bytes) } else { 0 },
             used,
             newest,
         })
@@ -141,7 +173,8 @@ impl RescueLog {
     /// Charges a record to its caller. Returns false if the caller's share is used up.
     fn charge(&mut self, record: &Record) -> bool {
         let usage = self.used.entry(caller_of(record)).or_default();
-        let has_capacity = usage.bytes < self.capacity / CALLER_SHARE;
+        let may_overflow = self.overflow_capacity > 0 && record.is_paced();
+        let has_capacity = may_overflow || usage.bytes < self.capacity / CALLER_SHARE;
         if has_capacity {
             usage.add(record);
         }
@@ -164,7 +197,8 @@ impl RescueLog {
     /// callers.
     pub(super) fn expire(&mut self, oldest_secs: u64) -> io::Result<()> {
         let (first, last_expired) = self.writer.older_than(oldest_secs).into_inner();
-        let last = last_expired.max(*self.writer.excess_records(self.capacity).end());
+        let last = last_expired
+            .max(*self.writer.excess_records(self.capacity + self.overflow_capacity).end());
         if first > last {
             return Ok(());
         }

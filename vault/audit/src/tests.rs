@@ -272,11 +272,10 @@ fn flood_cannot_evict_records_of_other_identities() {
             records.into_iter().map(|record| record.index).collect::<Vec<_>>()
         };
         assert_eq!(rescued_indexes("alice"), [1, 301, 601]);
-        assert!(
-            (80..90).contains(&rescued_indexes("mallory").len()),
-            "2 MiB: {}",
-            rescued_indexes("mallory").len()
-        );
+        // A share is 2 MiB. Changes are all kept, and at most 4 MiB are still in the main log.
+        let expected = if log == Log::Changes { 730..897 } else { 80..90 };
+        let count = rescued_indexes("mallory").len();
+        assert!(expected.contains(&count), "{count}");
         let records = all_pages(false, |span| {
             audit.rescued(log).unwrap().page(&Filter::default(), span).unwrap()
         });
@@ -292,9 +291,9 @@ fn individually_rescued_records_are_charged_for_padding() {
     writer.append(
         &attributed_to("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>(),
     );
-    let mut rescue = rescue::RescueLog::open(&home, Log::Changes, 0).unwrap();
+    let mut rescue = rescue::RescueLog::open(&home, Log::Reads, 0, &mut |_| {}).unwrap();
     (1..=600).for_each(|number| rescue.save(&writer.chain, number..=number).unwrap());
-    // A caller's share is 2 MiB, and each write uses a 4 KiB block.
+    // A caller's share of this log is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
@@ -393,4 +392,38 @@ fn process_exits_if_the_audit_writer_stops() {
     command.args(["--exact", "tests::process_exits_if_the_audit_writer_stops"]);
     let output = command.env(FOLDER, dir.path()).output().unwrap();
     assert_eq!(output.status.code(), Some(70), "{output:?}");
+}
+
+#[test]
+fn flooding_caller_is_slowed_before_losing_a_record() {
+    let dir = coffer_testkit::temp_dir();
+    let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
+    let actor = |uid, call: Call| Actor { uid, call: call.number(), ..Actor::CLUSTER };
+    let is_slowed = |audit: &Audit, actor| audit.delay_for(&actor, &Rights::default()).is_some();
+    let mallory = || actor(1_000, Call::SecretsRotate);
+    let mut audit = open_at(dir.path(), settings.clone()).unwrap();
+    let mut count = 0;
+    while !is_slowed(&audit, mallory()) {
+        let records = large(Call::SecretsRotate, count + 1..=count + 20).into_iter();
+        audit.record_applied(records.map(|record| Record { actor: mallory(), ..record }).collect());
+        audit.flush().unwrap();
+        count += 20;
+        assert!(count < 1_000, "the caller was never slowed");
+    }
+    assert!(!is_slowed(&audit, actor(1_001, Call::SecretsRotate)));
+    assert!(!is_slowed(&audit, actor(1_000, Call::SecretsRead)));
+
+    // Root's changes push all of the caller's records out of the main log.
+    audit.record_applied(large(Call::SecretsRotate, count + 1..=count + 400));
+    drop(audit);
+    audit = open_at(dir.path(), settings).unwrap();
+    let rescued = audit.rescued(Log::Changes).unwrap();
+    let records = all_pages(false, |span| rescued.page(&Filter::default(), span).unwrap());
+    let kept = records.iter().filter(|record| record.actor.uid == 1_000);
+    assert!(kept.map(|record| record.index).eq(1..=count));
+    assert_eq!(audit.slowed_callers(), ["local user 1000"]);
+
+    audit.set_trusted_time(Timestamp::from_secs(clock::now().secs() + 400 * DAY_SECS));
+    audit.flush().unwrap();
+    assert!(audit.slowed_callers().is_empty());
 }

@@ -12,9 +12,11 @@ use std::time::Duration;
 use coffer_core::audit::{DAY_SECS, Log};
 use coffer_os::clock;
 use coffer_storage::log::LogError;
+use parking_lot::Mutex;
 
 use super::chain::Writer;
 use super::files::{AuditDirectory, Files, FilesCell, io_error};
+use super::pacing::Pacer;
 use super::queue::RecordQueue;
 use super::rescue::RescueLog;
 use super::sink::{self, Source};
@@ -47,6 +49,7 @@ pub(super) struct WriterThread {
     audit_dir: AuditDirectory,
     settings: Settings,
     running: WriterGuard,
+    pacer: Arc<Mutex<Pacer>>,
 }
 
 impl WriterThread {
@@ -57,18 +60,22 @@ impl WriterThread {
         guard: WriterGuard,
     ) -> Result<Self, LogError> {
         let mut exported = [0; 3];
+        let mut pacer = Pacer::new(&settings);
         let mut track_index = |record: &Record| {
+            pacer.add(record, false);
             let matching =
                 Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
             matching.for_each(|(_, index)| *index = record.index.max(*index));
         };
         let mut open_log = |log| audit_dir.open(log, &mut track_index);
         let writers = [open_log(Log::Changes)?, open_log(Log::Reads)?, open_log(Log::Calls)?];
+        let mut count = |record: &Record| pacer.add(record, false);
         let mut rescues = BTreeMap::new();
         let rescued = <[OnceLock<_>; 3]>::default();
         for log in Log::ALL {
             if audit_dir.has_rescued(log)? {
-                let rescue = RescueLog::open(&audit_dir, log, size_limit(log, &settings))?;
+                let rescue =
+                    RescueLog::open(&audit_dir, log, size_limit(log, &settings), &mut count)?;
                 log.select(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
                 rescues.insert(log, rescue);
             }
@@ -80,13 +87,17 @@ impl WriterThread {
         let sinks = sink::start(source, &settings.sinks, &|text| write_notice(&writers, text));
         let sinks = sinks.map_err(io_error("starting the sinks of"))?;
         guard.waiting.begin(exported);
-        guard.opened.set(Some(Files { chains, rescued, sinks }));
-        Ok(Self { writers, rescues, audit_dir, settings, running: guard })
+        let pacer = Arc::new(Mutex::new(pacer));
+        guard.opened.set(Some(Files { chains, rescued, sinks, pacer: Arc::clone(&pacer) }));
+        Ok(Self { writers, rescues, audit_dir, settings, running: guard, pacer })
     }
 
     pub(super) fn run(mut self) {
         loop {
             let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
+            for record in &records {
+                self.pacer.lock().add(record, true);
+            }
             for log in Log::ALL {
                 let batch: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
                 log.select(&self.writers).append(&batch);
@@ -107,6 +118,7 @@ impl WriterThread {
         let bytes = size_limit(log, &self.settings);
         let now_secs = self.running.waiting.trusted_secs.load(Ordering::Relaxed);
         let oldest_secs = now_secs.saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
+        self.pacer.lock().expire(oldest_secs);
         self.drop_records(log, log.select(&self.writers).older_than(oldest_secs), || {
             format!("older than {} days", keep_secs / DAY_SECS)
         });
@@ -128,7 +140,12 @@ impl WriterThread {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
             Entry::Vacant(entry) => {
-                let opened = RescueLog::open(&self.audit_dir, log, size_limit(log, &self.settings));
+                let opened = RescueLog::open(
+                    &self.audit_dir,
+                    log,
+                    size_limit(log, &self.settings),
+                    &mut |_| {},
+                );
                 entry.insert(opened.map_err(io::Error::other)?)
             }
         };

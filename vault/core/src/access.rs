@@ -3,6 +3,7 @@
 //! each command requires, and `calls` defines those that each API call requires.
 
 mod approval;
+mod authors;
 mod batch;
 mod bearer;
 mod calls;
@@ -21,10 +22,13 @@ mod refusal;
 mod request;
 mod rights;
 mod role;
+mod teams;
 mod token;
 mod trust;
 mod visible;
 
+pub(crate) use authors::add_authors;
+pub use authors::{Author, Delegation};
 pub use bearer::{Lease, LeaseTerms, SessionChange, bearer_key};
 pub use calls::{CALLS, Call, CallRule, Caller, may_call};
 pub use explain::RightHolder;

@@ -19,7 +19,7 @@ use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
 use crate::workload::Record;
-pub use key::{Creator, ExternalKey, KeySpec, KeyStatus};
+pub use key::{Creator, ExternalKey, KeyBlock, KeyOrigin, KeySpec, KeyStatus};
 pub use store::{Acme, SpentNonces};
 
 /// A change to external account keys, accounts or orders.
@@ -32,6 +32,8 @@ pub enum AcmeAction {
         salt: ObjectId,
     },
     RemoveKey(ObjectId),
+    /// Lets the accounts of a revoked or restored key work again.
+    ResumeKey(ObjectId),
     Client(Box<ClientChange>),
     /// Revokes a certificate for a client. The string describes the client in the audit log.
     Revoke(Serial, Reason, String),

@@ -31,6 +31,16 @@ pub(crate) fn is_key(class: Class, name: &SecretName) -> bool {
     class == Class::Config && name.as_str().starts_with(CONSUL_FOLDER)
 }
 
+/// Rejects a secret among the keys, where every token for those keys could read it.
+pub(crate) fn refuse_secret(class: Class, name: &SecretName) -> Result<(), AccessRefusal> {
+    if class == Class::Secret && name.as_str().starts_with(CONSUL_FOLDER) {
+        return Err(invalid(format!(
+            "{CONSUL_FOLDER} is reserved for Consul's keys, whose tokens could read this secret: choose another folder"
+        )));
+    }
+    Ok(())
+}
+
 /// A key prefix. It may be empty or end within a segment, so `a` matches `ab`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPrefix(String);

@@ -1,5 +1,6 @@
 //! Turns facts about the cluster into health warnings, each with a hint on how to fix it.
 
+pub mod capacity;
 mod certificates;
 mod delivery;
 mod divergence;
@@ -165,6 +166,9 @@ pub struct HealthFacts {
     pub rotations: Vec<(SecretName, Failure)>,
     pub delivery: DeliveryProblems,
     pub certificates: CertificateProblems,
+    pub full_limits: Vec<capacity::FullLimit>,
+    /// The callers whose changes are slowed down to protect the audit log.
+    pub slowed_callers: Vec<String>,
     /// Warnings from other managers about problems that only they can detect (see
     /// `local_warnings`).
     pub peer_warnings: Vec<Warning>,
@@ -248,7 +252,10 @@ fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     warn_about_services(&facts.services, warnings);
     rotation::warn(&facts.rotations, warnings);
     certificates::warn(&facts.certificates, warnings);
+    certificates::warn_about_acme_keys(&facts.certificates, warnings);
     delivery::warn(&facts.delivery, warnings);
+    capacity::warn(&facts.full_limits, warnings);
+    capacity::warn_about_slowed_callers(&facts.slowed_callers, warnings);
 }
 
 /// Returns warnings about problems that only this manager can see. Other managers fetch and display

@@ -190,6 +190,12 @@ pub const PREFIX_SHARE_DEFAULT: u8 = 25;
 /// How many bytes one command re-encrypts during a data key rotation. Re-encrypting this much takes
 /// a few milliseconds.
 pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
+/// The number of authors that a service, volume or ACME key remembers.
+pub const AUTHORS_MAX: usize = 64;
+pub const SPONSORS_MAX: usize = 32;
+/// The number of bindings up to which a lead may grant within a team, in all and to one subject.
+pub const TEAM_BINDINGS_MAX: usize = 1_000;
+pub const TEAM_SUBJECT_BINDINGS_MAX: usize = 45;
 /// The number of events retained for watchers that reconnect.
 pub const EVENTS_KEPT: usize = 100_000;
 /// The maximum total size of the change details in retained events, excluding object names.

@@ -454,6 +454,9 @@ pub struct Service {
     /// The caller who made the last change, or `None` if it was root. An automatic rollback is
     /// checked against this caller's permissions.
     pub changed_by: Option<SubjectName>,
+    /// The callers other than root who created or changed it, with their sponsors, oldest first. A
+    /// later change by someone else need not undo theirs.
+    pub authors: Vec<SubjectName>,
     /// The team that the service belongs to. This is the broadest name pattern, other than `*`,
     /// among the bindings that covered the service when it last changed.
     pub team: Option<Names>,
@@ -465,6 +468,20 @@ impl Service {
         let specs = [&self.spec].into_iter().chain(self.previous.as_deref());
         let earlier_specs = self.earlier_specs.values().map(|task| task.memory_bytes());
         specs.map(ServiceSpec::memory_bytes).chain(earlier_specs).fold(0, u64::saturating_add)
+    }
+
+    /// Returns the name under which its certificates are recorded.
+    pub(crate) fn certificate_holder(&self) -> String {
+        format!("service {}", self.spec.name.as_str().to_ascii_lowercase())
+    }
+
+    /// Returns the quota for its certificates: that of its team, or else of its first author.
+    pub(crate) fn certificate_owner(&self) -> String {
+        match (&self.team, self.authors.first()) {
+            (Some(team), _) => format!("team {team}"),
+            (None, Some(author)) => format!("user {author}"),
+            (None, None) => String::new(),
+        }
     }
 
     /// Creates a service with no history.
@@ -479,6 +496,7 @@ impl Service {
             previous: None,
             update: None,
             changed_by: None,
+            authors: Vec::new(),
             team: None,
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::access::RefusalKind;
+use crate::access::{Author, RefusalKind};
 use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
 use crate::catalog::registration::Registrations;
@@ -66,6 +66,7 @@ mod webhook;
 mod workload;
 
 pub use access::effects::{Effect, Effects, RightChange, Sample};
+pub use access::leftovers::Leftover;
 pub use access::policy_file::{FactChange, Plan};
 pub use acme::{AcmePlan, AcmeSender};
 pub use builder::StateBuilder;
@@ -194,6 +195,8 @@ struct Stamp {
     at: Timestamp,
     /// The identity or built-in group that issued the command, or `None` if root issued it.
     author: Option<SubjectName>,
+    /// The caller with its credential. Unlike `author`, it is never one of an identity's groups.
+    caller: Option<Author>,
     events: Vec<Event>,
     /// An identity and a description for the audit log. If set, even a command without a caller is
     /// audited.
@@ -249,9 +252,15 @@ impl State {
         if let Some(outcome) = cached {
             return Applied { outcome: outcome.clone(), events: Vec::new(), attribution };
         }
-        let author = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
+        // Secrets and certificates record no sponsors, and are written too often to look them up.
+        let is_frequent =
+            matches!(command.action, command::Action::Secret(_) | command::Action::Cert(_));
+        let sponsors = if is_frequent { Arc::default() } else { self.policy.sponsors_of(&rights) };
+        let caller = command.actor.as_ref().and_then(|actor| rights.author(actor, sponsors));
+        let author = caller.as_ref().map(|caller| caller.name.clone());
         let author = self.schedule_author(&rights, &command.action).or(author);
-        let mut stamp = Stamp { index, at: self.clock, author, events: Vec::new(), audited: None };
+        let mut stamp =
+            Stamp { index, at: self.clock, author, caller, events: Vec::new(), audited: None };
         let canaries = self.canaries_started(&rights, &command.action);
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {

@@ -23,7 +23,7 @@ use crate::keys::seal::{Kind, SealContext, Sealed};
 pub use authority::{Authority, Ca, Phase, Replacement};
 pub use holding::{Holding, SharedCertificate, TaskCertificateReport, TaskCertificateRequest};
 pub use profile::{DEFAULT_PROFILE, Profile, ProfileSpec, Terms};
-pub use records::{Record, Records};
+pub use records::{Charge, Record, Records};
 pub use request::{CertificateRequest, Holder, Variables};
 
 /// A change to the workload CA, its profiles or its certificates.
@@ -32,6 +32,8 @@ pub enum CertAction {
     /// Records a certificate, along with its sealed key if a service's tasks share it.
     Record(Box<Record>, Option<(SharedCertificate, Sealed)>),
     Revoke(Serial, Reason),
+    /// Stops counting records against any quota. With a reason, it also revokes their certificates.
+    Release(Vec<Serial>, Option<Reason>),
     /// Makes all of a service's certificates due for renewal.
     Renew(ServiceId),
     Report(NodeId, Vec<TaskCertificateReport>),

@@ -473,9 +473,11 @@ impl Manager {
         // The feature level never decreases, so checking against a stale view is safe.
         feature::require_level(feature::required_to_propose(&action), self.consensus.level())?;
         self.check_permission(&context, &action).await?;
+        let rights = self.rights_now(context.actor.as_ref());
+        self.require_audit_space(&context, &rights, &action)?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
-        let slot = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
+        let slot = match access::limit_key(&context, &rights) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
                 Some(self.queue_slots.take(key, cost).await)

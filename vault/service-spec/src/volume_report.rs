@@ -37,6 +37,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
     };
     let volume_to = |usage: &VolumeUse| stored::VolumeUse {
         volume: usage.volume.clone(),
+        is_truncated: usage.is_truncated,
         shown: encode_held(&usage.shown),
         consumers: usage.consumers.iter().map(consumer_to).collect(),
         restart: match &usage.restart {
@@ -89,6 +90,7 @@ pub fn decode_held(versions: Vec<stored::Held>) -> Result<Vec<HeldVersion>, Mess
 fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     Ok(VolumeUse {
         volume: usage.volume,
+        is_truncated: usage.is_truncated,
         shown: decode_held(usage.shown)?,
         consumers: usage.consumers.into_iter().map(decode_consumer).collect::<Result<_, _>>()?,
         restart: match usage.restart {

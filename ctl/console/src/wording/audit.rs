@@ -20,6 +20,8 @@ pub fn has_no_caller(record: &AuditRecord) -> bool {
             | "certificate issued"
             | "certificate revoked"
             | "workload CA"
+            | "ACME account"
+            | "deregistration"
     )
 }
 

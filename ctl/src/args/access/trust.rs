@@ -81,7 +81,7 @@ pub(crate) struct TrustArgs {
 /// The identity that a program logs in as, and an optional role to grant it.
 #[derive(Debug, Args)]
 pub(crate) struct ProgramArgs {
-    /// Also grant a role: reader, registrar, deployer, developer, operator, auditor or admin
+    /// Also grant a role, such as reader or deployer (see 'coffer access roles')
     #[arg(long, requires = "names", value_parser = Role::parse)]
     pub(crate) role: Option<Role>,
     /// Names that the role applies to: a prefix such as 'shop-*', a single name, or '*'
@@ -111,9 +111,12 @@ pub(crate) enum AccessTokenCommand {
     /// Remove tokens and revoke their sessions immediately
     #[command(
         visible_alias = "remove",
-        after_help = "Example:\n  coffer access token rm 3fa2c1d09b7e"
+        after_help = "Also revokes the ACME keys that a token created, and lists what its identity has left behind.\nIf it was stolen, review that list, and then rotate the secrets that it could use.\n\nExample:\n  coffer access token rm 3fa2c1d09b7e"
     )]
     Rm {
+        /// Keep the ACME keys that the token created, when you are only replacing it
+        #[arg(long)]
+        keep_acme_keys: bool,
         #[arg(value_name = "ID", required = true)]
         ids: Vec<String>,
     },

@@ -10,7 +10,7 @@ pub(crate) enum AcmeCommand {
     /// Create a key that ACME clients can register with
     #[command(
         after_help = "Accounts get the names that both the key and its profile allow, without challenges. They\n\
-        keep working until the key is removed, or its creator may no longer use the profile.\n\n\
+        keep working until the key, or the login, token or right that created it, is removed.\n\n\
         Example:\n  coffer cert acme create --profile shop --dns www.shop.example"
     )]
     Create(CreateAcmeKeyArgs),
@@ -20,6 +20,14 @@ pub(crate) enum AcmeCommand {
     Ls {
         #[command(flatten)]
         list: ListArgs,
+    },
+    /// Let the accounts of revoked or restored keys work again
+    #[command(after_help = "Only for admins over '*'. The key accepts no new accounts.\n\n\
+        Example:\n  coffer cert acme resume 7k2m9x4q1w8e5r3t6y0u2i4o6")]
+    Resume {
+        /// Key ID, as listed by 'coffer cert acme ls'
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
     },
     /// Remove ACME keys and their accounts
     #[command(visible_alias = "remove")]

@@ -158,7 +158,16 @@ async fn apply(
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
     match client.apply_policy(&source.text, plan.index).await {
-        Ok(()) => Ok(out::progress("Applied.")?),
+        Ok(()) => {
+            out::progress("Applied.")?;
+            let removals = plan.changes.iter().filter(|change| change.after.is_empty());
+            for name in removals
+                .filter_map(|change| change.before.strip_prefix("identity ")?.split(' ').next())
+            {
+                super::leftovers::report(&client, name).await?;
+            }
+            Ok(())
+        }
         Err(error) => {
             let is_stale =
                 |latest: PolicyPlan| latest.index != plan.index && !latest.changes.is_empty();

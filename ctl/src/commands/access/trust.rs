@@ -33,7 +33,9 @@ const TOKEN_COLUMNS: &[Column] = &[
 /// An error from removing a token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum RemoveError {
-    #[error("token {0} not found; see 'coffer access token ls'")]
+    #[error(
+        "token {0} not found; see 'coffer access token ls'. If it has expired or was revoked, see what it left: coffer access leftovers IDENTITY"
+    )]
     NotFound(String),
     #[error("expected a token ID, not the token itself; see 'coffer access token ls'")]
     TokenInsteadOfId,
@@ -45,7 +47,9 @@ pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failur
         TrustCommand::Trust(args) => trust(host, args).await,
         TrustCommand::Token(AccessTokenCommand::Create(args)) => create_token(host, args).await,
         TrustCommand::Token(AccessTokenCommand::Ls(args)) => list_tokens(host, &args).await,
-        TrustCommand::Token(AccessTokenCommand::Rm { ids }) => remove_tokens(host, &ids).await,
+        TrustCommand::Token(AccessTokenCommand::Rm { keep_acme_keys, ids }) => {
+            remove_tokens(host, &ids, keep_acme_keys).await
+        }
         TrustCommand::Issuer(command) => issuers::run(host, command).await,
     }
 }
@@ -230,7 +234,7 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     Listing { columns: TOKEN_COLUMNS, rows }.print(&format)
 }
 
-async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
+async fn remove_tokens(host: &Host, ids: &[String], keep_acme_keys: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let tokens = tokens(&client).await?;
     let mut missing = Vec::new();
@@ -244,12 +248,18 @@ async fn remove_tokens(host: &Host, ids: &[String]) -> Result<(), Failure> {
             });
             continue;
         };
-        let name = name.clone();
         let remove_token = id.clone();
         client
-            .update_identity(IdentityChange { name, remove_token, ..IdentityChange::default() })
+            .update_identity(IdentityChange {
+                name: name.clone(),
+                remove_token,
+                keep_acme_keys,
+                ..IdentityChange::default()
+            })
             .await?;
         out::progress(id)?;
+        super::leftovers::report(&client, name).await?;
+        super::join_token_advice(&client, name).await.iter().try_for_each(out::progress)?;
     }
     exit::combine_errors(missing)
 }

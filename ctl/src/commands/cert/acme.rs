@@ -23,6 +23,8 @@ const COLUMNS: &[Column] = &[
     shown("Status", "STATUS"),
     hidden("Service", "SERVICE"),
     hidden("ExpiresAt", "EXPIRES AT"),
+    hidden("CreatedWith", "CREATED WITH"),
+    hidden("From", "FROM"),
 ];
 
 /// The JSON form of a new key.
@@ -44,6 +46,9 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
             let format = Format::parse(list.format.as_deref(), list.quiet)?;
             let rows = client.acme_keys().await?.into_iter().map(row).collect();
             Listing { columns: COLUMNS, rows }.print(&format)
+        }
+        AcmeCommand::Resume { ids } => {
+            for_each::run_and_print(&ids, async |id| client.resume_acme_key(id).await).await
         }
         AcmeCommand::Rm { ids } => {
             for_each::run_and_print(&ids, async |id| client.remove_acme_key(id).await).await
@@ -88,5 +93,7 @@ fn row(key: AcmeKey) -> Row {
         key.status,
         key.service,
         timestamp(key.expires_at),
+        key.credential,
+        key.from.join(", "),
     ])
 }

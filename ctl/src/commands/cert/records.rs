@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-use coffer_proto::v1::{Cert, ListCertsRequest};
+use coffer_proto::v1::{Cert, ListCertsRequest, RevokeCertRequest};
 use serde::Serialize;
 
 use super::{format_relative_time, plain_row, timestamp};
@@ -115,9 +115,34 @@ pub(super) async fn revoke(
         confirm::ask(host, "A revocation cannot be undone. Continue?")?;
     }
     for_each::run_and_print(serials, async |serial| {
-        client.revoke_cert(serial, reason, is_unlisted).await
+        client
+            .revoke_certs(RevokeCertRequest {
+                serial: serial.to_owned(),
+                reason: reason.to_owned(),
+                is_unlisted,
+                holder: String::new(),
+            })
+            .await
     })
     .await
+}
+
+pub(super) async fn revoke_holder(
+    host: &Host,
+    reason: String,
+    holder: &str,
+    yes: bool,
+) -> Result<(), Failure> {
+    if !yes && io::stdin().is_terminal() {
+        confirm::ask(
+            host,
+            &format!("Revoke every certificate of {holder}? This cannot be undone."),
+        )?;
+    }
+    let request =
+        RevokeCertRequest { reason, holder: holder.to_owned(), ..RevokeCertRequest::default() };
+    Client::connect(host).await?.revoke_certs(request).await?;
+    Ok(out::progress(format_args!("Revoked the certificates of {holder}."))?)
 }
 
 /// Returns a filter's value. An empty one is an error, because the daemon would list everything,

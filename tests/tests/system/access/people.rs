@@ -103,6 +103,15 @@ impl Person {
         self
     }
 
+    /// Logs the user in with an access token, under the context `work`.
+    #[track_caller]
+    pub(crate) fn with_token(self, manager: &Node, token: &str) -> Self {
+        fs::write(self.home.path("token"), token).unwrap();
+        let line = as_root(manager, "access login-line");
+        self.coffer(&format!("login {line} --name work --token-file token")).assert_success();
+        self
+    }
+
     pub(crate) fn home(&self) -> &Scratch {
         &self.home
     }

@@ -6,9 +6,11 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use coffer_tests::vault_api::{Client, create_token_with_role};
 use coffer_tests::{Node, cluster, needs, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::revocation::program;
 use crate::access::people::{
     Background, Person, api_addr, as_root, assert_refused, serving_nodes, words,
 };
@@ -284,9 +286,7 @@ fn audit_flood_does_not_evict_other_callers_records() {
     alice.coffer_with_input("secret create bank-pw -", b"value").assert_success();
     alice.coffer("secret rm bank-pw").assert_success();
     let records = || node.coffer(&words("audit --changes --since 1h --who alice"));
-    let flood = || {
-        mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).assert_success()
-    };
+    let flood = format!("service scale -d {}", "shop-web=0 ".repeat(100));
     // The audit record of a service update lists every granted secret, so each record here is 25
     // kB.
     mallory.coffer_with_input("secret create shop-pw -", b"value").assert_success();
@@ -295,13 +295,25 @@ fn audit_flood_does_not_evict_other_callers_records() {
     let create_command =
         format!("service create -d --name shop-web --replicas 0 {} -- true", grants.join(" "));
     mallory.coffer(&create_command).assert_success();
-    (0..6).for_each(|_| flood());
+    // Use up the share of rescued records first, and then try to push out a later record.
+    mallory.coffer(&flood).assert_success();
+    mallory.coffer("secret cp -y shop-pw shop-copy").assert_success();
+    let refusal = (0..10).map(|_| mallory.coffer(&flood)).find(|run| run.code != Some(0));
+    assert_refused(refusal.expect("the flood is slowed down"), "filling the audit log");
+    assert!(as_root(&node, "status --format json").contains("filling the audit log: mallory"));
+    alice.coffer("secret create --generate bank-key").assert_success();
+    as_root(&node, "access grant mallory admin shop-*");
+    mallory.coffer("access revoke mallory developer shop-*").assert_success();
+    for _ in 0..3 {
+        as_root(&node, &flood);
+    }
     wait_until("the log is full", || {
-        flood();
+        as_root(&node, &flood);
         records().stderr.contains("older records were dropped")
     });
     let records = records().stdout;
     assert_eq!(records.matches("bank-pw").count(), 2, "{records}");
+    assert!(node.coffer(&words("audit --changes --object shop-copy")).stdout.contains("mallory"));
     daemon.stop();
 }
 
@@ -375,4 +387,55 @@ fn canary_result_is_audited_under_its_initiator() {
         node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
     });
     daemon.stop();
+}
+
+#[test]
+fn scheduled_rounds_stay_within_the_teams_memory() {
+    let node = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB);
+    let _daemon = node.start_cluster();
+    let mallory = program(&node, "mallory", "developer", "shop-*");
+    let value = json!({"data": {"password": "a", "padding": "x".repeat(450_000)}});
+    for name in ["shop-1", "shop-2", "shop-3"] {
+        Client::socket(&node).post(&format!("coffer/data/{name}"), &value).expect(200);
+        mallory.coffer(&format!("secret update --rotate-every 1h {name}")).assert_success();
+    }
+    let rotate = |name: &str| mallory.coffer(&format!("secret rotate --generate --wait {name}"));
+    rotate("shop-1").assert_success();
+    assert_refused(rotate("shop-2"), "raise --prefix-share");
+    // A later round replaces an older version, so it needs no memory.
+    rotate("shop-1").assert_success();
+    assert!(as_root(&node, "access rm mallory").contains("--rotate-off shop-3"));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn root_frees_the_certificate_records_of_a_tenant() {
+    let [node] = serving_nodes();
+    let _daemon = node.start_cluster();
+    as_root(&node, "cert profile create web --dns .example --per-hour 100000");
+    let mallory = Client::socket(&node).with_token(&create_token_with_role(
+        &node,
+        "mallory",
+        "certifier",
+        "*",
+    ));
+    let suffix = vec!["a".repeat(58); 4].join(".");
+    let names: Vec<_> = (0..99).map(|number| format!("{number}.{suffix}.example")).collect();
+    let request = json!({"common_name": "a.example", "alt_names": names.join(",")});
+    let issue = || mallory.post("pki/issue/web", &request);
+    let is_reported =
+        || node.coffer(&["status"]).stdout.contains("certificate records of user mallory");
+    let refusal = std::iter::repeat_with(issue).find(|reply| reply.status != 200).unwrap();
+    refusal.assert_refused(429, "too many unexpired certificates");
+    assert!(is_reported());
+    let revoke = || node.coffer(&["cert", "revoke", "--holder", "user mallory"]);
+    revoke().assert_success();
+    assert!(!is_reported());
+
+    let serial = issue().data()["serial_number"].as_str().unwrap().to_owned();
+    node.coffer(&words("cert ca rotate --compromised -y")).assert_success();
+    wait_until("the untrusted record is released", || {
+        as_root(&node, &format!("cert inspect {serial}")).matches(".example").count() == 3
+    });
+    assert_refused(revoke(), "no certificates left");
 }

@@ -51,7 +51,7 @@ fn tasks_are_listed_until_they_have_drained() {
 }
 
 fn check_rights(manager: &Node, node_id: &str) {
-    let tenant = consul_api::client_with_role(manager, "shop", "auditor", "shop-*");
+    let tenant = consul_api::client_with_role(manager, "shop", "viewer", "shop-*");
     assert_eq!(tenant.get("catalog/services").expect(200), json!({}));
     tenant.get("health/service/web").assert_failed(403, "Permission denied");
     for path in ["health/state/any", &format!("catalog/node/{node_id}")] {

@@ -8,7 +8,7 @@ use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, cluster, needs, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::access::people::{as_root, words};
+use crate::access::people::{as_root, assert_refused, words};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::end_to_end::credentials::{read_credential, request_credential};
 use crate::engine::consumers::{docker, remove};
@@ -109,7 +109,16 @@ fn consul_keys_follow_rights_and_never_reach_secrets() {
     let [node] = cluster::nodes();
     let _daemon = node.start_cluster();
     let admin = consul_api::enable(&node);
-    let id = node.create_secret("consul/db", b"hidden");
+    let id = node.create_secret("db", b"hidden");
+    for line in ["create --generate consul/db", "cp -y db consul/db", "mv -y db consul/db"] {
+        assert_refused(
+            node.coffer(&words(&format!("secret {line}"))),
+            "reserved for Consul's keys",
+        );
+    }
+    Client::socket(&node)
+        .post("consul/data/db", &json!({"data": {"a": "b"}}))
+        .assert_refused(400, "reserved");
     for (key, status) in [("db", 404), (id.as_str(), 404), ("?recurse", 404), ("%2e%2e/db", 400)] {
         assert_eq!(admin.get(&format!("kv/{key}")).status, status, "{key}");
     }
@@ -133,7 +142,7 @@ fn consul_keys_follow_rights_and_never_reach_secrets() {
     watcher.finish().unwrap().assert_failed(403, "Permission denied");
 
     admin.delete("kv/?recurse").expect(200);
-    as_root(&node, "secret inspect consul/db");
+    as_root(&node, "secret inspect db");
     wait_until("the audit finds the deleted key by name", || {
         let calls = node.coffer(&words("audit --object consul/shop/a --format {{.Call}}")).stdout;
         ["ConsulKv/Put", "ConsulKv/Get", "ConsulKv/Delete"].iter().all(|call| calls.contains(call))

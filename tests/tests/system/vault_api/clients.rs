@@ -46,7 +46,7 @@ impl Shell<'_> {
 pub(super) fn create_app(node: &Node) -> String {
     let secret_id = vault_api::create_token_with_role(node, "app", "developer", "secret/app/*");
     as_root(node, "cert profile create web --dns .example");
-    node.coffer(&["access", "grant", "app", "developer", "web"]).assert_success();
+    node.coffer(&["access", "grant", "app", "certifier", "web"]).assert_success();
     secret_id
 }
 

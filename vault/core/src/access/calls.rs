@@ -187,6 +187,7 @@ calls! {
     AcmeKeysCreate = 450, "/coffer.v1.AcmeKeys/Create", CallRule::Right(Use, Cert);
     AcmeKeysList = 451, "/coffer.v1.AcmeKeys/List", CallRule::Right(See, Cert);
     AcmeKeysRemove = 452, "/coffer.v1.AcmeKeys/Remove", CallRule::Right(Remove, Cert);
+    AcmeKeysResume = 456, "/coffer.v1.AcmeKeys/Resume", CallRule::Right(Write, Cert);
     AcmeNonce = 453, "/coffer.v1.Acme/Nonce", CallRule::Login;
     AcmeSubmit = 454, "/coffer.v1.Acme/Submit", CallRule::Login;
     AcmeRenewal = 455, "/coffer.v1.Acme/Renewal", CallRule::Login;
@@ -321,6 +322,7 @@ calls! {
     PolicyPlan = 346, "/coffer.v1.Policy/Plan", CallRule::Right(See, Access);
     PolicyApply = 347, "/coffer.v1.Policy/Apply", CallRule::Right(Write, Access);
     PolicyReach = 348, "/coffer.v1.Policy/Reach", CallRule::Right(See, Access);
+    PolicyLeftovers = 457, "/coffer.v1.Policy/Leftovers", CallRule::Right(See, Access);
 }
 
 impl CallRule {

@@ -1,6 +1,8 @@
 //! A cluster's identities, groups and bindings. The `policy_change` module modifies them, and
 //! `rights` makes access decisions from them.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use super::refusal::AccessRefusal;
 use super::request::AccessRequest;
 use super::role::Role;
 use super::token::TokenDigest;
+use super::{Author, Delegation};
 use crate::id::ObjectId;
 use crate::state::ExpiryMap;
 use crate::time::Timestamp;
@@ -27,6 +30,17 @@ pub enum Credential {
     Session(KeyDigest),
     Invitation(CodeDigest),
     Token(TokenDigest),
+}
+
+impl fmt::Display for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Login(login) => write!(f, "login {login}"),
+            Self::Session(_) => f.write_str("session"),
+            Self::Invitation(_) => f.write_str("invitation"),
+            Self::Token(digest) => write!(f, "token {digest}"),
+        }
+    }
 }
 
 /// The access policy: all identities, groups and their bindings. Clones share their structure, so
@@ -53,6 +67,9 @@ pub struct Policy {
     pub(super) programs: ProgramSessions,
     /// Whether the cluster is on hold, so that what has expired is dropped only at a limit.
     pub(crate) is_on_hold: bool,
+    /// Who gave each subject its bindings, groups and credentials. Root is not recorded.
+    pub(super) authors: OrdMap<SubjectName, Arc<BTreeMap<Delegation, Author>>>,
+    pub(super) pinned_teams: OrdSet<Names>,
 }
 
 /// Returns the policy of a new cluster, in which the socket group has the developer and operator
@@ -84,6 +101,8 @@ impl Policy {
             issuers: OrdMap::new(),
             programs: ProgramSessions::default(),
             is_on_hold: false,
+            authors: OrdMap::new(),
+            pinned_teams: OrdSet::new(),
         }
     }
 

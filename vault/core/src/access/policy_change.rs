@@ -97,30 +97,25 @@ pub struct IdentityChange {
     pub remove_login: Option<Login>,
     pub add_token: Option<Token>,
     pub remove_token: Option<TokenDigest>,
+    /// Whether the ACME keys that the removed login or token created keep working.
+    pub keeps_acme_keys: bool,
 }
 
 impl IdentityChange {
     /// Creates an empty change.
     pub fn new(name: SubjectName, id: ObjectId) -> Self {
-        let invite = None;
-        let grant = None;
-        let is_suspended = None;
-        let until = None;
-        let add_login = None;
-        let remove_login = None;
-        let add_token = None;
-        let remove_token = None;
         Self {
             name,
             id,
-            invite,
-            grant,
-            is_suspended,
-            until,
-            add_login,
-            remove_login,
-            add_token,
-            remove_token,
+            invite: None,
+            grant: None,
+            is_suspended: None,
+            until: None,
+            add_login: None,
+            remove_login: None,
+            add_token: None,
+            remove_token: None,
+            keeps_acme_keys: false,
         }
     }
 }
@@ -199,6 +194,24 @@ impl Policy {
             | PolicyChange::JwtLogin(_)
             | PolicyChange::TokenLogin { .. } => Vec::new(),
         }
+    }
+
+    /// Returns whether a change takes access away and gives none, so that it can succeed only once.
+    pub fn is_revocation(&self, step: &PolicyChange) -> bool {
+        let PolicyChange::Identity(change) = step else {
+            return matches!(
+                step,
+                PolicyChange::Revoke(_)
+                    | PolicyChange::Remove(_)
+                    | PolicyChange::Logout(_)
+                    | PolicyChange::Session(SessionChange::RemoveToken(_))
+            );
+        };
+        let suspends = change.is_suspended == Some(true)
+            && self.identity(change.name.as_str()).is_some_and(|identity| !identity.is_suspended);
+        (suspends || change.remove_token.is_some() || change.remove_login.is_some())
+            && change.add_login.is_none()
+            && change.is_suspended != Some(false)
     }
 
     /// Returns whether the number of bindings is within 10% of a limit. The last 10% is reserved
@@ -619,6 +632,7 @@ impl fmt::Display for IdentityChange {
             remove_login,
             add_token,
             remove_token,
+            keeps_acme_keys,
         } = self;
         let parts = [
             invite.map(|_| format!("invite {name}")),
@@ -634,6 +648,7 @@ impl fmt::Display for IdentityChange {
             remove_login.as_ref().map(|login| format!("{name} no longer logs in with {login}")),
             add_token.as_ref().map(|token| format!("{name} logs in with {token}")),
             remove_token.map(|token| format!("{name} no longer logs in with token {token}")),
+            keeps_acme_keys.then(|| "its ACME keys are kept".to_owned()),
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }

@@ -64,8 +64,9 @@ words!(
 
 words!(
     /// A fixed set of rights. Roles are ordered from least to most privileged.
-    Role, "role": Auditor "auditor", Reader "reader", Registrar "registrar", Deployer "deployer",
-    Operator "operator", Developer "developer", Admin "admin"
+    Role, "role": Viewer "viewer", Auditor "auditor", Reader "reader", Registrar "registrar",
+        Certifier "certifier", Deployer "deployer", Operator "operator", Developer "developer",
+    Admin "admin"
 );
 
 impl Kind {
@@ -91,6 +92,8 @@ impl Role {
     /// Returns whether the role allows an action on this kind of object.
     pub fn allows(self, verb: Verb, kind: Kind) -> bool {
         let [secret, config, service, node, cluster, access, audit, cert] = match self {
+            Self::Viewer => ["", "", "s", "s", "", "", "", ""],
+            Self::Certifier => ["", "", "", "", "", "", "", "su"],
             Self::Reader => ["sr", "sr", "", "", "", "", "", ""],
             Self::Registrar => ["", "", "sg", "", "", "", "", ""],
             Self::Deployer => ["su", "sruwx", "srwx", "s", "s", "", "", "sux"],

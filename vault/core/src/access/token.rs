@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use data_encoding::HEXLOWER;
 
+use super::{AccessRefusal, PolicyChange, RefusalKind, Rights, SessionOrigin};
 use crate::time::Timestamp;
 
 /// An access token, for programs that have no other way to log in.
@@ -39,6 +40,50 @@ impl Token {
     /// Returns whether the token may be used from an address.
     pub fn allows(&self, address: IpAddr) -> bool {
         self.from.is_empty() || self.from.iter().any(|network| network.contains(address))
+    }
+}
+
+impl Rights {
+    /// Returns the networks that the caller's token is limited to. An empty list means no limit.
+    pub(crate) fn networks(&self) -> &[Network] {
+        let Some(SessionOrigin::Token(digest)) = self.session().map(|session| &session.origin)
+        else {
+            return &[];
+        };
+        self.identity()
+            .and_then(|identity| identity.token(*digest))
+            .map_or(&[], |token| &token.from)
+    }
+
+    /// Rejects a change that creates a credential for more networks than the caller's own.
+    pub(crate) fn require_same_networks(&self, change: &PolicyChange) -> Result<(), AccessRefusal> {
+        let allowed = self.networks();
+        if allowed.is_empty() {
+            return Ok(());
+        }
+        if let PolicyChange::Apply(batch) = change {
+            return batch.steps.iter().try_for_each(|step| self.require_same_networks(step));
+        }
+        let is_allowed = |inner: &Network| {
+            allowed
+                .iter()
+                .any(|outer| outer.contains(inner.first) && outer.prefix_bits <= inner.prefix_bits)
+        };
+        let is_wider = |token: &Token| token.from.is_empty() || !token.from.iter().all(is_allowed);
+        let escapes = if let PolicyChange::Identity(change) = change {
+            change.invite.is_some()
+                || change.add_login.is_some()
+                || change.add_token.as_ref().is_some_and(is_wider)
+        } else {
+            matches!(change, PolicyChange::SetIssuer(_))
+        };
+        if !escapes {
+            return Ok(());
+        }
+        let networks = allowed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+        Err(RefusalKind::Denied.with_message(format!(
+                "your token works only from {networks}, so it cannot create a login that works from elsewhere. Create a token with --from, or log in another way"
+)))
     }
 }
 

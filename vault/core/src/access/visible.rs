@@ -162,13 +162,23 @@ impl Rights {
         facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
         facts.certificates.overdue.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+        for keys in [&mut facts.certificates.revoked_keys, &mut facts.certificates.restored_keys] {
+            keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
+        }
+        if !self.may(Verb::Read, Kind::Audit, "*") {
+            facts.full_limits.clear();
+            facts.slowed_callers.clear();
+        }
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
         for (_, failure) in &mut facts.rotations {
             failure.reason = self.visible_reason(failure).to_owned();
         }
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
-        delivery.newer_files.retain(|(volume, _)| self.may(Verb::Read, Kind::Service, volume));
+        // A file is usually named after its secret, which the cluster may have lost.
+        delivery.newer_files.retain(|(volume, _)| {
+            self.may(Verb::Read, Kind::Service, volume) && self.may(Verb::See, Kind::Secret, "*")
+        });
         let delivery_lists = [
             &mut delivery.failed_restarts,
             &mut delivery.slow_to_stop,
@@ -193,6 +203,17 @@ impl Rights {
         } else {
             "the cause is in a service that you may not read"
         }
+    }
+
+    /// Returns whether the caller may see a volume's files and errors, which name its secrets.
+    pub fn may_see_contents(&self, volume: &Service) -> bool {
+        self.may(Verb::Read, Kind::Service, volume.spec.name.as_str())
+            && volume
+                .spec
+                .task
+                .grants
+                .iter()
+                .all(|grant| self.may(Verb::See, grant.class, grant.name.as_str()))
     }
 
     /// Returns whether the caller may see an event.

@@ -1,12 +1,15 @@
 //! External account keys, which delegate a part of their creator's right to use a profile.
 
 use std::fmt;
+use std::net::IpAddr;
 
+use coffer_pki::acme::{Problem, ProblemKind};
 use coffer_pki::workload::{DnsName, DnsPattern, Name};
 
 use super::limits::KEY_TTL_MAX_SECS;
 use crate::access::{
-    AccessRefusal, Network, Policy, RefusalKind, RequiredRight, Rights, SubjectName,
+    AccessRefusal, Credential, Names, Network, Policy, RefusalKind, RequiredRight, Rights,
+    SubjectName,
 };
 use crate::id::ObjectId;
 use crate::name::ServiceName;
@@ -35,6 +38,30 @@ pub struct ExternalKey {
     pub uses: u32,
     /// The time after which no more accounts can register.
     pub expiry_secs: u64,
+    pub origin: KeyOrigin,
+    pub block: Option<KeyBlock>,
+}
+
+/// What a key inherits from its creator's login.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyOrigin {
+    /// The login or access token that created the key.
+    pub credential: Option<Credential>,
+    /// The networks from which its accounts work. An empty list allows any address.
+    pub from: Vec<Network>,
+    /// The team whose storage it counts against, instead of its creator's.
+    pub team: Option<Names>,
+    /// Those who created or resumed it, with their sponsors.
+    pub authors: Vec<SubjectName>,
+}
+
+/// The reason that a key's accounts are refused until an admin resumes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyBlock {
+    /// Its creator was suspended or removed, or so was the credential that created it.
+    Revoked,
+    /// It came back from a backup, and may have been removed since.
+    Restored,
 }
 
 /// The identity whose rights a key depends on.
@@ -45,8 +72,8 @@ pub struct Creator {
     pub id: ObjectId,
 }
 
-/// A key's status. Only an open key accepts new accounts, and only suspension affects existing
-/// ones.
+/// A key's status. Only an open key accepts new accounts, and only a suspended or revoked one
+/// refuses existing accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStatus {
     Open,
@@ -54,8 +81,9 @@ pub enum KeyStatus {
     Expired,
     /// The HMAC key was destroyed, because a former manager or a thief may have it.
     Closed,
-    /// The creator may no longer use the profile.
+    /// The creator may no longer use the profile, or the key was restored from a backup.
     Suspended,
+    Revoked,
 }
 
 impl fmt::Display for KeyStatus {
@@ -66,6 +94,7 @@ impl fmt::Display for KeyStatus {
             Self::Expired => "expired",
             Self::Closed => "closed",
             Self::Suspended => "suspended",
+            Self::Revoked => "revoked",
         })
     }
 }
@@ -178,7 +207,33 @@ impl ExternalKey {
 "an ACME key must stop working when its creator loses access, so it needs an identity. Log in (coffer login), or retry as root",
 ));
         }
-        Ok(Self { id, spec, creator, uses: 0, expiry_secs: now.secs().saturating_add(ttl_secs) })
+        let origin = KeyOrigin { from: rights.networks().to_vec(), ..KeyOrigin::default() };
+        let expiry_secs = now.secs().saturating_add(ttl_secs);
+        Ok(Self { id, spec, creator, uses: 0, expiry_secs, origin, block: None })
+    }
+
+    /// Rejects a client outside the networks of the token that created the key.
+    pub fn require_source(&self, address: Option<IpAddr>) -> Result<(), Problem> {
+        let from = &self.origin.from;
+        if from.is_empty()
+            || address.is_some_and(|address| from.iter().any(|network| network.contains(address)))
+        {
+            return Ok(());
+        }
+        Err(ProblemKind::Unauthorized.with_detail(
+            "the token that created this external account key may not be used from your address",
+        ))
+    }
+
+    /// Returns the team or user whose storage the key counts against, or `None` for root.
+    pub(crate) fn owner(&self) -> Option<String> {
+        let creator = &self.creator.as_ref()?.name;
+        Some(
+            self.origin
+                .team
+                .as_ref()
+                .map_or_else(|| format!("user {creator}"), |team| format!("team {team}")),
+        )
     }
 
     /// Returns whether the creator may still use the profile, regardless of how it logs in.

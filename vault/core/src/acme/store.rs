@@ -9,10 +9,10 @@ use coffer_pki::public::KeyDigest;
 use imbl::{OrdMap, OrdSet};
 
 use super::limits::{
-    ACCOUNT_BYTES_MAX, CREATOR_BYTES_MAX, IDLE_ACCOUNT_SECS, KEY_BYTES_MAX, KEY_NONCES_KEPT,
-    ORDER_SECS, TENANT_BYTES_MAX,
+    ACCOUNT_BYTES_MAX, CREATOR_BYTES_MAX, GUARANTEED_BYTES, IDLE_ACCOUNT_SECS, KEY_BYTES_MAX,
+    KEY_NONCES_KEPT, ORDER_SECS, TENANT_BYTES_MAX,
 };
-use super::{Account, Creator, ExternalKey, Order};
+use super::{Account, ExternalKey, Order};
 use crate::id::ObjectId;
 use crate::workload::limits::SWEEP_BATCH;
 use crate::workload::{Holder, Records};
@@ -48,7 +48,9 @@ impl<const KEPT: usize> SpentNonces<KEPT> {
 enum Quota {
     Account(ObjectId),
     Key(ObjectId),
-    Creator(Creator),
+    /// One creator's part of a team's storage.
+    Member(ObjectId),
+    Owner(String),
     Tenants,
 }
 
@@ -185,13 +187,16 @@ impl Acme {
     /// Fails if one of the quotas of an account or a key is exceeded.
     pub(crate) fn require_within_quotas(&self, id: ObjectId) -> Result<(), Problem> {
         for quota in self.quotas(id) {
+            let used = self.bytes.get(&quota).copied().unwrap_or(0);
             let (name, max) = match quota {
                 Quota::Account(_) => ("this account", ACCOUNT_BYTES_MAX),
                 Quota::Key(_) => ("this key", KEY_BYTES_MAX),
-                Quota::Creator(_) => ("this key's creator", CREATOR_BYTES_MAX),
+                Quota::Member(_) => ("one user of a team", CREATOR_BYTES_MAX / 2),
+                Quota::Owner(_) if used <= GUARANTEED_BYTES => break,
+                Quota::Owner(_) => ("this key's team or creator", CREATOR_BYTES_MAX),
                 Quota::Tenants => ("all users", TENANT_BYTES_MAX),
             };
-            if self.bytes.get(&quota).is_some_and(|used| *used > max) {
+            if used > max {
                 return Err(ProblemKind::RateLimited.with_detail(format!(
                     "ACME's storage limit of {} MiB for {name} has been reached. Wait for orders to expire, or remove unused keys: coffer cert acme rm",
                     max >> 20
@@ -199,6 +204,13 @@ impl Acme {
             }
         }
         Ok(())
+    }
+
+    /// Returns the bytes that each team or user stores.
+    pub(crate) fn usage_by_owner(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.bytes.range(Quota::Owner(String::new())..).filter_map(|(quota, bytes)| {
+            if let Quota::Owner(name) = quota { Some((name.as_str(), *bytes)) } else { None }
+        })
     }
 
     fn remove_account(&mut self, id: ObjectId) {
@@ -236,12 +248,12 @@ impl Acme {
     fn quotas(&self, id: ObjectId) -> Vec<Quota> {
         let account = self.account(id);
         let key = self.key(account.map_or(id, |account| account.external_key));
-        let creator = key.and_then(|key| key.creator.clone());
+        let owner = key.and_then(|key| key.owner());
         let mut quotas = Vec::from_iter(account.map(|_| Quota::Account(id)));
         quotas.extend(key.map(|key| Quota::Key(key.id)));
-        quotas.extend(
-            creator.into_iter().flat_map(|creator| [Quota::Creator(creator), Quota::Tenants]),
-        );
+        let member = key.and_then(|key| key.origin.team.as_ref().and(key.creator.as_ref()));
+        quotas.extend(member.map(|creator| Quota::Member(creator.id)));
+        quotas.extend(owner.into_iter().flat_map(|owner| [Quota::Owner(owner), Quota::Tenants]));
         quotas
     }
 }

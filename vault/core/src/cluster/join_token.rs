@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use crate::access::Author;
 use crate::id::{NodeId, TokenId};
 use crate::node::Role;
 use crate::time::Timestamp;
@@ -44,6 +45,8 @@ pub struct Token {
     pub revoked_at: Option<Timestamp>,
     /// The existing node that may rejoin with this token, or `None` if it is for new nodes.
     pub returning: Option<NodeId>,
+    /// `None` for root.
+    pub author: Option<Author>,
 }
 
 /// Whether a join token can still be used, and if not, why.
@@ -105,6 +108,7 @@ mod tests {
     fn token_is_valid_until_expired_used_up_or_revoked() {
         let at = Timestamp::from_nanos;
         let valid = Token {
+            author: None,
             id: TokenId::from_entropy([1; 17]),
             role: Role::Worker,
             digest: TokenDigest([1; 32]),
@@ -116,9 +120,9 @@ mod tests {
             revoked_at: None,
             returning: None,
         };
-        let unlimited = Token { expires_at: None, uses_max: None, uses: u32::MAX, ..valid };
-        let used = Token { uses: 2, ..valid };
-        let revoked = Token { revoked_at: Some(at(70)), ..used };
+        let unlimited = Token { expires_at: None, uses_max: None, uses: u32::MAX, ..valid.clone() };
+        let used = Token { uses: 2, ..valid.clone() };
+        let revoked = Token { revoked_at: Some(at(70)), ..used.clone() };
         for (token, now, status, ended_at) in [
             (&valid, 99, JoinTokenStatus::Valid, None),
             (&valid, 100, JoinTokenStatus::Expired, Some(100)),

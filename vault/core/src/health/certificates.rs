@@ -88,3 +88,26 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
         ));
     }
 }
+
+pub(super) fn warn_about_acme_keys(problems: &CertificateProblems, warnings: &mut Vec<Warning>) {
+    let revoked: Vec<_> = problems.revoked_keys.iter().map(|(_, id)| id.to_string()).collect();
+    if let Some(first) = revoked.first() {
+        let list = truncated_list(&revoked, CERTIFICATES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these ACME keys were revoked or removed, but their certificates are still valid: {list}"),
+            format!("give your own clients a new key, and then run: coffer cert revoke --holder 'acme {first}'"),
+            Topic::for_objects("acme-keys-revoked", &revoked),
+        ));
+    }
+    let restored: Vec<_> = problems.restored_keys.iter().map(|(_, id)| id.to_string()).collect();
+    if let Some(first) = restored.first() {
+        let list = truncated_list(&restored, CERTIFICATES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these ACME keys are suspended since the restore, so their clients cannot renew: {list}"),
+            format!("remove those that you had removed or revoked (coffer cert acme ls), and resume the others: coffer cert acme resume {first}"),
+            Topic::for_objects("acme-keys-restored", &restored),
+        ));
+    }
+}

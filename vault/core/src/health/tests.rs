@@ -17,6 +17,8 @@ fn healthy() -> HealthFacts {
         ..ManagerFacts::default()
     };
     HealthFacts {
+        full_limits: Vec::new(),
+        slowed_callers: Vec::new(),
         now_secs: 3_600,
         time: TimeFacts { now: Timestamp::from_secs(3_600), ..TimeFacts::default() },
         conflict_index: None,

@@ -73,6 +73,8 @@ pub struct Rotation {
     pub schedule: Schedule,
     /// The identity or group whose rights the schedule uses, or `None` for root.
     pub author: Option<SubjectName>,
+    /// The caller who set the schedule. It differs from `author` if that is one of its groups.
+    pub set_by: Option<SubjectName>,
     /// The log index at which the secret was restored or undeleted, until an operator resumes the
     /// schedule.
     pub paused_index: Option<u64>,
@@ -133,7 +135,7 @@ pub enum RotationAction {
     /// Destroys the older versions and adds a generated one, if that step is still due.
     Create(NewVersion),
     /// Records that the leader could not generate a version.
-    FailToCreate(ObjectId),
+    FailToCreate(ObjectId, String),
 }
 
 impl Schedule {
@@ -231,7 +233,7 @@ impl RotationAction {
     /// Returns the ID of the scheduled secret.
     pub fn secret(&self) -> ObjectId {
         match self {
-            Self::Change(id, _) | Self::Advance(id) | Self::FailToCreate(id) => *id,
+            Self::Change(id, _) | Self::Advance(id) | Self::FailToCreate(id, _) => *id,
             Self::Create(version) => version.id,
         }
     }

@@ -81,6 +81,8 @@ pub struct VolumeUse {
     pub shown: Vec<HeldVersion>,
     pub consumers: Vec<Consumer>,
     pub restart: Restart,
+    /// Whether versions or consumers were left out, because the report was too large.
+    pub is_truncated: bool,
 }
 
 /// A running container or systemd unit that has a volume's secrets.
@@ -222,7 +224,10 @@ impl VolumeReport {
     /// Returns the reason that the report may be incomplete, if this could affect a volume for
     /// which `is_relevant` returns true.
     pub fn incomplete_reason(&self, is_relevant: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
-        // Every volume that is mounted or loaded is listed, unless the report was truncated.
+        if self.volumes.iter().any(|usage| usage.is_truncated && is_relevant(usage)) {
+            return Some(TOO_MANY);
+        }
+        // Every volume that is mounted or loaded is listed, unless there are too many of them.
         let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(is_relevant);
         Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())
     }
@@ -235,21 +240,36 @@ impl VolumeReport {
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
     #[must_use]
     pub fn bounded(mut self) -> Self {
-        let mut entries = 0_usize;
-        let mut versions = 0_usize;
-        let mut is_truncated = false;
-        let mut try_add = |held: &[HeldVersion]| {
-            (entries, versions) = (entries.saturating_add(1), versions.saturating_add(held.len()));
-            is_truncated |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
-            !is_truncated
-        };
-        self.volumes.retain_mut(|usage| {
-            let is_kept = try_add(&usage.shown);
-            usage.consumers.retain(|consumer| try_add(&consumer.held));
-            is_kept
-        });
-        if is_truncated {
+        if self.volumes.len() > CONSUMERS_MAX {
+            self.volumes.truncate(CONSUMERS_MAX);
             TOO_MANY.clone_into(&mut self.blind_spot);
+        }
+        // Small entries come first, so that a large volume leaves the others complete.
+        let mut by_size: Vec<_> = self.volumes.iter_mut().collect();
+        by_size.sort_by_cached_key(|usage| {
+            usage
+                .consumers
+                .iter()
+                .map(|consumer| consumer.held.len().max(HELD_REPORTED_MAX / CONSUMERS_MAX))
+                .fold(usage.shown.len(), usize::saturating_add)
+        });
+        let mut consumers_left = CONSUMERS_MAX;
+        let mut versions_left = HELD_REPORTED_MAX;
+        for usage in by_size {
+            let mut try_add = |consumers: usize, held: &[HeldVersion]| {
+                let left = consumers_left
+                    .checked_sub(consumers)
+                    .zip(versions_left.checked_sub(held.len()));
+                match left {
+                    Some(left) => (consumers_left, versions_left) = left,
+                    None => usage.is_truncated = true,
+                }
+                left.is_some()
+            };
+            if !try_add(0, &usage.shown) {
+                usage.shown.clear();
+            }
+            usage.consumers.retain(|consumer| try_add(1, &consumer.held));
         }
         sanitize(&mut self.blind_spot);
         self.newer_files.truncate(NEWER_FILES_MAX);
@@ -302,10 +322,10 @@ mod tests {
         let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
         let usage = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
         let report = VolumeReport { volumes: vec![usage; 2], ..VolumeReport::default() }.bounded();
-        let [usage] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
-        assert_eq!(usage.consumers.len(), CONSUMERS_MAX - 1);
+        let [usage, truncated] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
+        assert_eq!(usage.consumers.len(), CONSUMERS_MAX);
         assert_eq!(usage.consumers[0].name, "a ".repeat(CONSUMER_TEXT_BYTES_MAX / 2));
-        assert!(report.blind_spot.contains("more containers and units"));
+        assert!(!usage.is_truncated && truncated.is_truncated && truncated.consumers.is_empty());
         assert_eq!(report.clone().bounded(), report);
     }
 }

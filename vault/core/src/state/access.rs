@@ -2,13 +2,14 @@
 
 pub(super) mod authorize;
 pub(super) mod effects;
+pub(super) mod leftovers;
 pub(super) mod policy_file;
 pub(super) mod required_rights;
 
 use std::sync::Arc;
 
-use super::{State, no_version, not_found};
-use crate::access::{Policy, PolicyChange};
+use super::{Stamp, State, no_version, not_found};
+use crate::access::{Policy, PolicyChange, SessionChange};
 use crate::cluster::ApiRoot;
 use crate::id::ObjectId;
 use crate::secret::{Class, VersionRef};
@@ -21,13 +22,26 @@ impl State {
         &self.policy
     }
 
-    pub(super) fn change_access(&mut self, step: &PolicyChange) -> Result<Outcome, Refusal> {
+    pub(super) fn change_access(
+        &mut self,
+        stamp: &Stamp,
+        step: &PolicyChange,
+    ) -> Result<Outcome, Refusal> {
         let mut next = self.policy.with_change(step, self.clock)?;
         if step.invalidates_plans() {
+            next.record_author(&self.policy, step, stamp.caller.as_ref());
+            if stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin) {
+                next.require_team_share(step, self.clock)?;
+            }
             next.set_index(self.index);
             // Advance the catalog index, because rights affect its listings and clients ignore a
             // response whose index has not changed.
             self.catalog_index = self.index;
+        }
+        if step.invalidates_plans()
+            || matches!(step, PolicyChange::Session(SessionChange::RemoveToken(_)))
+        {
+            self.revoke_acme_keys(step, &next);
         }
         self.policy = Arc::new(next);
         Ok(Outcome::Done)

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use super::command::{Outcome, Refusal};
 use super::{Stamp, State};
-use crate::access::{Kind, RefusalKind, RequiredRight, Verb};
-use crate::acme::{Acme, AcmeAction, ClientChange, ClientStep, ExternalKey, KeyStatus};
+use crate::access::{
+    Author, Identity, Kind, Policy, PolicyChange, RefusalKind, RequiredRight, Verb, add_authors,
+};
+use crate::acme::{Acme, AcmeAction, ClientChange, ClientStep, ExternalKey, KeyBlock, KeyStatus};
 use crate::id::ObjectId;
 use crate::keys::seal::Sealed;
 use crate::time::Timestamp;
@@ -31,7 +33,9 @@ impl State {
     }
 
     pub fn acme_key_status(&self, key: &ExternalKey, now: Timestamp) -> KeyStatus {
-        if !key.is_authorized(&self.policy, now.max(self.clock)) {
+        if key.block == Some(KeyBlock::Revoked) {
+            KeyStatus::Revoked
+        } else if key.block.is_some() || !key.is_authorized(&self.policy, now.max(self.clock)) {
             KeyStatus::Suspended
         } else if key.uses >= key.spec.uses_max {
             KeyStatus::UsedUp
@@ -53,6 +57,7 @@ impl State {
                     ..RequiredRight::new(Verb::Remove, Kind::Cert, key.spec.scope())
                 }))
             }
+            AcmeAction::ResumeKey(_) => vec![RequiredRight::on_all(Verb::Write, Kind::Cert)],
             // Only a manager that has verified the client's signature proposes this.
             AcmeAction::Client(_) | AcmeAction::Revoke(..) => {
                 vec![RequiredRight::on_all(Verb::Write, Kind::Cluster)]
@@ -70,12 +75,25 @@ impl State {
                 self.create_acme_key(stamp, *key, secret, salt)?;
             }
             AcmeAction::RemoveKey(id) => {
-                let missing =
-                    || RefusalKind::NotFound.with_message(format!("ACME key {id} not found"));
-                self.acme.key(id).ok_or_else(missing)?;
+                self.require_acme_key(id)?;
                 Arc::make_mut(&mut self.acme).remove_key(id);
                 self.workload_mut().keys.remove(&id);
                 stamp.audit(format!("removed ACME key {id} and its accounts"));
+            }
+            AcmeAction::ResumeKey(id) => {
+                let key = self.require_acme_key(id)?;
+                if !key.is_authorized(&self.policy, stamp.at) {
+                    return Err(RefusalKind::Invalid.with_message(format!(
+                        "the creator of ACME key {id} may not use its profile. Restore that access first, or create a new key"
+)).into());
+                }
+                let mut resumed = ExternalKey { block: None, ..key.clone() };
+                add_authors(
+                    &mut resumed.origin.authors,
+                    stamp.caller.iter().flat_map(Author::names),
+                );
+                Arc::make_mut(&mut self.acme).put_key(resumed);
+                stamp.audit(format!("resumed ACME key {id}"));
             }
             AcmeAction::Client(change) => self.apply_acme_change(stamp, *change)?,
             AcmeAction::Revoke(serial, reason, client) => {
@@ -94,10 +112,48 @@ impl State {
         }
     }
 
+    fn require_acme_key(&self, id: ObjectId) -> Result<&ExternalKey, Refusal> {
+        let missing = || RefusalKind::NotFound.with_message(format!("ACME key {id} not found"));
+        Ok(self.acme.key(id).ok_or_else(missing)?)
+    }
+
+    /// Revokes the keys whose creator or credential is cut off by a change to the policy.
+    pub(super) fn revoke_acme_keys(&mut self, change: &PolicyChange, next: &Policy) {
+        // Adding a token drops the expired ones, and expiry revokes nothing.
+        let keeps_keys = matches!(change, PolicyChange::Identity(change) if change.keeps_acme_keys || change.add_token.is_some());
+        let before = Arc::clone(&self.policy);
+        self.block_acme_keys(KeyBlock::Revoked, |key| {
+            let Some(creator) = &key.creator else { return false };
+            let is_creator =
+                |identity: &Arc<Identity>| identity.id == creator.id && !identity.is_suspended;
+            let is_removed = |credential| {
+                before.owner(credential).is_some_and(is_creator)
+                    && !next.owner(credential).is_some_and(is_creator)
+            };
+            !next.identity(creator.name.as_str()).is_some_and(is_creator)
+                || !keeps_keys && key.origin.credential.as_ref().is_some_and(is_removed)
+        });
+    }
+
+    /// Blocks the matching keys, unless they are revoked already, and destroys their HMAC keys.
+    pub(super) fn block_acme_keys(
+        &mut self,
+        block: KeyBlock,
+        matches: impl Fn(&ExternalKey) -> bool,
+    ) {
+        for key in Arc::clone(&self.acme).keys_after(None) {
+            if key.block != Some(KeyBlock::Revoked) && matches(key) {
+                Arc::make_mut(&mut self.acme)
+                    .put_key(ExternalKey { block: Some(block), ..ExternalKey::clone(key) });
+                self.workload_mut().keys.remove(&key.id);
+            }
+        }
+    }
+
     fn create_acme_key(
         &mut self,
         stamp: &mut Stamp,
-        key: ExternalKey,
+        mut key: ExternalKey,
         secret: Sealed,
         salt: ObjectId,
     ) -> Result<(), Refusal> {
@@ -117,6 +173,9 @@ impl State {
         let detail = format!("created ACME key {id} with profile {profile} for {names}");
         let mut next = Acme::clone(&self.acme);
         next.salt.get_or_insert(salt);
+        key.origin.credential = stamp.caller.as_ref().and_then(|caller| caller.credential.clone());
+        key.origin.team = self.policy.team_with_lead(key.spec.scope()).cloned();
+        add_authors(&mut key.origin.authors, stamp.caller.iter().flat_map(Author::names));
         next.put_key(key);
         next.require_within_quotas(id)
             .map_err(|problem| RefusalKind::Full.with_message(problem.detail))?;

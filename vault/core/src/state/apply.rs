@@ -22,7 +22,7 @@ impl State {
             Action::Acme(action) => self.apply_acme_action(stamp, action),
             Action::Audit(step) => self.apply_audit_change(step),
             Action::Access(step) => {
-                self.change_access(&step).inspect(|_| self.notify_access_request(&step))
+                self.change_access(stamp, &step).inspect(|_| self.notify_access_request(&step))
             }
         }
     }

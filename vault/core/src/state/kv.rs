@@ -8,6 +8,7 @@ mod versions;
 use super::event::EventAction;
 use super::{Stamp, State};
 use crate::access::{Kind, RequiredRight, Verb};
+use crate::consul_kv;
 use crate::kv::{Key, KvAction, Put, RulesChange, invalid};
 use crate::labels::Labels;
 use crate::secret::{Class, Secret, VersionLimit, object_bytes, version_bytes};
@@ -98,6 +99,7 @@ impl State {
                 Ok(Secret::clone(secret))
             }
             (None, None) if self.secrets().get(key.id).is_none() => {
+                consul_kv::refuse_secret(Class::Secret, &key.name)?;
                 Ok(Secret::empty(key.id, stamp.meta(), key.name.clone()))
             }
             _ => Err(Refusal::NumberTaken),

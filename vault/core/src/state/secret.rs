@@ -21,6 +21,7 @@ use super::secret::expiry::ExpiryIndex;
 use super::secret::granted_files::refuse_object_template;
 use super::{Stamp, State, no_version, not_found};
 use crate::cluster::Cluster;
+use crate::consul_kv;
 use crate::consul_kv::is_key;
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
@@ -193,6 +194,7 @@ impl State {
             }
             refuse_object_template(object.is_template, &object.form)?;
             check_key_settings(class, &object.name, object.is_template, object.limit)?;
+            consul_kv::refuse_secret(class, &object.name)?;
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
             #[cfg(debug_assertions)]

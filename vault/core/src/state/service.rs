@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::access::required_rights::on_certificates;
 use super::secret::granted_files::require_servable;
 use super::{Stamp, State, no_version, not_found};
-use crate::access::{SubjectName, Verb};
+use crate::access::{SubjectName, Verb, add_authors};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
@@ -216,8 +216,11 @@ impl State {
     }
 
     fn put_service(&mut self, stamp: &mut Stamp, action: EventAction, service: Service) {
-        let service =
-            Service { team: self.team_of(service.spec.name.as_str()).cloned(), ..service };
+        let mut service =
+            Service { team: self.policy.team_of(service.spec.name.as_str()).cloned(), ..service };
+        if let Some(caller) = &stamp.caller {
+            add_authors(&mut service.authors, caller.names());
+        }
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
         let changes = before.as_ref().and_then(|before| diff_service(before, &service));
@@ -263,6 +266,7 @@ impl State {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
         self.restore.record_removals(&service, None);
+        self.workload_mut().records.keep_authors(service.certificate_holder(), &service.authors);
         self.unindex_grants(&service);
         self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);
@@ -349,10 +353,12 @@ impl State {
     ) -> Option<SubjectName> {
         let author = service.changed_by.clone()?;
         let rights = self.policy.rights_of_subject(&author, now);
-        let granted: BTreeSet<_> =
-            service.spec.task.grants.iter().map(|grant| grant.object).collect();
-        let mut regained =
-            previous_spec.task.grants.iter().filter(|grant| !granted.contains(&grant.object));
+        // A grant of one field or of a pinned version is not the same access as that to the secret.
+        let current = &service.spec.task;
+        let is_kept = |grant: &Grant| {
+            current.follow == previous_spec.task.follow && current.grants.contains(grant)
+        };
+        let mut regained = previous_spec.task.grants.iter().filter(|grant| !is_kept(grant));
         let lacks_value =
             regained.any(|grant| !rights.may(Verb::Use, grant.class, grant.name.as_str()));
         let lacks_profile = previous_spec.task.certificates != service.spec.task.certificates

@@ -16,8 +16,8 @@ use crate::time::Timestamp;
 use crate::words::truncated_list;
 use crate::workload::limits::{CAS_MAX, PROFILES_MAX};
 use crate::workload::{
-    Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Phase, Profile, Record,
-    Replacement, SharedCertificate, StoredKey, Workload,
+    Authority, Ca, CertAction, CertificateRequest, Charge, DEFAULT_PROFILE, Holder, Phase, Profile,
+    Record, Replacement, SharedCertificate, StoredKey, Workload,
 };
 pub use progress::{Blocker, CertificateProblems, CertificateStatus};
 pub use tasks::{TaskCertificatePlan, TaskCertificateState};
@@ -73,6 +73,7 @@ impl State {
                     RequiredRight::new(Verb::Remove, Kind::Cert, name)
                 })]
             }
+            CertAction::Release(..) => vec![RequiredRight::on_all(Verb::Write, Kind::Cert)],
             CertAction::Renew(id) => {
                 vec![RequiredRight::new(Verb::Write, Kind::Service, self.holder_name(*id))]
             }
@@ -103,11 +104,11 @@ impl State {
             CertAction::Revoke(serial, reason) => {
                 if self.workload.certificate(serial).is_none() {
                     let record = Record::unlisted(serial, stamp.at.secs());
-                    self.workload.records.require_capacity(&record)?;
                     self.workload_mut().records.insert(record);
                 }
                 self.revoke_certificate(stamp, serial, reason)?;
             }
+            CertAction::Release(serials, reason) => self.release_records(stamp, &serials, reason),
             CertAction::Renew(service) => self.renew_certificates(stamp, service)?,
             CertAction::Report(node, reports) => self.report_certificates(stamp, node, reports),
             CertAction::PutProfile(profile, expected) => {
@@ -241,6 +242,28 @@ impl State {
             self.delivery_index = stamp.index;
         }
         Ok(())
+    }
+
+    fn release_records(&mut self, stamp: &mut Stamp, serials: &[Serial], reason: Option<Reason>) {
+        for &serial in serials {
+            let revocation =
+                reason.map(|reason| Revocation { serial, at_secs: stamp.at.secs(), reason });
+            self.workload_mut().records.release(serial, revocation);
+        }
+        if let Some(reason) = reason {
+            let list = serials.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            stamp.audit(format!("revoked certificates ({}): {list}", reason.as_str()));
+            self.workload_mut().revocation_index = stamp.index;
+            self.notify_all_tasks();
+        }
+    }
+
+    /// Returns the quota that a new certificate counts against.
+    pub fn charge_for(&self, request: &CertificateRequest) -> Charge {
+        if request.holder.service().is_some() || request.owner.is_empty() {
+            return Charge::Owner;
+        }
+        self.policy.team_with_lead(request.scope()).cloned().map_or(Charge::Owner, Charge::Team)
     }
 
     fn renew_certificates(&mut self, stamp: &Stamp, id: ServiceId) -> Result<(), Refusal> {

@@ -8,18 +8,21 @@ use coffer_pki::public::KeyDigest;
 use coffer_pki::workload::{Name, Revocation, Serial};
 use imbl::{OrdMap, OrdSet};
 
+use super::Authority;
 use super::limits::{
-    ACCOUNT_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, HOLDER_RECORD_BYTES_MAX,
-    OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS, SWEEP_BATCH,
-    TENANT_RECORD_BYTES_MAX, TTL_MAX_SECS,
+    ACCOUNT_RECORD_BYTES_MAX, EXPIRED_BYTES_MAX, EXPIRED_KEPT_SECS, GUARANTEED_RECORD_BYTES,
+    HOLDER_RECORD_BYTES_MAX, OWNER_RECORD_BYTES_MAX, RECORD_BYTES_MAX, RENEWAL_MIN_SECS,
+    SWEEP_BATCH, TENANT_RECORD_BYTES_MAX, TTL_MAX_SECS,
 };
 use super::request::{CertificateRequest, Holder, Variables};
-use crate::access::{AccessRefusal, RefusalKind};
+use crate::access::{AccessRefusal, Names, RefusalKind, SubjectName, add_authors};
 use crate::id::{ObjectId, TaskId};
 
 /// The estimated memory of a record with its index entries, and of each name apart from its text.
 const RECORD_BYTES: usize = 640;
 const NAME_BYTES: usize = 40;
+/// The number of names that a released record keeps.
+const RELEASED_NAMES_MAX: usize = 3;
 const ANY_ISSUER: ObjectId = ObjectId::MIN;
 
 /// The record of an issued certificate.
@@ -40,6 +43,18 @@ pub struct Record {
     pub is_replaced: bool,
     /// Whether the certificate has expired and no longer counts against quotas.
     pub is_archived: bool,
+    pub charge: Charge,
+}
+
+/// The quota that a record counts against.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Charge {
+    /// That of the request's owner.
+    Owner,
+    /// That of the team in which the owner, a user, asked for the certificate.
+    Team(Names),
+    /// None, because an admin has revoked it or its root is gone.
+    Released,
 }
 
 impl Record {
@@ -67,6 +82,7 @@ impl Record {
             revoked: None,
             is_replaced: false,
             is_archived: false,
+            charge: Charge::Released,
         }
     }
 
@@ -104,16 +120,38 @@ impl Record {
         self.request.names.iter().map(bytes).fold(RECORD_BYTES, usize::saturating_add)
     }
 
+    /// Returns the team or user that pays for the record, or an empty string for root.
+    fn payer(&self) -> String {
+        match &self.charge {
+            Charge::Team(team) => format!("team {team}"),
+            Charge::Owner | Charge::Released => self.request.owner.clone(),
+        }
+    }
+
+    /// Returns whether the certificate belongs to a team, user, service or ACME key, given as in
+    /// `team shop-*`.
+    pub fn belongs_to(&self, holder: &str) -> bool {
+        self.request.owner == holder
+            || self.payer() == holder
+            || self.request.holder_name() == holder
+            || self.request.account().is_some_and(|account| account == holder)
+    }
+
+    /// Returns whether the record may be dropped once it is replaced.
+    fn is_disposable(&self) -> bool {
+        self.request.holder.service().is_some()
+            && self.revoked.is_none()
+            && !self.is_archived
+            && self.charge != Charge::Released
+    }
+
     /// Returns the service and team that may drop this record when their quota is full. Otherwise,
     /// a crash loop would block their renewals until its certificates had expired.
     fn evictable_for(&self) -> impl Iterator<Item = String> {
-        let is_unused = self.is_replaced && self.revoked.is_none() && !self.is_archived;
-        let request =
-            Some(&self.request).filter(|request| is_unused && request.holder.service().is_some());
-        let names = request
+        let request = Some(&self.request).filter(|_| self.is_replaced && self.is_disposable());
+        request
             .into_iter()
-            .flat_map(|request| request.account().into_iter().chain([request.owner.clone()]));
-        names.filter(|name| !name.is_empty())
+            .flat_map(|request| request.account().into_iter().chain([request.owner.clone()]))
     }
 
     /// Returns the task and grant, if this is the latest certificate for a task's own key.
@@ -128,17 +166,26 @@ impl Record {
             return vec![(Total::Archived, usize::MAX)];
         }
         let mut totals = vec![(Total::Issuer(self.issuer), usize::MAX)];
+        if self.charge == Charge::Released {
+            return totals;
+        }
+        totals.push((Total::Charged(self.issuer), usize::MAX));
         if let Holder::Acme { account, .. } = self.request.holder {
             totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
         }
         totals
             .extend(self.request.account().map(|name| (Total::Of(name), HOLDER_RECORD_BYTES_MAX)));
-        if !self.request.owner.is_empty() {
-            totals.push((Total::Of(self.request.owner.clone()), OWNER_RECORD_BYTES_MAX));
-            totals.push((Total::Tenants, TENANT_RECORD_BYTES_MAX));
+        if let Charge::Team(team) = &self.charge {
+            totals.push((
+                Total::Of(format!("{} in team {team}", self.request.owner)),
+                HOLDER_RECORD_BYTES_MAX,
+            ));
         }
+        let max =
+            if self.request.owner.is_empty() { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
+        totals.push((Total::Payer(self.payer()), max));
         totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
-        totals.push((Total::Unexpired, RECORD_BYTES_MAX));
+        totals.push((Total::Unexpired, usize::MAX));
         totals
     }
 }
@@ -148,10 +195,19 @@ impl Record {
 enum Total {
     Unexpired,
     Archived,
-    Tenants,
     Issuer(ObjectId),
     Of(String),
     Evictable(String),
+    /// The records of a signing CA that count against a quota.
+    Charged(ObjectId),
+    Payer(String),
+}
+
+impl Total {
+    /// Returns whose quota this is, if it is one.
+    fn name(&self) -> Option<&str> {
+        if let Self::Of(name) | Self::Payer(name) = self { Some(name) } else { None }
+    }
 }
 
 /// All records, with their indexes.
@@ -165,6 +221,8 @@ pub struct Records {
     evictable: OrdMap<(String, u64), Serial>,
     by_task: OrdMap<(TaskId, ObjectId), Serial>,
     bytes: OrdMap<Total, usize>,
+    /// The authors of each removed service that still has records. They may have copied its keys.
+    pub former_authors: OrdMap<String, Vec<SubjectName>>,
 }
 
 impl Records {
@@ -204,23 +262,82 @@ impl Records {
         self.bytes.contains_key(&Total::Issuer(issuer))
     }
 
+    /// Returns the bytes that each team or user other than root is charged.
+    pub(crate) fn usage_by_owner(&self) -> impl Iterator<Item = (&str, usize)> {
+        let payers = self.bytes.range((Excluded(Total::Payer(String::new())), Unbounded));
+        payers.filter_map(|(total, bytes)| Some((total.name()?, *bytes)))
+    }
+
+    /// Returns the records that count against a quota and match a predicate.
+    pub fn charged(&self, matches: impl Fn(&Record) -> bool) -> Vec<Serial> {
+        let records = self
+            .by_serial
+            .values()
+            .filter(|record| !record.is_archived && record.charge != Charge::Released);
+        records.filter(|record| matches(record)).map(|record| record.serial).collect()
+    }
+
+    /// Returns the records that still count against a quota although their CA is gone.
+    pub fn untrusted(&self, authority: &Authority) -> Vec<Serial> {
+        let mut totals =
+            self.bytes.range(Total::Charged(ObjectId::MIN)..Total::Payer(String::new()));
+        let is_gone = |issuer: ObjectId| authority.ca(issuer).is_none();
+        if totals.any(|(total, _)| matches!(total, Total::Charged(issuer) if is_gone(*issuer))) {
+            self.charged(|record| is_gone(record.issuer))
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns the limits for a new record. Once the shared space is full, its payer may keep what
+    /// it /// has, and grow to its guaranteed share.
+    fn limits(&self, record: &Record) -> Vec<(Total, usize)> {
+        let mut limits = record.totals();
+        let all_bytes = self.used_bytes(&Total::Unexpired);
+        let tenant_bytes = all_bytes.saturating_sub(self.used_bytes(&Total::Payer(String::new())));
+        let is_root = record.request.owner.is_empty();
+        if all_bytes < RECORD_BYTES_MAX && (is_root || tenant_bytes < TENANT_RECORD_BYTES_MAX) {
+            return limits;
+        }
+        let payers = if is_root { 1 } else { self.usage_by_owner().count() };
+        let guaranteed = GUARANTEED_RECORD_BYTES.checked_div(payers).unwrap_or(usize::MAX);
+        for (total, max) in limits.iter_mut().filter(|(total, _)| matches!(total, Total::Payer(_)))
+        {
+            *max = self.used_bytes(total).max(guaranteed).min(*max);
+        }
+        limits
+    }
+
     /// Rejects a record that would exceed a quota.
     pub fn require_capacity(&self, record: &Record) -> Result<(), AccessRefusal> {
-        let bytes = record.memory_bytes();
-        let is_full = |(total, max): &(Total, usize)| {
-            let spare = if let Total::Of(name) = total {
-                self.used_bytes(&Total::Evictable(name.clone()))
-            } else {
-                0
-            };
-            self.used_bytes(total).saturating_sub(spare).saturating_add(bytes) > *max
-        };
-        let Some((total, max)) = record.totals().into_iter().find(is_full) else { return Ok(()) };
-        let name = if let Total::Of(name) = &total { name } else { "the cluster" };
-        Err(RefusalKind::Full.with_message(format!(
-            "{name} has too many unexpired certificates: their records fill the limit of {} MiB. Wait until some expire, and ask for shorter lifetimes",
-            max >> 20
-        )))
+        let replaced = record.request.replaces.and_then(|serial| self.get(serial));
+        let replaced = replaced.filter(|old| {
+            old.is_disposable() && !old.is_replaced && old.request.owner == record.request.owner
+        });
+        let bytes =
+            record.memory_bytes().saturating_sub(replaced.map_or(0, |old| old.memory_bytes()));
+        for (total, max) in self.limits(record) {
+            let Some(name) = total.name() else { continue };
+            let spare = self.used_bytes(&Total::Evictable(name.to_owned()));
+            if self.used_bytes(&total).saturating_sub(spare).saturating_add(bytes) > max {
+                return Err(RefusalKind::Full.with_message(format!(
+                    "{} has too many unexpired certificates: their records fill its share of {} MiB. Wait until some expire, or ask an admin to free the space: coffer cert revoke --holder",
+                    if name.is_empty() { "root" } else { name },
+                    max.div_ceil(1 << 20)
+)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees a record's share of the quotas, and most of its memory.
+    pub(crate) fn release(&mut self, serial: Serial, revocation: Option<Revocation>) {
+        self.update(serial, |record| {
+            record.charge = Charge::Released;
+            record.revoked = record.revoked.or(revocation);
+            record.request.names.truncate(RELEASED_NAMES_MAX);
+            record.request.names.shrink_to_fit();
+        });
     }
 
     /// Adds a new certificate, marks the ones that it replaces, and evicts records to make room.
@@ -229,14 +346,32 @@ impl Records {
         for serial in record.request.replaces.into_iter().chain(previous) {
             self.mark_replaced(serial);
         }
-        let totals = record.totals();
+        let totals = self.limits(&record);
         self.insert(record);
         for (total, max) in totals {
             while self.used_bytes(&total) > max
                 && let Some(serial) = self.next_to_evict(&total)
+                && let Some(evicted) = self.get(serial).cloned()
             {
                 self.remove(serial);
+                self.forget_unused_authors(&evicted);
             }
+        }
+    }
+
+    /// Remembers the authors of a service that is being removed, if it has any records.
+    pub(crate) fn keep_authors(&mut self, holder: String, authors: &[SubjectName]) {
+        if !authors.is_empty() && self.used_bytes(&Total::Of(holder.clone())) > 0 {
+            add_authors(self.former_authors.entry(holder).or_default(), authors);
+        }
+    }
+
+    fn forget_unused_authors(&mut self, record: &Record) {
+        if !self.former_authors.is_empty()
+            && let Some(holder) = record.request.account()
+            && self.used_bytes(&Total::Of(holder.clone())) == 0
+        {
+            self.former_authors.remove(&holder);
         }
     }
 
@@ -266,6 +401,7 @@ impl Records {
         self.evictable
             .extend(record.evictable_for().map(|name| ((name, record.index), record.serial)));
         self.by_task.extend(record.latest_of_task().map(|task| (task, record.serial)));
+        self.forget_unused_authors(&record);
         self.by_serial.insert(record.serial, Arc::new(record));
     }
 
@@ -306,8 +442,8 @@ impl Records {
     }
 
     fn next_to_evict(&self, total: &Total) -> Option<Serial> {
-        let Total::Of(name) = total else { return None };
-        let mut serials = self.evictable.range((name.clone(), 0)..=(name.clone(), u64::MAX));
+        let name = total.name()?.to_owned();
+        let mut serials = self.evictable.range((name.clone(), 0)..=(name, u64::MAX));
         serials.next().map(|(_, serial)| *serial)
     }
 

@@ -49,7 +49,7 @@ pub struct CertificateRequest {
     pub profile: String,
     pub holder: Holder,
     /// The quota that the certificate counts against: `team PREFIX` or `user NAME`. It is empty for
-    /// root, and for services that belong to no team.
+    /// root, and for root's services that belong to no team.
     pub owner: String,
     pub variables: Variables,
     /// The complete list of names.

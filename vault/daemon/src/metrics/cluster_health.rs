@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::health::capacity::full_limits;
 use coffer_core::health::unlock::UnlockFacts;
 use coffer_core::health::{HealthFacts, ManagerFacts, TimeFacts, Warning};
 use coffer_core::id::NodeId;
@@ -27,6 +28,7 @@ pub(crate) struct ManagerHealth {
     pub node_id: String,
     pub addr: String,
     pub is_leader: bool,
+    pub has_audit_sink: Option<bool>,
     pub facts: ManagerFacts,
 }
 
@@ -49,6 +51,7 @@ impl ClusterHealth {
         let reports = manager.reports().get(manager).await;
         let mut health = Self::from_reports(manager, &reports, Some(has_read));
         health.facts.certificates = health.view.state.certificate_problems(health.facts.now_secs);
+        health.facts.full_limits = full_limits(&health.view.state);
         health.facts.rotations = health.view.state.rotation_failures();
         health.facts.expiry = health.view.state.expiry_problems(health.facts.time.now);
         // Task status is not updated while there is no leader.
@@ -141,6 +144,8 @@ impl ClusterHealth {
             expiry: ExpiryProblems::default(),
             services: ServiceProblems::default(),
             rotations: Vec::new(),
+            full_limits: Vec::new(),
+            slowed_callers: manager.audit().slowed_callers(),
             delivery: DeliveryProblems::default(),
             certificates: CertificateProblems::default(),
             peer_warnings: reported_warnings(reports),
@@ -235,6 +240,11 @@ fn managers(
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),
             is_leader: Some(member.raft_id) == raft_status.leader,
+            has_audit_sink: match reports.get(&member.node_id) {
+                _ if is_local => Some(manager.audit().has_working_sink()),
+                Some(PeerReport::Report(report)) => Some(report.has_audit_sink),
+                Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => None,
+            },
             facts: ManagerFacts {
                 hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
                 // The cluster cannot rely on a new voter until the existing voters have committed

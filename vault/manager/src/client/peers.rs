@@ -240,6 +240,7 @@ pub fn audit_client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 
 /// A manager's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a manager reports")]
 pub struct Report {
     pub term: u64,
     /// The node ID of the leader that the manager follows. If the manager is itself the leader and
@@ -253,6 +254,7 @@ pub struct Report {
     pub lock_version: u32,
     pub has_unlock_command: bool,
     pub has_unlock_problem: bool,
+    pub has_audit_sink: bool,
     pub api: Option<v1::ApiListener>,
     pub has_conflict: bool,
     pub digests: Vec<StateDigest>,
@@ -295,6 +297,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         lock_version: response.lock_version,
         has_unlock_command: response.has_unlock_command,
         has_unlock_problem: response.has_unlock_problem,
+        has_audit_sink: response.has_audit_sink,
         api: response.api,
         has_conflict: response.has_conflict,
         digests: digests.collect(),

@@ -53,7 +53,14 @@ impl Controller for SecretRotation {
         let (due, pause) = task.await;
         for (secret, step) in &due {
             let action = action_for(manager, &view.state, secret, step);
-            manager.act(Action::Secret(SecretAction::Rotation(Box::new(action)))).await?;
+            let propose =
+                |action| manager.act(Action::Secret(SecretAction::Rotation(Box::new(action))));
+            match propose(action).await {
+                Err(CallError::NoRoom(error)) => {
+                    propose(RotationAction::FailToCreate(secret.id, error.to_string())).await?
+                }
+                result => result?,
+            };
         }
         pause.wait().await;
         Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
@@ -86,7 +93,8 @@ fn action_for(manager: &Manager, state: &State, secret: &Secret, step: &DueStep)
         Err(error) => {
             let error = chain(&error);
             tracing::warn!(secret = %secret.id, error, "cannot generate a value for a rotation");
-            RotationAction::FailToCreate(secret.id)
+            let reason = "cannot generate a value: see the leader's log".to_owned();
+            RotationAction::FailToCreate(secret.id, reason)
         }
     }
 }

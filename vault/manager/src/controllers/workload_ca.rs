@@ -10,7 +10,7 @@ use coffer_core::workload::{CertAction, Phase};
 use coffer_raft::View;
 
 use super::{Controller, Next};
-use crate::manager::{CaChange, CertError, Manager};
+use crate::manager::{CaChange, CertError, Manager, RequestContext};
 
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while a rotation is making progress by itself.
@@ -41,6 +41,11 @@ impl Controller for WorkloadCa {
         let Some(authority) = workload.authority.as_ref().filter(|_| is_leader) else {
             return Ok(Next::Change);
         };
+        let untrusted = workload.records.untrusted(authority);
+        if !untrusted.is_empty() {
+            manager.release_certificates(&RequestContext::default(), &untrusted, None).await?;
+            return Ok(Next::Now);
+        }
         let is_on_hold = view.state.time_history().hold.is_some();
         let action = if workload.records.needs_sweep(expired_by.secs(), is_on_hold) {
             Some(CertAction::Sweep(expired_by.secs()))
@@ -82,6 +87,7 @@ mod tests {
     fn expired_record(state: &State, now_secs: u64) -> Record {
         let workload = state.workload();
         Record {
+            charge: coffer_core::workload::Charge::Owner,
             serial: Serial::from_random([1; 20]),
             issuer: workload.authority.as_ref().unwrap().active,
             key: KeyDigest::from_bytes([1; 32]),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::access::{CodeDigest, PolicyChange, Rights};
+use coffer_core::access::{CodeDigest, PolicyChange, RefusalKind, Rights};
 use coffer_core::cluster::{ApiRoot, Cluster};
 use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::kv::ValueTooLarge;
@@ -12,7 +12,7 @@ use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::secret::{Class, Secret, VersionRef};
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
-use coffer_core::time::Timestamp;
+use coffer_core::time::{Timestamp, format_approximate_duration};
 use coffer_memory::Guarded;
 use coffer_os::{accounting_uid, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
@@ -237,6 +237,29 @@ impl Manager {
                 &root_key,
             )?,
         ))
+    }
+
+    /// Rejects a change whose audit record could be lost, because its caller has made too many.
+    pub(super) fn require_audit_space(
+        &self,
+        context: &RequestContext,
+        rights: &Rights,
+        action: &Action,
+    ) -> Result<(), Refusal> {
+        let actor = context.actor.as_ref().filter(|_| !rights.is_root());
+        let Some(delay) = actor.and_then(|actor| self.audit.delay_for(actor, rights)) else {
+            return Ok(());
+        };
+        // A thief must not be able to keep the owner from revoking a token.
+        if let Action::Access(change) = action
+            && self.consensus.with_state(|state| state.policy().is_revocation(change))
+        {
+            return Ok(());
+        }
+        let delay = format_approximate_duration(delay.as_secs().max(1));
+        Err(RefusalKind::Full.with_message(format!(
+            "your changes are filling the audit log: try again in {delay}, or ask an operator to raise --audit-max-bytes"
+)).into())
     }
 }
 

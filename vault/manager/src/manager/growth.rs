@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coffer_core::access::{Names, SubjectName, Verb};
+use coffer_core::access::{Caller, Names, SubjectName, Verb};
 use coffer_core::cluster::stamp::Times;
 use coffer_core::secret::trash::{TRASH_BATCH_MAX, TrashChange, TrashStep};
 use coffer_core::state::State;
@@ -132,6 +132,10 @@ impl Manager {
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
         let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
         let total = in_flight.get(&None).copied().unwrap_or_default();
+        // The rounds of root's schedules may use root's reserve.
+        let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
+        let actor =
+            if matches!(state.round_of(action), Some((_, None))) { Some(&root) } else { actor };
         state
             .check_capacity(actor, growth, total, self.memory_budget)
             .map_err(|error| (error, None))?;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use coffer_audit::{ReadAllowance, ReadKey};
+use coffer_audit::{ReadAllowance, ReadKey, ReadKind};
 use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::id::ObjectId;
@@ -68,15 +68,20 @@ impl Manager {
             let binding = needs.first().and_then(|need| rights.binding_for(need));
             Attribution::of(rights, binding, String::new())
         };
-        if !self.audit.count_repeat(&key, &actor, attribute) {
-            let queue = self.first_reads.get_or_create(key.clone(), Mutex::default);
-            let _guard = queue.lock().await;
-            if !self.audit.count_repeat(&key, &actor, attribute) {
-                let allowance = self.charge_read(&context, rights, count)?;
-                let index = Box::pin(self.act_for(context, action)).await?.index;
-                self.audit.allow_repeats(key, allowance);
-                return Ok(index);
+        let classify = || self.audit.count_repeat(&key, &actor, attribute);
+        if classify() != ReadKind::Repeat
+            && let queue = self.first_reads.get_or_create(key.clone(), Mutex::default)
+            && let _guard = queue.lock().await
+            && let kind @ (ReadKind::First | ReadKind::NewSource) = classify()
+        {
+            let allowance = self.charge_read(&context, rights, count)?;
+            let index = Box::pin(self.act_for(context, action)).await?.index;
+            self.audit.allow_repeats(key, &actor, allowance);
+            // Further sources have their own bound, so that any number of clients can poll.
+            if let Some(allowance) = allowance.filter(|_| kind == ReadKind::NewSource) {
+                self.rate_limits.refund(RateLimitKind::Reads, allowance.caller);
             }
+            return Ok(index);
         }
         if let Some(audited) = context.audited {
             audited.is_logged.store(true, Ordering::Relaxed);

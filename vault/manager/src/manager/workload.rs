@@ -12,6 +12,7 @@ use coffer_core::id::{ObjectId, ServiceId};
 use coffer_core::keys::seal::{Plaintext, Sealed, seal, wipe_stack};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
+use coffer_core::workload::limits::SWEEP_BATCH;
 use coffer_core::workload::{
     Authority, Ca, CertAction, CertificateRequest, DEFAULT_PROFILE, Holder, Record, Terms,
     Variables, Workload,
@@ -21,7 +22,7 @@ use coffer_os::per_key::PerKey;
 use coffer_os::{accounting_uid, entropy};
 use coffer_pki::acme::Problem;
 use coffer_pki::key::KeyError;
-use coffer_pki::workload::{LeafPlan, Name, Serial, SignError, Signer, SubjectKey, Usage};
+use coffer_pki::workload::{LeafPlan, Name, Reason, Serial, SignError, Signer, SubjectKey, Usage};
 use coffer_raft::View;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -144,6 +145,22 @@ impl Manager {
         Ok(self.read().await?)
     }
 
+    /// Frees the quota of certificates in batches, and revokes them if a reason is given. Returns
+    /// the /// index of the last change.
+    pub async fn release_certificates(
+        &self,
+        context: &RequestContext,
+        serials: &[Serial],
+        reason: Option<Reason>,
+    ) -> Result<u64, CallError> {
+        let mut index = 0;
+        for batch in serials.chunks(SWEEP_BATCH) {
+            let action = Action::Cert(CertAction::Release(batch.to_vec(), reason));
+            index = self.act_for(context.clone(), action).await?.index;
+        }
+        Ok(index)
+    }
+
     /// Signs and records a certificate for a user.
     pub async fn sign_for_user(
         &self,
@@ -245,6 +262,7 @@ impl Manager {
             revoked: None,
             is_replaced: false,
             is_archived: false,
+            charge: state.charge_for(request),
         };
         state.workload().records.require_capacity(&record)?;
         self.signing.rates.take(request, profile.per_hour(), now)?;

@@ -1,5 +1,6 @@
 //! Encoding for identities, groups and bindings, and for changes to them.
 
+pub(super) mod authors;
 mod leases;
 mod requests;
 mod trust;
@@ -35,7 +36,12 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
     let requests =
         policy.requests().map(|request| Record::AccessRequest(requests::encode_request(request)));
     let index = (policy.index() != 0).then(|| Record::PolicyIndex(policy.index()));
-    subjects.chain(bindings).chain(trust::snapshot_records(policy)).chain(requests).chain(index)
+    subjects
+        .chain(bindings)
+        .chain(trust::snapshot_records(policy))
+        .chain(requests)
+        .chain(authors::snapshot_records(policy))
+        .chain(index)
 }
 
 pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
@@ -52,6 +58,7 @@ pub(super) fn encode_step(step: &PolicyChange) -> stored::AccessStep {
             until: change.until.map(encode_expiry),
             add_login: change.add_login.as_ref().map(encode_login),
             remove_login: change.remove_login.as_ref().map(encode_login),
+            keeps_acme_keys: change.keeps_acme_keys,
             add_token: change.add_token.as_ref().map(trust::encode_token),
             remove_token: change.remove_token.map(|token| token.0.to_vec()),
         }),
@@ -106,6 +113,7 @@ pub(super) fn decode_step(step: stored::AccessStep) -> Result<PolicyChange, Code
             until: change.until.map(decode_expiry),
             add_login: change.add_login.map(decode_login).transpose()?,
             remove_login: change.remove_login.map(decode_login).transpose()?,
+            keeps_acme_keys: change.keeps_acme_keys,
             add_token: change.add_token.map(trust::decode_token).transpose()?,
             remove_token: change
                 .remove_token
@@ -185,7 +193,7 @@ pub(super) fn decode_binding(binding: stored::Binding) -> Result<Binding, CodecE
     Ok(Binding {
         subject: decode_subject(&binding.subject)?,
         role: Role::parse(&binding.role).map_err(|_| CodecError::Range { field: "role" })?,
-        names: Names::parse(&binding.names).map_err(|_| CodecError::Range { field: "names" })?,
+        names: decode_names(&binding.names)?,
         until: decode_expiry(binding.until),
     })
 }
@@ -344,7 +352,13 @@ pub(super) fn decode_subject(name: &str) -> Result<SubjectName, CodecError> {
     SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
 }
 
-fn decode_subjects<T: FromIterator<SubjectName>>(names: &[String]) -> Result<T, CodecError> {
+pub(super) fn decode_names(text: &str) -> Result<Names, CodecError> {
+    Names::parse(text).map_err(|_| CodecError::Range { field: "names" })
+}
+
+pub(super) fn decode_subjects<T: FromIterator<SubjectName>>(
+    names: &[String],
+) -> Result<T, CodecError> {
     names.iter().map(|name| decode_subject(name)).collect()
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use coffer_core::access::Network;
 use coffer_core::acme::{
-    Account, Acme, AcmeAction, ClientChange, ClientStep, Creator, ExternalKey, KeySpec, Order,
-    SpentNonces,
+    Account, Acme, AcmeAction, ClientChange, ClientStep, Creator, ExternalKey, KeyBlock, KeyOrigin,
+    KeySpec, Order, SpentNonces,
 };
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
@@ -34,6 +34,7 @@ pub(super) fn encode_action(action: &AcmeAction) -> stored::AcmeAction {
             reason: reason.as_str().to_owned(),
             client: client.clone(),
         }),
+        AcmeAction::ResumeKey(id) => Stored::ResumeKey(id.to_string()),
         AcmeAction::RemoveKey(id) => Stored::RemoveKey(id.to_string()),
         AcmeAction::Client(change) => Stored::Client(stored::AcmeChange {
             account: change.account.to_string(),
@@ -59,6 +60,7 @@ pub(super) fn decode_action(action: stored::AcmeAction) -> Result<AcmeAction, Co
             require_in_range("reason", Reason::parse(&revocation.reason))?,
             revocation.client,
         ),
+        Stored::ResumeKey(id) => AcmeAction::ResumeKey(ObjectId::parse(&id)?),
         Stored::RemoveKey(id) => AcmeAction::RemoveKey(ObjectId::parse(&id)?),
         Stored::Client(change) => AcmeAction::Client(Box::new(ClientChange {
             account: ObjectId::parse(&change.account)?,
@@ -189,7 +191,7 @@ pub(super) fn restore(part: stored::AcmePart, acme: &mut Acme) -> Result<(), Cod
 }
 
 fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
-    let ExternalKey { id, spec, creator, uses, expiry_secs } = key;
+    let ExternalKey { id, spec, creator, uses, expiry_secs, origin, block } = key;
     stored::AcmeKey {
         id: id.to_string(),
         profile: spec.profile.clone(),
@@ -199,6 +201,12 @@ fn encode_key(key: &ExternalKey, spent: &[Nonce]) -> stored::AcmeKey {
         uses_max: spec.uses_max,
         creator: creator.as_ref().map(|creator| creator.name.to_string()),
         creator_id: creator.as_ref().map(|creator| creator.id.to_string()),
+        credential: origin.credential.as_ref().map(access::authors::encode_credential),
+        from: origin.from.iter().map(ToString::to_string).collect(),
+        authors: origin.authors.iter().map(ToString::to_string).collect(),
+        team: origin.team.as_ref().map(ToString::to_string),
+        is_revoked: *block == Some(KeyBlock::Revoked),
+        is_restored: *block == Some(KeyBlock::Restored),
         uses: *uses,
         expiry_secs: *expiry_secs,
         spent: spent.iter().copied().map(encode_nonce).collect(),
@@ -226,6 +234,20 @@ fn decode_key(key: stored::AcmeKey) -> Result<ExternalKey, CodecError> {
         creator: name
             .map(|name| required("creator", id).map(|id| Creator { name, id }))
             .transpose()?,
+        origin: KeyOrigin {
+            credential: key.credential.map(access::authors::decode_credential).transpose()?,
+            from: require_in_range(
+                "from",
+                key.from.iter().map(|text| Network::parse(text).ok()).collect(),
+            )?,
+            authors: access::decode_subjects(&key.authors)?,
+            team: key.team.as_deref().map(access::decode_names).transpose()?,
+        },
+        block: if key.is_revoked {
+            Some(KeyBlock::Revoked)
+        } else {
+            key.is_restored.then_some(KeyBlock::Restored)
+        },
         uses: key.uses,
         expiry_secs: key.expiry_secs,
     })

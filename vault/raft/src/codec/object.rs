@@ -229,6 +229,8 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
         Record::AccessRequest(request) => {
             state.policy().put_request(access::request_from(request)?);
         }
+        Record::Delegation(record) => access::authors::restore_delegation(state.policy(), record)?,
+        Record::PinnedTeam(team) => state.policy().pin_team(access::decode_names(&team)?),
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::Gap(gap) => state.time_history().gaps.push(Gap {
             from: Timestamp::from_nanos(gap.from),

@@ -27,7 +27,7 @@ pub(super) fn encode_action(action: &RotationAction) -> stored::RotationAction {
         RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
         RotationAction::Advance(_) => Stored::Advance(true),
         RotationAction::Create(version) => Stored::Create(encode_new_version(version)),
-        RotationAction::FailToCreate(_) => Stored::FailToCreate(true),
+        RotationAction::FailToCreate(_, reason) => Stored::FailToCreate(reason.clone()),
     };
     stored::RotationAction { id: action.secret().to_string(), action: Some(stored) }
 }
@@ -43,7 +43,7 @@ pub(super) fn decode_action(stored: stored::RotationAction) -> Result<SecretActi
         Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),
         Stored::Advance(_) => RotationAction::Advance(id),
         Stored::Create(version) => RotationAction::Create(decode_new_version(version)?),
-        Stored::FailToCreate(_) => RotationAction::FailToCreate(id),
+        Stored::FailToCreate(reason) => RotationAction::FailToCreate(id, reason),
     };
     Ok(SecretAction::Rotation(Box::new(action)))
 }
@@ -83,6 +83,7 @@ pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
     };
     stored::SecretRotation {
         schedule: Some(encode_schedule(&rotation.schedule)),
+        set_by: rotation.set_by.as_ref().map(ToString::to_string),
         author: rotation.author.as_ref().map(ToString::to_string),
         paused_index: rotation.paused_index,
         trusted_version: rotation.trusted_version,
@@ -113,6 +114,7 @@ pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
         author: author.map_err(|_| CodecError::Range { field: "subject" })?,
+        set_by: stored.set_by.as_deref().map(super::access::decode_subject).transpose()?,
         paused_index: stored.paused_index,
         trusted_version: stored.trusted_version,
         canceled_run: stored.canceled_run,

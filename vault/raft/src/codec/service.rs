@@ -32,6 +32,7 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
         previous: service.previous.as_ref().map(|spec| encode_spec(spec)),
         update: service.update.as_ref().map(encode_status),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
+        authors: service.authors.iter().map(ToString::to_string).collect(),
         changed_by: service.changed_by.as_ref().map(ToString::to_string),
     }
 }
@@ -55,6 +56,7 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
             .map(Names::parse)
             .transpose()
             .map_err(|_| CodecError::Range { field: "team" })?,
+        authors: super::access::decode_subjects(&service.authors)?,
         changed_by: service
             .changed_by
             .as_deref()

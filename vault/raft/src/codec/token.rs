@@ -6,6 +6,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 
 use super::CodecError;
+use super::access::authors::{decode_author, encode_author};
 use super::common::{decode_role, encode_role};
 
 pub(super) fn encode_new(token: &NewToken) -> stored::CreateToken {
@@ -49,6 +50,7 @@ pub(super) fn encode_token(token: &Token) -> stored::Token {
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::nanos),
         revoked_at: token.revoked_at.map(Timestamp::nanos),
+        author: token.author.as_ref().map(encode_author),
         node: encode_node(token.returning),
     }
 }
@@ -64,6 +66,7 @@ pub(super) fn decode_token(token: stored::Token) -> Result<Token, CodecError> {
         uses: token.uses,
         used_at: token.used_at.map(Timestamp::from_nanos),
         revoked_at: token.revoked_at.map(Timestamp::from_nanos),
+        author: token.author.map(decode_author).transpose()?,
         returning: decode_node(&token.node)?,
     })
 }
@@ -102,6 +105,7 @@ mod tests {
     fn join_token_round_trips() {
         let timestamp = Timestamp::from_nanos(7);
         let fresh = Token {
+            author: None,
             id: TokenId::from_entropy([9; 17]),
             role: Role::Manager,
             digest: TokenDigest([3; 32]),
@@ -119,10 +123,10 @@ mod tests {
             uses: 2,
             used_at: Some(timestamp.plus(2)),
             revoked_at: Some(timestamp.plus(3)),
-            ..fresh
+            ..fresh.clone()
         };
         let node = NodeId::from_entropy([4; 17]);
-        let bound = Token { returning: Some(node), ..fresh };
+        let bound = Token { returning: Some(node), ..fresh.clone() };
         for (name, token) in [
             ("snapshot-token", fresh),
             ("snapshot-token-ended", revoked),

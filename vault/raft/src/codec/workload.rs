@@ -5,9 +5,9 @@ use std::sync::Arc;
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId};
 use coffer_core::keys::seal::Sealed;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Holder, Holding, Phase, Profile, ProfileSpec,
-    Record, Replacement, ServiceRevision, SharedCertificate, StoredKey, TaskCertificateReport,
-    Variables, Workload,
+    Authority, Ca, CertAction, CertificateRequest, Charge, Holder, Holding, Phase, Profile,
+    ProfileSpec, Record, Replacement, ServiceRevision, SharedCertificate, StoredKey,
+    TaskCertificateReport, Variables, Workload,
 };
 use coffer_pki::workload::{Name, Reason, Revocation, Serial, Usage};
 use coffer_proto::stored;
@@ -29,6 +29,10 @@ pub(super) fn encode_action(action: &CertAction) -> stored::CertAction {
             at_secs: 0,
             reason: *reason,
         })),
+        CertAction::Release(serials, reason) => Stored::Release(stored::ReleaseCerts {
+            serials: serials.iter().copied().map(encode_serial).collect(),
+            reason: reason.map(|reason| reason.as_str().to_owned()),
+        }),
         CertAction::Renew(service) => Stored::Renew(service.to_string()),
         CertAction::Report(node, reports) => Stored::Report(stored::CertReports {
             node: node.to_string(),
@@ -66,6 +70,10 @@ pub(super) fn decode_action(action: stored::CertAction) -> Result<CertAction, Co
             let Revocation { serial, reason, .. } = decode_revocation(revocation)?;
             CertAction::Revoke(serial, reason)
         }
+        Stored::Release(stored::ReleaseCerts { serials, reason }) => CertAction::Release(
+            serials.iter().map(|serial| decode_serial(serial)).collect::<Result<_, _>>()?,
+            reason.map(|text| require_in_range("reason", Reason::parse(&text))).transpose()?,
+        ),
         Stored::Renew(service) => CertAction::Renew(ServiceId::parse(&service)?),
         Stored::Report(batch) => CertAction::Report(
             NodeId::parse(&batch.node)?,
@@ -126,8 +134,18 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
         let loaded = holding.loaded.map(encode_serial);
         Part::Holding(stored::CertReport { at_secs, loaded, ..encode_report(&holding.report) })
     });
+    let authors = workload.records.former_authors.iter().map(|(holder, authors)| {
+        Part::FormerAuthors(stored::FormerAuthors {
+            holder: holder.clone(),
+            authors: authors.iter().map(ToString::to_string).collect(),
+        })
+    });
     let parts = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
-    parts.chain(services).chain(holdings).map(|part| stored::WorkloadPart { part: Some(part) })
+    parts
+        .chain(services)
+        .chain(holdings)
+        .chain(authors)
+        .map(|part| stored::WorkloadPart { part: Some(part) })
 }
 
 pub(super) fn restore(
@@ -165,6 +183,9 @@ pub(super) fn restore(
             workload
                 .services
                 .insert(ServiceId::parse(&service)?, ServiceRevision { changed, renewed });
+        }
+        Part::FormerAuthors(stored::FormerAuthors { holder, authors }) => {
+            workload.records.former_authors.insert(holder, access::decode_subjects(&authors)?);
         }
         Part::Holding(report) => {
             let loaded = report.loaded.as_deref().map(decode_serial).transpose()?;
@@ -208,6 +229,12 @@ pub(super) fn encode_record(record: &Record) -> stored::CertRecord {
         expiry_secs: record.expiry_secs,
         index: record.index,
         revoked: record.revoked.map(encode_revocation),
+        charged_team: if let Charge::Team(team) = &record.charge {
+            Some(team.to_string())
+        } else {
+            None
+        },
+        is_released: record.charge == Charge::Released,
         is_replaced: record.is_replaced,
         is_archived: record.is_archived,
     }
@@ -252,6 +279,11 @@ pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecE
         expiry_secs: record.expiry_secs,
         index: record.index,
         revoked: record.revoked.map(decode_revocation).transpose()?,
+        charge: match record.charged_team {
+            Some(team) => Charge::Team(access::decode_names(&team)?),
+            None if record.is_released => Charge::Released,
+            None => Charge::Owner,
+        },
         is_replaced: record.is_replaced,
         is_archived: record.is_archived,
     })

@@ -148,7 +148,7 @@ fn traefik_and_prometheus_follow_a_changing_service() {
     let shell = Shell {
         node,
         path,
-        token: consul_api::create_token_with_role(node, "proxy", "auditor", "web"),
+        token: consul_api::create_token_with_role(node, "proxy", "viewer", "web"),
     };
     let clients = Clients::start(&shell);
     create_service(node);

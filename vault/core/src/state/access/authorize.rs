@@ -1,7 +1,12 @@
 //! Authorizes commands. Each command is checked when the API receives it and again when it is
 //! applied.
 
-use crate::access::{Caller, Kind, Login, PolicyChange, RefusalKind, RequiredRight, Rights, Verb};
+use std::sync::Arc;
+
+use crate::access::{
+    Author, Caller, Credential, Kind, Login, PolicyChange, RefusalKind, RequiredRight, Rights,
+    SessionOrigin, SubjectName, Verb,
+};
 use crate::audit::attribution::Attribution;
 use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
@@ -22,6 +27,30 @@ use crate::workload::CertAction;
 const HIDDEN: &str = "(hidden from you)";
 
 impl Rights {
+    /// Returns the caller as the author of what it creates, or `None` for root.
+    pub(in crate::state) fn author(
+        &self,
+        actor: &Actor,
+        sponsors: Arc<[SubjectName]>,
+    ) -> Option<Author> {
+        let name = SubjectName::parse(self.subjects().next()?).ok()?;
+        let credential = match self.session().map(|session| &session.origin) {
+            Some(SessionOrigin::SshKey(key)) => Some(Credential::Login(Login::SshKey(*key))),
+            Some(SessionOrigin::Jwt(login)) => Some(Credential::Login(Login::Jwt(login.clone()))),
+            Some(SessionOrigin::Token(digest)) => Some(Credential::Token(*digest)),
+            None => actor
+                .node
+                .map(|node| Credential::Login(Login::User(node, actor.uid)))
+                .filter(|_| actor.client.is_none()),
+        };
+        Some(Author {
+            name,
+            credential,
+            sponsors,
+            is_cluster_admin: self.may(Verb::Write, Kind::Access, "*"),
+        })
+    }
+
     /// Redacts the names of services that the caller may not see from a rejection.
     pub(in crate::state) fn redact(&self, mut refusal: Refusal) -> Refusal {
         let is_visible = |name: &str| self.may(Verb::See, Kind::Service, name);
@@ -125,7 +154,11 @@ impl State {
             rights.require(object_right)?;
         }
         self.refuse_without_root(rights, action)?;
-        Ok(needs.try_for_each(|need| rights.require(need))?)
+        needs.try_for_each(|need| rights.require(need))?;
+        if let Action::Access(change) = action {
+            rights.require_same_networks(change)?;
+        }
+        Ok(())
     }
 
     /// Authorizes a log entry when it is applied. Returns the caller's rights, which are then used

@@ -188,8 +188,8 @@ impl State {
     ) -> Vec<RequiredRight> {
         let Some(service) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, service)];
-        if let Some(next) =
-            next(service).filter(|next| !is_scaled_or_restarted(&service.spec, next))
+        if let Some(next) = next(service)
+            .filter(|next| next.is_volume() || !is_scaled_or_restarted(&service.spec, next))
         {
             let before = &service.spec.task.grants;
             let after = &next.task.grants;
@@ -199,7 +199,11 @@ impl State {
                     after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
-            needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
+            needs.extend(on_grants(Verb::Use, after));
+            // With the ID, a refusal does not name a secret that is hidden in a volume.
+            needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
+                RequiredRight { id: service.spec.is_volume().then_some(grant.object), ..need }
+            }));
             needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
             // Other containers can reach this one by its hostname, so changing the hostname
             // requires the same rights as joining its networks again.

@@ -76,6 +76,11 @@ impl State {
             return Err(ProblemKind::Deactivated.with_detail("this account is deactivated"));
         }
         let key = self.acme.key(account.external_key);
+        if key.is_some_and(|key| key.block.is_some()) {
+            return Err(ProblemKind::Unauthorized.with_detail(
+                "this account's external account key is revoked or suspended; see: coffer cert acme ls",
+            ));
+        }
         key.filter(|key| key.is_authorized(&self.policy, now.max(self.clock))).cloned().ok_or_else(|| {
             ProblemKind::Unauthorized.with_detail(
                 "the creator of this account's external account key may no longer use its profile; see: coffer cert acme ls",

@@ -6,11 +6,11 @@ use coffer_pki::workload::{Name, Serial};
 use super::*;
 use crate::access::{Binding, FOREVER, Identity, Names, Role, SubjectName};
 use crate::acme::limits::{IDLE_ACCOUNT_SECS, ORDER_SECS};
-use crate::acme::{Creator, KeySpec, SpentNonces};
+use crate::acme::{Creator, KeyOrigin, KeySpec, SpentNonces};
 use crate::cluster::hold::TimeChange;
 use crate::state::command::Action;
 use crate::state::tests::{at, cluster, sealed};
-use crate::workload::{CertificateRequest, Record, Records};
+use crate::workload::{CertificateRequest, Charge, Record, Records};
 
 const SECOND: u64 = 1_000_000_000;
 const NAME: &str = "a.web.coffer.internal";
@@ -36,6 +36,7 @@ fn record(n: u8, request: CertificateRequest) -> Record {
         revoked: None,
         is_replaced: false,
         is_archived: false,
+        charge: Charge::Owner,
     }
 }
 
@@ -64,7 +65,15 @@ impl Fixture {
     fn key(&mut self, creator: Option<Creator>) -> Option<ObjectId> {
         let spec = KeySpec::parse("", "web", &[NAME.into()], &[], u32::MAX).unwrap();
         let id = id(self.0.index);
-        let key = Box::new(ExternalKey { id, spec, creator, uses: 0, expiry_secs: self.1 + 60 });
+        let key = Box::new(ExternalKey {
+            id,
+            spec,
+            creator,
+            uses: 0,
+            expiry_secs: self.1 + 60,
+            origin: KeyOrigin::default(),
+            block: None,
+        });
         (self.run(AcmeAction::CreateKey { key, secret: sealed(), salt: id }) == Outcome::Done)
             .then_some(id)
     }
@@ -288,4 +297,27 @@ fn hold_keeps_nonces_spent_across_a_jump() {
         assert!(spend(1) && spend(1 << 60));
         assert_eq!(spend(1), !is_on_hold);
     }
+}
+
+#[test]
+fn full_acme_storage_leaves_room_for_other_users() {
+    let (mut fixture, _, account) = with_account();
+    for number in 2..12 {
+        let user = fixture.user(&format!("user-{number}"), number);
+        while fixture.key(Some(user.clone())).is_some() {}
+    }
+    for _ in 0..10 {
+        fixture.order(account).unwrap();
+    }
+}
+
+#[test]
+fn one_user_gets_half_of_a_teams_acme_storage() {
+    let mut fixture = Fixture(cluster(), 1);
+    Arc::make_mut(&mut fixture.0.policy).pin_team(Names::parse("web").unwrap());
+    let key_counts = [1, 2, 3].map(|number| {
+        let user = fixture.user(&format!("user-{number}"), number);
+        std::iter::from_fn(|| fixture.key(Some(user.clone()))).count()
+    });
+    assert_eq!(key_counts, [256, 256, 0]);
 }

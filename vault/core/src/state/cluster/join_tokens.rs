@@ -144,6 +144,7 @@ impl State {
             uses: 0,
             used_at: None,
             revoked_at: None,
+            author: stamp.caller.clone(),
             returning,
         });
         stamp.record_event(ObjectKind::Token, EventAction::Create, id.object(), role_name(role));

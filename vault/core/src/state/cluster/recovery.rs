@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 
 use crate::access::RefusalKind;
+use crate::acme::KeyBlock;
 use crate::cluster::restore::{ClaimError, Restore, RestoreChange, RestoredNode};
 use crate::id::{NodeId, TaskId};
 use crate::node::raft_peer::RaftPeer;
@@ -58,6 +59,7 @@ impl State {
             self.restore.nodes.remove(&replaced.id);
             self.move_volumes(replaced.id, id);
         }
+        self.block_acme_keys(KeyBlock::Restored, |_| true);
         let mut state = self.into_single_node(node);
         state.volume_reports.set(id, report);
         Ok(state)

@@ -89,7 +89,10 @@ impl State {
                 | ServiceAction::Remove(_),
             )
             | Action::Cert(
-                CertAction::Sweep(_) | CertAction::Renew(_) | CertAction::RemoveProfile(_),
+                CertAction::Sweep(_)
+                | CertAction::Release(..)
+                | CertAction::Renew(_)
+                | CertAction::RemoveProfile(_),
             )
             | Action::Acme(AcmeAction::RemoveKey(_) | AcmeAction::CreateKey { .. })
             | Action::Cluster(ClusterAction::Time(_))

@@ -172,9 +172,7 @@ impl State {
             }
         }
         if growth.tasks > 0 {
-            let nodes = self.nodes().count();
-            let counts = self.services().iter().map(|service| tasks_of_service(service, nodes));
-            let requested = counts.fold(in_flight.tasks, u64::saturating_add);
+            let requested = self.counted_tasks().saturating_add(in_flight.tasks);
             let max = available(TASKS_MAX);
             if requested > max {
                 return Err(CapacityError::Tasks { requested, max });
@@ -189,6 +187,12 @@ impl State {
     /// the bindings that allow the change. No quota applies to a caller whose right covers all
     /// names.
     pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
+        if let Some((secret, Some(author))) = self.round_of(action) {
+            let name = secret.name.as_str();
+            let is_exempt =
+                self.policy.rights_of_subject(author, now).may(Verb::Write, Kind::Secret, "*");
+            return Vec::from_iter(self.policy.team_of(name).filter(|_| !is_exempt).cloned());
+        }
         if rights.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
         }
@@ -219,7 +223,7 @@ impl State {
         if growth.tasks == 0 && total_bytes <= share.memory_bytes {
             return Ok(());
         }
-        let team = self.team_of(prefix.as_str()).unwrap_or(prefix);
+        let team = self.policy.team_of(prefix.as_str()).unwrap_or(prefix);
         let Growth { memory_bytes: used, tasks: requested } = self.usage_of(team).with(sum(team));
         if growth.memory_bytes > 0 && used > share.memory_bytes {
             return Err(CapacityError::MemoryShare { used, share: share.memory_bytes });
@@ -230,27 +234,13 @@ impl State {
         Ok(())
     }
 
-    /// Returns the broadest name pattern in any binding, other than `*`, that covers a name or
-    /// prefix.
-    ///
-    /// Teams often share a mount, and one tool with rights over all of it must not merge their
-    /// quotas. A path therefore belongs to the broadest pattern that has an admin, who could
-    /// subdivide it, or else to the narrowest one that has a writer.
-    pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
-        let covering = |verb, kind| {
-            let bindings =
-                self.policy().bindings().filter(move |binding| binding.allows(verb, kind, name));
-            bindings.map(|binding| &binding.names).filter(|names| names.is_path())
-        };
-        let length = |names: &&Names| names.prefix().len();
-        let path_team = name.contains('/').then(|| {
-            let delegated = covering(Verb::Write, Kind::Access).min_by_key(length);
-            // Every role that writes secrets also writes configs.
-            delegated.or_else(|| covering(Verb::Write, Kind::Config).max_by_key(length))
-        });
-        let patterns = self.policy().bindings().map(|binding| &binding.names);
-        let wider = patterns.filter(|names| !names.is_all() && names.covers(name));
-        path_team.flatten().or_else(|| wider.min_by_key(length))
+    /// Returns how much all services count toward the task limit.
+    pub(crate) fn counted_tasks(&self) -> u64 {
+        let nodes = self.nodes().count();
+        self.services()
+            .iter()
+            .map(|service| tasks_of_service(service, nodes))
+            .fold(0, u64::saturating_add)
     }
 
     fn usage_of(&self, names: &Names) -> Growth {

@@ -48,9 +48,7 @@ impl State {
                 }
                 self.create_pending(stamp, secret, &mut rotation, version)
             }
-            (DueStep::Create, RotationAction::FailToCreate(_)) => {
-                Err(invalid("cannot generate a value: see the leader's log"))
-            }
+            (DueStep::Create, RotationAction::FailToCreate(_, reason)) => Err(invalid(reason)),
             (DueStep::Create, _) => return Ok(Outcome::Done),
             (due, _) => self.take_step(stamp, secret, &mut rotation, due),
         };

@@ -142,6 +142,7 @@ impl HolderSearch<'_> {
         let is_relevant = |usage: &VolumeUse| {
             let consumed = usage.consumers.iter().flat_map(|consumer| &consumer.held);
             usage.shown.iter().chain(consumed).any(|held| self.covers(held))
+                || self.state.may_omit(usage, self.secret.id)
         };
         let blind_spot = report.incomplete_reason(is_relevant).map(|reason| {
             self.lagging_holder_blocker(

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use crate::consul_kv;
 use crate::id::ObjectId;
 use crate::name::SecretName;
 use crate::secret::{Class, Secret};
@@ -63,6 +64,7 @@ impl State {
         source: &Secret,
         target: &SecretName,
     ) -> Result<(), Refusal> {
+        consul_kv::refuse_secret(Class::Secret, target)?;
         let is_move = transfer == Transfer::Move;
         let only_changes_case =
             is_move && source.name != *target && source.name.folded() == target.folded();
@@ -89,8 +91,11 @@ impl State {
         let grants = specs.flat_map(|spec| &spec.grants).filter(|grant| grant.object == id);
         let copies = grants.count().saturating_add(1);
         let name_bytes = new.len().saturating_sub(old.len()).saturating_mul(copies);
-        let moved_bytes =
-            if self.team_of(old) == self.team_of(new) { 0 } else { secret.memory_bytes() };
+        let moved_bytes = if self.policy.team_of(old) == self.policy.team_of(new) {
+            0
+        } else {
+            secret.memory_bytes()
+        };
         moved_bytes.saturating_add(u64::try_from(name_bytes).unwrap_or(u64::MAX))
     }
 

@@ -131,12 +131,11 @@ impl State {
     /// Returns the deleted secrets of the team that a name belongs to, oldest first.
     fn deleted_of_team(&self, name: &str) -> Box<dyn Iterator<Item = &DeletedSecret> + '_> {
         let bindings = || self.policy.bindings().filter(|binding| !binding.names.is_all());
-        let Some(team) = self.team_of(name) else {
+        let Some(team) = self.policy.team_of(name) else {
             return Box::new(self.trash.oldest_first().filter(is_outside(bindings())));
         };
         // A subtree without an admin can contain other teams.
-        let is_delegated =
-            bindings().any(|binding| binding.allows(Verb::Write, Kind::Access, team.as_str()));
+        let is_delegated = self.policy.team_with_lead(team.as_str()).is_some();
         let nested = bindings().filter(|binding| {
             let is_narrower = binding.names != *team && team.covers(binding.names.as_str());
             team.is_path()

@@ -105,8 +105,10 @@ impl State {
                 .consumers
                 .iter()
                 .map(|consumer| format!("{} {}", consumer.kind, consumer.name));
-            let names = names
-                .chain((!report.blind_spot.is_empty()).then(|| "unknown consumers".to_owned()));
+            let names = names.chain(
+                (usage.is_truncated || !report.blind_spot.is_empty())
+                    .then(|| "unknown consumers".to_owned()),
+            );
             let node = self.node_name(id);
             if rights.may(Verb::See, Kind::Service, &usage.volume) {
                 consumers.extend(

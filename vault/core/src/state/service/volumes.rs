@@ -138,6 +138,14 @@ impl State {
         usage.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
     }
 
+    /// Returns whether the part that a node left out of its report may concern this object.
+    pub fn may_omit(&self, usage: &VolumeUse, object: ObjectId) -> bool {
+        usage.is_truncated
+            && self
+                .service_named(&usage.volume)
+                .is_some_and(|volume| self.granted.contains(&(object, volume.id)))
+    }
+
     pub fn service_named(&self, name: &str) -> Option<&Service> {
         self.services.by_name(&Folded::of(name)).map(AsRef::as_ref)
     }

@@ -527,10 +527,11 @@ fn failing_task_cannot_regain_a_removed_secret() {
 #[test]
 fn team_cannot_use_the_last_binding_slots() {
     let mut world = shop();
+    world.apply_as_root((0..60).map(|n| grant_role(&format!("app reader other-{n}"), FOREVER)));
     let bound = (0..200).take_while(|n| {
         world.apply_as("lead", grant_role(&format!("app reader shop-{n}"), FOREVER)).is_ok()
     });
-    assert_eq!(bound.count(), 89, "in addition to its existing binding");
+    assert_eq!(bound.count(), 29, "in addition to its 61 existing bindings");
     assert_eq!(world.error_for("boss", grant_role("app reader bank-db", FOREVER)), "");
 }
 

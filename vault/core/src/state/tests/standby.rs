@@ -254,3 +254,21 @@ fn awaited_task_on_a_lost_node_does_not_stop_its_job() {
     let changes = plan(state, later, &mut || task(99)).changes;
     assert!(changes.iter().any(|change| matches!(change, TaskChange::Create(_))), "{changes:?}");
 }
+
+#[test]
+fn truncated_report_blocks_only_the_truncated_volume() {
+    let state = &mut state_with_standby();
+    run(state, activate(2, 0));
+    report(state, TaskState::Running, [2, 1]);
+    let usage =
+        |volume: &str, shown| VolumeUse { volume: volume.into(), shown, ..VolumeUse::default() };
+    let huge = vec![HeldVersion::new(id(99), 1); crate::limits::HELD_REPORTED_MAX + 1];
+    for (volumes, text) in [
+        (vec![usage("other", huge.clone()), usage("web", pair([2, 1]))], ""),
+        (vec![usage("web", huge)], "more containers and units"),
+    ] {
+        let report = VolumeReport { volumes, ..VolumeReport::default() };
+        run(state, Action::Service(ServiceAction::ReportVolumes(node(), Box::new(report))));
+        assert_waits(state, text);
+    }
+}

@@ -42,7 +42,8 @@ pub(super) fn report(state: &mut State, node: u8, mounted_version: u32, restart:
     let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
     let volume = "shop".to_owned();
     let shown = vec![held(5, mounted_version)];
-    let volumes = vec![VolumeUse { volume, shown, consumers: vec![unit], restart }];
+    let volumes =
+        vec![VolumeUse { volume, shown, consumers: vec![unit], restart, is_truncated: false }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
     run(state, Action::Service(ServiceAction::ReportVolumes(node_id(node), Box::new(report))));
     state.restart_turns(node_id(node)) == ["shop"]

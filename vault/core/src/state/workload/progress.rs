@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use super::TaskCertificateState;
 use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
+use crate::acme::KeyBlock;
+use crate::id::ObjectId;
 use crate::service::task::{Task, TaskState};
 use crate::service::volume::ROOTS_FILE;
 use crate::state::State;
@@ -45,6 +47,11 @@ impl CertificateStatus {
     pub fn is_in_use(self) -> bool {
         matches!(self, Self::Valid | Self::Overdue)
     }
+
+    /// Returns whether clients still accept the certificate.
+    pub(crate) fn is_accepted(self) -> bool {
+        self.is_in_use() || self == Self::Replaced
+    }
 }
 
 /// Something that the current phase of a root rotation is waiting for.
@@ -69,6 +76,10 @@ pub struct CertificateProblems {
     pub cut_off: BTreeSet<(String, String)>,
     /// The scope and first name of each overdue certificate that is held outside the cluster.
     pub overdue: Vec<(String, String)>,
+    /// The scope and ID of each revoked or removed ACME key that still has valid certificates.
+    pub revoked_keys: BTreeSet<(String, ObjectId)>,
+    /// The scope and ID of each ACME key that a restore has suspended.
+    pub restored_keys: BTreeSet<(String, ObjectId)>,
     /// The time that the signing CA has left, if that is short.
     pub ca_left_secs: Option<u64>,
     pub is_ca_exposed: bool,
@@ -291,6 +302,13 @@ impl State {
             unloaded: services(&is_unloaded),
             cut_off: self.expired_on_lost_nodes(now_secs),
             overdue: self.overdue_external_certificates(now_secs),
+            revoked_keys: self.revoked_keys_with_certificates(now_secs),
+            restored_keys: self
+                .acme
+                .keys_after(None)
+                .filter(|key| key.block == Some(KeyBlock::Restored))
+                .map(|key| (key.spec.scope().to_owned(), key.id))
+                .collect(),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
             is_ca_exposed: self.is_exposed_to_former_manager(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
@@ -340,5 +358,18 @@ impl State {
         let cas = authority.cas.iter().filter(|ca| ca.is_root() || ca.id == authority.active);
         let mut keys = cas.filter_map(|ca| self.workload.keys.get(&ca.id));
         keys.any(|key| key.index <= self.workload.exposed_index)
+    }
+
+    fn revoked_keys_with_certificates(&self, now_secs: u64) -> BTreeSet<(String, ObjectId)> {
+        let mut keys = BTreeSet::new();
+        for record in self.workload.records.after(None) {
+            if let Holder::Acme { key, .. } = record.request.holder
+                && self.acme.key(key).is_none_or(|key| key.block == Some(KeyBlock::Revoked))
+                && self.certificate_status(record, now_secs).is_accepted()
+            {
+                keys.insert((record.request.scope().to_owned(), key));
+            }
+        }
+        keys
     }
 }

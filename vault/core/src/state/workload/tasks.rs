@@ -190,7 +190,7 @@ impl State {
         variables.service = Some(service.spec.name.as_str().to_ascii_lowercase());
         let profile = self.workload.profile(&grant.profile)?;
         let request = CertificateRequest {
-            owner: service.team.as_ref().map_or_else(String::new, |team| format!("team {team}")),
+            owner: service.certificate_owner(),
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
             ..grant.request(&profile, holder, variables)?
         };

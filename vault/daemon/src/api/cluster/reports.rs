@@ -38,6 +38,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         followers: followers.collect(),
         warnings: warnings.collect(),
         lock_version: manager.disk_lock().applied_version(),
+        has_audit_sink: manager.audit().has_working_sink(),
         has_unlock_command: facts.unlock.has_command,
         // Read this after the version, so that it does not describe an earlier key.
         has_unlock_problem: manager.disk_lock().enrollment.problem().is_some(),

@@ -272,11 +272,13 @@ impl Access for Daemon {
             add_user,
             remove_login,
             remove_token,
+            keep_acme_keys,
         } = request.into_inner();
         let unchanged = new_identity_change(&name)?;
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         let change = IdentityChange {
             is_suspended: suspended,
+            keeps_acme_keys: keep_acme_keys,
             until: until.map(expiry_from_nanos),
             add_login: non_empty(add_user)
                 .map(|user| subjects::parse_local_user(&view.state, &user))

@@ -57,6 +57,14 @@ impl AcmeKeys for Daemon {
                 .as_ref()
                 .map_or("root", |creator| creator.name.as_str())
                 .to_owned(),
+            credential: key
+                .origin
+                .credential
+                .as_ref()
+                .filter(|_| rights.may(Verb::See, Kind::Access, "*"))
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            from: key.origin.from.iter().map(ToString::to_string).collect(),
             status: view.state.acme_key_status(key, now).to_string(),
         });
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))
@@ -66,16 +74,33 @@ impl AcmeKeys for Daemon {
         &self,
         request: Request<v1::RemoveAcmeKeyRequest>,
     ) -> Result<Response<v1::ChangeResponse>, Status> {
-        let context = request_context(&request, &[])?;
-        let (manager, view, rights) = self.view_for(&request).await?;
-        let key =
-            ObjectId::parse(&request.get_ref().id).ok().and_then(|id| view.state.acme().key(id));
+        self.change_acme_key(&request, &request.get_ref().id, AcmeAction::RemoveKey).await
+    }
+
+    async fn resume(
+        &self,
+        request: Request<v1::ResumeAcmeKeyRequest>,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        self.change_acme_key(&request, &request.get_ref().id, AcmeAction::ResumeKey).await
+    }
+}
+
+impl Daemon {
+    async fn change_acme_key<T>(
+        &self,
+        request: &Request<T>,
+        id: &str,
+        action: fn(ObjectId) -> AcmeAction,
+    ) -> Result<Response<v1::ChangeResponse>, Status> {
+        let context = request_context(request, &[])?;
+        let (manager, view, rights) = self.view_for(request).await?;
+        let key = ObjectId::parse(id).ok().and_then(|id| view.state.acme().key(id));
         let key = key
             .filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()))
             .ok_or_else(|| {
                 Status::not_found("ACME key not found: pass a full ID from 'coffer cert acme ls'")
             })?;
-        let changed = manager.act_for(context, Action::Acme(AcmeAction::RemoveKey(key.id))).await?;
+        let changed = manager.act_for(context, Action::Acme(action(key.id))).await?;
         Ok(Response::new(v1::ChangeResponse { index: changed.index }))
     }
 }

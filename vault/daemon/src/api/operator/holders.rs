@@ -62,7 +62,9 @@ pub(super) fn add_holder_details(
     value.lagging = failed.chain(lagging).take(HOLDERS_SHOWN_MAX).collect();
     let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
     let nodes = holdings.iter().map(|holding| holding.node).chain(readers).collect();
-    value.blind_spots = state.holder_blind_spots(nodes, |usage| usage.has(object.id));
+    value.blind_spots = state.holder_blind_spots(nodes, |usage| {
+        usage.has(object.id) || state.may_omit(usage, object.id)
+    });
     if holders.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }

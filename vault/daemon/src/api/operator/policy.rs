@@ -1,11 +1,11 @@
 //! The `Policy` service, which exports and applies the access policy as a file. `coffer_core`
 //! parses the file and computes the plan.
 
-use coffer_core::access::{Names, PolicyChange, PolicyFile};
+use coffer_core::access::{Kind, Names, PolicyChange, PolicyFile, RequiredRight, Verb};
 use coffer_core::id::ObjectId;
-use coffer_core::limits::SUBJECT_BINDINGS_MAX;
+use coffer_core::limits::{PAGE_MAX, SUBJECT_BINDINGS_MAX};
 use coffer_core::state::command::Action;
-use coffer_core::state::{Effect, FactChange, Plan, RightChange, Sample, State};
+use coffer_core::state::{Effect, FactChange, Leftover, Plan, RightChange, Sample, State};
 use coffer_manager::{Manager, RequestContext};
 use coffer_os::entropy;
 use coffer_proto::v1;
@@ -87,6 +87,24 @@ impl Policy for Daemon {
         let index =
             manager.act_for(context, Action::Access(PolicyChange::Apply(batch))).await?.index;
         Ok(Response::new(v1::AccessChanged { index }))
+    }
+
+    async fn leftovers(
+        &self,
+        request: Request<v1::LeftoversRequest>,
+    ) -> Result<Response<v1::LeftoversResponse>, Status> {
+        let (manager, view, rights) = self.view_for(&request).await?;
+        rights.require(&RequiredRight::on_all(Verb::See, Kind::Access)).or_status()?;
+        let v1::LeftoversRequest { subject, after } = request.into_inner();
+        let leftovers = view.state.leftovers(&name_from(&subject)?, manager.now());
+        let mut page = convert::Page::new(PAGE_MAX);
+        for Leftover { item, remedy } in leftovers {
+            if item > after && !page.push(&item, v1::Leftover { item: item.clone(), remedy }) {
+                break;
+            }
+        }
+        let (leftovers, next) = page.finish();
+        Ok(Response::new(v1::LeftoversResponse { leftovers, next }))
     }
 
     async fn reach(

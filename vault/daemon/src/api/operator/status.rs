@@ -199,13 +199,14 @@ pub(in crate::api) fn disk_stalled_ms(manager: &Manager) -> u64 {
 }
 
 fn manager_state(health: ManagerHealth) -> v1::ManagerState {
-    let ManagerHealth { node_id, addr, is_leader, facts } = health;
+    let ManagerHealth { node_id, addr, is_leader, has_audit_sink, facts } = health;
     let within_ms = |offset: ClockOffset| offset.within_ns.div_ceil(1_000_000);
     v1::ManagerState {
         node_id,
         hostname: facts.hostname,
         addr,
         leader: is_leader,
+        has_audit_sink,
         voter: facts.is_voter,
         matched: facts.matched,
         silent_ms: facts.silent_ms,

@@ -185,7 +185,7 @@ async fn prepare_spec(
 
 fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
     let name = volume.spec.name.as_str();
-    let is_hidden = !rights.may(Verb::Read, Kind::Service, name);
+    let is_hidden = !rights.may_see_contents(volume);
     let contents = if is_hidden { &TaskSpec::default() } else { volume.spec.task.as_ref() };
     let placement = Some(v1::VolumePlacement {
         nodes: volume.spec.placement.nodes.iter().map(ToString::to_string).collect(),

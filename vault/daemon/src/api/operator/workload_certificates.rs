@@ -97,6 +97,25 @@ impl Certs for Daemon {
     ) -> Result<Response<v1::ChangeResponse>, Status> {
         let (_, view, rights) = self.view_for(&request).await?;
         let query = request.get_ref();
+        let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
+        let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
+        if let Some(holder) = non_empty(&query.holder).map(str::to_owned) {
+            rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
+            let serials = view
+                .run_blocking(move |state| {
+                    state.workload().records.charged(|record| record.belongs_to(&holder))
+                })
+                .await;
+            if serials.is_empty() {
+                return Err(Status::not_found(
+                    "this holder has no certificates left to revoke: expected 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID'",
+                ));
+            }
+            let context = convert::request_context(&request, &[])?;
+            let index =
+                self.manager()?.release_certificates(&context, &serials, Some(reason)).await?;
+            return Ok(Response::new(v1::ChangeResponse { index }));
+        }
         let serial = if query.is_unlisted {
             rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
             let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
@@ -106,8 +125,6 @@ impl Certs for Daemon {
         } else {
             rights.find_certificate(&view.state, &query.serial).or_status()?.serial
         };
-        let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
-        let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
         self.change_certs(&request, CertAction::Revoke(serial, reason)).await
     }
 

@@ -105,6 +105,11 @@ impl Manager {
             self.signing.nonces.spend(&state, account, sender.nonce)?;
         }
         let address = context.actor.as_ref().and_then(|actor| actor.address);
+        let require_source =
+            |id| state.acme().key(id).map_or(Ok(()), |key| key.require_source(address));
+        if let Some(account) = &sender.account {
+            require_source(account.external_key)?;
+        }
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let client = format!("account {account} at {address}");
         let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
@@ -142,6 +147,9 @@ impl Manager {
                 return Ok(AcmeReply::Revoked);
             }
         };
+        if let ClientStep::Register { external_key, .. } = step {
+            require_source(external_key)?;
+        }
         let change = ClientChange {
             account,
             signer: sender.key.digest(),

@@ -1,9 +1,9 @@
 //! Tests the encoding of identities, bindings and logins in the log and in snapshots.
 
 use coffer_core::access::{
-    AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
-    Names, Policy, PolicyChange, RefusalKind, RequestChange, RequestedGrant, Role, SubjectName,
-    Verdict,
+    AccessRequest, Author, Batch, Binding, Caller, CodeDigest, Credential, Decision, Delegation,
+    FOREVER, IdentityChange, Login, Names, Policy, PolicyChange, RefusalKind, RequestChange,
+    RequestedGrant, Role, SubjectName, Verdict,
 };
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::ApiRoot;
@@ -149,4 +149,31 @@ fn access_requests_and_batches_round_trip() {
     }
     assert_golden("snapshot-requests", &bytes);
     assert_eq!(*builder.policy(), policy);
+}
+
+#[test]
+fn authors_and_pinned_teams_are_restored() {
+    let name = SubjectName::parse("alice").unwrap();
+    let team = Names::parse("shop-*").unwrap();
+    let credential = Some(Credential::Login(Login::SshKey(Fingerprint([1; 32]))));
+    let author = Author {
+        name: name.clone(),
+        credential,
+        is_cluster_admin: true,
+        sponsors: [name.clone()].into(),
+    };
+    let mut original = StateBuilder::default();
+    original.policy().pin_team(team.clone());
+    for delegation in [
+        Delegation::Binding(Role::Certifier, team),
+        Delegation::Group(name.clone()),
+        Delegation::Reinstatement,
+        Delegation::Credential(Credential::Invitation(CodeDigest([2; 32]))),
+    ] {
+        original.policy().put_author(name.clone(), delegation, author.clone());
+    }
+    let state = original.finish();
+    let mut restored = StateBuilder::default();
+    snapshot_records(&state).for_each(|record| restore(record, &mut restored).unwrap());
+    assert_eq!(restored.policy(), state.policy());
 }

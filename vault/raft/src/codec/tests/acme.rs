@@ -1,9 +1,9 @@
 //! Checks the encoding of ACME's commands and snapshot records.
 
-use coffer_core::access::SubjectName;
+use coffer_core::access::{Credential, Names, SubjectName, TokenDigest};
 use coffer_core::acme::{
-    Account, AcmeAction, ClientChange, ClientStep, Creator, ExternalKey, KeySpec, Order,
-    SpentNonces,
+    Account, AcmeAction, ClientChange, ClientStep, Creator, ExternalKey, KeyBlock, KeyOrigin,
+    KeySpec, Order, SpentNonces,
 };
 use coffer_pki::acme::{AccountKey, Algorithm, Identifier, NewOrder, Nonce};
 use coffer_pki::workload::{Reason, Serial};
@@ -19,7 +19,21 @@ fn id(n: u8) -> ObjectId {
 fn key() -> ExternalKey {
     let spec = KeySpec::parse("shop", "web", &["*.a.b".into()], &["10.0.0.0/8".into()], 3).unwrap();
     let creator = Some(Creator { name: SubjectName::parse("pat").unwrap(), id: id(9) });
-    ExternalKey { id: id(1), spec, creator, uses: 2, expiry_secs: 7 }
+    let origin = KeyOrigin {
+        credential: Some(Credential::Token(TokenDigest([3; 32]))),
+        from: spec.networks.clone(),
+        authors: Vec::new(),
+        team: Names::parse("web").ok(),
+    };
+    ExternalKey {
+        id: id(1),
+        spec,
+        creator,
+        uses: 2,
+        expiry_secs: 7,
+        origin,
+        block: Some(KeyBlock::Revoked),
+    }
 }
 
 fn account_key() -> AccountKey {
@@ -57,7 +71,9 @@ fn acme_commands_round_trip() {
     let changes = steps.map(|step| AcmeAction::Client(Box::new(change(step))));
     let create_key = AcmeAction::CreateKey { key: Box::new(key()), secret: sealed(1), salt: id(8) };
     let revoke = AcmeAction::Revoke(Serial::from_random([1; 20]), Reason::Superseded, "c".into());
-    let actions = [create_key, revoke, AcmeAction::RemoveKey(id(1))].into_iter().chain(changes);
+    let actions = [create_key, revoke, AcmeAction::RemoveKey(id(1)), AcmeAction::ResumeKey(id(1))]
+        .into_iter()
+        .chain(changes);
     let encoded = actions.map(Action::Acme).map(payload).flat_map(|payload| {
         let bytes = encode_payload(&payload);
         assert_eq!(decode_payload(&bytes[..]).unwrap(), payload);

@@ -22,6 +22,7 @@ fn report() -> VolumeReport {
         (HolderKind::Container, OnRotation::Nothing),
     ];
     let volume = |restart| VolumeUse {
+        is_truncated: true,
         volume: "shop".into(),
         shown: held_versions(),
         consumers: kinds.map(consumer).into(),

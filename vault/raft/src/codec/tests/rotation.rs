@@ -22,8 +22,9 @@ fn rotation_actions_round_trip() {
     let id = ObjectId::from_entropy([4; 17]);
     let changes =
         [Set(schedule()), Remove, Start, Cancel].map(|change| RotationAction::Change(id, change));
-    let actions =
-        changes.into_iter().chain([RotationAction::Advance(id), RotationAction::FailToCreate(id)]);
+    let actions = changes
+        .into_iter()
+        .chain([RotationAction::Advance(id), RotationAction::FailToCreate(id, "no room".into())]);
     let encoded = actions.flat_map(|action| {
         let payload = payload(Action::Secret(SecretAction::Rotation(Box::new(action))));
         let bytes = encode_payload(&payload);
@@ -46,6 +47,7 @@ fn every_step_of_a_round_is_restored() {
     ];
     let encoded = steps.into_iter().flat_map(|step| {
         let rotation = Rotation {
+            set_by: SubjectName::parse("pat").ok(),
             schedule: schedule(),
             author: SubjectName::parse("dev").ok(),
             paused_index: Some(1),

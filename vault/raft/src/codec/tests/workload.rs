@@ -1,9 +1,10 @@
 //! Sample commands and state for workload certificates.
 
+use coffer_core::access::Names;
 use coffer_core::workload::{
-    Authority, Ca, CertAction, CertificateRequest, Holder, Holding, Phase, Profile, ProfileSpec,
-    Record, Replacement, ServiceRevision, SharedCertificate, StoredKey, TaskCertificateReport,
-    Variables, Workload,
+    Authority, Ca, CertAction, CertificateRequest, Charge, Holder, Holding, Phase, Profile,
+    ProfileSpec, Record, Replacement, ServiceRevision, SharedCertificate, StoredKey,
+    TaskCertificateReport, Variables, Workload,
 };
 use coffer_pki::public;
 use coffer_pki::workload::{Name, Reason, Revocation, Serial, Usage};
@@ -22,6 +23,7 @@ fn record(n: u8, holder: Holder) -> Record {
     let service = Some("web".into());
     let hostname = Some("host".into());
     Record {
+        charge: Charge::Team(Names::parse("shop-*").unwrap()),
         serial: serial(n),
         issuer: id(2),
         key: public::KeyDigest::from_bytes([3; 32]),

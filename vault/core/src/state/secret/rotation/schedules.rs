@@ -73,6 +73,7 @@ impl State {
             return Err(refuse(reason));
         }
         let author = stamp.author.clone();
+        let set_by = stamp.caller.as_ref().map(|caller| caller.name.clone());
         if let Some(author) = &author {
             self.check_schedule_author(author, secret, &schedule).map_err(refuse)?;
         }
@@ -86,6 +87,7 @@ impl State {
                 next_at: add_secs(stamp.at, schedule.every_secs),
                 schedule,
                 author,
+                set_by,
                 paused_index: None,
                 trusted_version: secret.current(),
                 canceled_run: None,
@@ -101,7 +103,8 @@ impl State {
         if (&schedule.users, &schedule.job) != (&existing.schedule.users, &existing.schedule.job) {
             secret.refuse_during_round()?;
         }
-        let mut rotation = Rotation { schedule, author, ..resume_schedule(existing.clone()) };
+        let mut rotation =
+            Rotation { schedule, author, set_by, ..resume_schedule(existing.clone()) };
         if rotation.step == RoundStep::Idle {
             rotation.next_at = add_secs(rotation.step_at, rotation.schedule.every_secs);
         }
@@ -181,8 +184,27 @@ impl State {
         Some(reason.to_owned())
     }
 
-    /// Returns the memory that a new schedule adds, including the second version that it keeps.
+    /// If an action adds a round's version, returns the secret and the schedule's author, whose
+    /// limits apply. The author is `None` for root.
+    pub fn round_of(&self, action: &Action) -> Option<(&Secret, Option<&SubjectName>)> {
+        let Action::Secret(SecretAction::Rotation(action)) = action else { return None };
+        let RotationAction::Create(version) = action.as_ref() else { return None };
+        let secret = self.secrets().get(version.id)?;
+        Some((secret, secret.rotation()?.author.as_ref()))
+    }
+
+    /// Returns the memory that a round adds, or a new schedule with the second version that it
+    /// keeps.
     pub(in crate::state) fn growth_of_rotation(&self, action: &RotationAction) -> u64 {
+        if let RotationAction::Create(new) = action
+            && let Some(secret) = self.secrets().get(new.id)
+        {
+            let destroyed =
+                secret.versions.iter().filter(|version| version.number != secret.current());
+            return destroyed
+                .map(|version| version_bytes(&version.sealed, &version.form))
+                .fold(version_bytes(&new.sealed, &new.form), u64::saturating_sub);
+        }
         let RotationAction::Change(id, RotationChange::Set(_)) = action else { return 0 };
         let secret = self.secrets().get(*id).filter(|secret| secret.rotation().is_none());
         let current = secret.and_then(|secret| secret.current_version());

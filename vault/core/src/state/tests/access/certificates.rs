@@ -4,13 +4,14 @@ use coffer_pki::workload::{Name, Reason, Serial};
 
 use super::*;
 use crate::cluster::hold::TimeChange;
+use crate::health::capacity::full_limits;
 use crate::service::{CertificateAddress, CertificateGrant, Per};
 use crate::state::command::NewTask;
 use crate::state::tests::nodes::{admit, node_id};
 use crate::workload::limits::CAS_MAX;
 use crate::workload::{
-    Ca, CertAction, CertificateRequest, Holder, Profile, ProfileSpec, Record, Records, Replacement,
-    SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
+    Ca, CertAction, CertificateRequest, Charge, Holder, Profile, ProfileSpec, Record, Records,
+    Replacement, SharedCertificate, TaskCertificateReport, TaskCertificateRequest, Variables,
 };
 
 const WEEK: u64 = 7 * 86_400;
@@ -113,6 +114,7 @@ impl World {
             issuer: workload.authority.as_ref().unwrap().active,
             key: key_of("key"),
             profile_version: workload.profile(&request.profile).unwrap().version,
+            charge: self.state.charge_for(&request),
             request,
             issued_secs: 0,
             expiry_secs: WEEK,
@@ -386,7 +388,7 @@ fn full_quota_affects_only_its_owner_until_expiry() {
     let mut request = manual_request("shop-tls", None, &vec!["a".repeat(60); 4].join("."));
     (request.names, request.owner) = (vec![request.names[0].clone(); 100], "user dev".into());
     let mut records = Records::default();
-    let mut record = World::with_ca().sign(request);
+    let mut record = Record { charge: Charge::Owner, ..World::with_ca().sign(request) };
     for number in 0..2_000 {
         if records.require_capacity(&record).is_ok() {
             records.insert(Record { serial: serial(number), ..record.clone() });
@@ -483,4 +485,77 @@ fn former_specs_certificate_is_replaced_once_its_tasks_stop() {
     let stop = TaskChange::Desire(id_of("task").into(), TaskState::Shutdown);
     world.apply_as_root([Action::Service(ServiceAction::ChangeTasks(vec![stop]))]);
     assert_eq!(status(&world), CertificateStatus::Replaced);
+}
+
+/// Adds the largest possible records for a user until one is refused, and returns that one.
+fn fill_quota(world: &mut World, user: &str, service: &str) -> Record {
+    let mut request = manual_request("default", Some(service), &vec!["a".repeat(60); 4].join("."));
+    request.names = vec![request.names[0].clone(); 100];
+    request.owner = format!("user {user}");
+    let record = world.sign(request);
+    let records = &mut world.state.workload_mut().records;
+    while records.require_capacity(&record).is_ok() {
+        let number = u64::try_from(records.unexpired_count()).unwrap() + 1_000;
+        records.add(Record { serial: serial(number), ..record.clone() });
+    }
+    record
+}
+
+#[test]
+fn full_record_space_leaves_other_teams_their_share() {
+    let mut world = World::with_ca().with_running_task(CertificateGrant::new("tls"));
+    for number in 0..8 {
+        fill_quota(&mut world, &format!("user-{number}"), "web");
+    }
+    let total: usize =
+        world.state.workload().records.usage_by_owner().map(|(_, bytes)| bytes).sum();
+    assert!((192..224).contains(&(total >> 20)), "{total}");
+    world.deliver();
+
+    // Even a team that has used up its share can renew what it has.
+    fill_quota(&mut world, "dev", "shop-web");
+    for _ in 0..100 {
+        let renewal = world.sign(world.due_request(None, WEEK).unwrap());
+        world.apply_as_root([issue(renewal)]);
+    }
+}
+
+#[test]
+fn leads_users_share_one_quota_that_root_can_free() {
+    let mut world = World::with_ca();
+    let [.., refused] = ["lead", "dev", "ci"].map(|user| fill_quota(&mut world, user, "shop-web"));
+    let records = &world.state.workload().records;
+    assert!(records.require_capacity(&refused).unwrap_err().text.starts_with("team shop-*"));
+    let limits = format!("{:?}", full_limits(&world.state));
+    assert!(limits.contains("coffer cert revoke --holder 'team shop-*'"), "{limits}");
+
+    let serials = records.charged(|record| record.belongs_to("team shop-*"));
+    let release = Action::Cert(CertAction::Release(serials.clone(), Some(Reason::Unspecified)));
+    world.apply_as("lead", release.clone()).unwrap_err();
+    world.apply_as("boss", release).unwrap();
+    let records = &world.state.workload().records;
+    assert_eq!(records.usage_by_owner().count(), 0);
+    assert_eq!(records.revoked_by(refused.issuer).count(), serials.len());
+}
+
+#[test]
+fn service_without_a_team_is_charged_to_its_author() {
+    let mut world = World::with_ca();
+    world.apply_as("boss", create(spec_with_secrets("web", &[]))).unwrap();
+    assert_eq!(world.state.service_named("web").unwrap().certificate_owner(), "user boss");
+}
+
+#[test]
+fn certificate_of_a_removed_service_is_a_leftover() {
+    let mut world = World::with_ca().with_running_task(CertificateGrant::new("tls"));
+    let serial = world.deliver();
+    world.apply_as("ci", update(spec_with_secrets("shop-api", &[]))).unwrap();
+    world.apply_as("ci", Action::Service(ServiceAction::Remove(id_of("shop-api").into()))).unwrap();
+    let [leftover] = world.state.leftovers(&subject("ci"), world.now).try_into().unwrap();
+    assert_eq!(leftover.remedy, "coffer cert revoke --holder 'service shop-api'");
+    world.apply_as_root([Action::Cert(CertAction::Release(
+        vec![serial],
+        Some(Reason::Unspecified),
+    ))]);
+    assert!(world.state.workload().records.former_authors.is_empty());
 }

@@ -1,6 +1,7 @@
 //! Tests that a team cannot exhaust shared resources, or keep acting on a right that it has lost.
 
 use super::*;
+use crate::health::capacity::full_limits;
 use crate::secret::canary_timers::{CanaryTimers, decide};
 use crate::service::FailureAction;
 use crate::state::command::growth::{CapacityError, Growth};
@@ -137,7 +138,7 @@ fn shared_mount_does_not_merge_team_quotas() {
         "sub developer s/b/c/*",
     ]);
     for (name, team) in [("s/a/db", "s/a/*"), ("s/b/c/*", "s/b/*"), ("s/c", "s/*")] {
-        assert_eq!(world.state.team_of(name).unwrap().as_str(), team);
+        assert_eq!(world.state.policy().team_of(name).unwrap().as_str(), team);
     }
 }
 
@@ -147,4 +148,124 @@ fn long_paths_count_toward_memory() {
         crate::secret::object_bytes(&SecretName::parse(name).unwrap(), &Labels::default())
     };
     assert_eq!(bytes(&("a/".repeat(501) + "b")), bytes("a/b") + 1_000);
+}
+
+#[test]
+fn rollback_cannot_unpin_a_revoked_authors_grant() {
+    let mut world = shop();
+    let id = id_of("shop-web");
+    let pinned = with(spec_with_secrets("shop-web", &["shop-db"]), |task| {
+        task.grants[0].version = VersionRef::Number(1)
+    });
+    world.apply_as("ci", update(pinned.clone())).unwrap();
+    let transition = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
+    let roll_back = TaskChange::UpdateTransition(id.into(), world.state.index(), transition);
+    world.apply_as_root([
+        revoke_role("ci deployer shop-*"),
+        Action::Service(ServiceAction::ChangeTasks(vec![roll_back])),
+    ]);
+    assert_eq!(world.state.services().get(id).unwrap().spec, pinned);
+}
+
+#[test]
+fn only_a_cluster_admin_can_split_a_team() {
+    for (team, part, name) in [("a-*", "a-b-*", "a-b-db"), ("s/a/*", "s/a/b/*", "s/a/b/db")] {
+        let whole = format!("lead admin {team}");
+        let grant_part = grant_role(&format!("lead admin {part}"), FOREVER);
+        let mut world = World::with_bindings(&[&whole, "boss admin *"]);
+        let team_of = |world: &World| world.state.policy().team_of(name).unwrap().to_string();
+        world.apply_as("lead", grant_part.clone()).unwrap();
+        for revoker in ["lead", "boss"] {
+            world.apply_as_root([grant_role(&whole, FOREVER)]);
+            world.apply_as(revoker, revoke_role(&whole)).unwrap();
+            assert_eq!(team_of(&world), team, "revoked by {revoker}");
+        }
+        world.apply_as("boss", grant_part).unwrap();
+        assert_eq!(team_of(&world), part);
+    }
+}
+
+#[test]
+fn leftovers_survive_their_author_and_later_changes() {
+    let mut world = shop();
+    let spec = spec_with_secrets("shop-new", &["shop-db"]);
+    for action in [
+        create(spec.clone()),
+        invite("puppet", "code"),
+        join("friends", "puppet"),
+        grant_role("friends reader shop-*", FOREVER),
+        grant_role("app reader shop-key", FOREVER),
+        token(Role::Worker),
+    ] {
+        world.apply_as("boss", action).unwrap();
+    }
+    world.apply_as("ops", update(ServiceSpec { replicas: 2, ..spec })).unwrap();
+    world.apply_as_root([
+        log_in("puppet", "puppet", Some("code")),
+        grant_role("app reader shop-key", FOREVER),
+        Action::Access(PolicyChange::Remove(subject("boss"))),
+    ]);
+    let leftovers = world.state.leftovers(&subject("boss"), world.now);
+    let expected = [
+        "binding of friends",
+        "join token",
+        "login SHA256:",
+        "membership of puppet",
+        "service shop-new",
+    ];
+    assert_eq!(leftovers.len(), expected.len(), "{leftovers:?}");
+    for (leftover, start) in leftovers.iter().zip(expected) {
+        assert!(leftover.item.starts_with(start), "{leftover:?}");
+    }
+}
+
+#[test]
+fn nearly_full_limit_names_the_command_that_frees_it() {
+    let mut world = shop();
+    assert_eq!(full_limits(&world.state), []);
+    world.apply_as_root(
+        ["a", "b", "c", "d"]
+            .map(|name| create(ServiceSpec { replicas: 10_000, ..spec_with_secrets(name, &[]) })),
+    );
+    assert!(format!("{:?}", full_limits(&world.state)).contains("coffer service rm"));
+}
+
+#[test]
+fn leftovers_include_what_a_puppet_did() {
+    let mut world = shop();
+    world.apply_as_root([change("ci", |change| change.is_suspended = Some(true))]);
+    world.apply_as("boss", grant_role("app admin *", FOREVER)).unwrap();
+    for action in [
+        grant_role("app admin *", FOREVER),
+        grant_role("dev reader bank-*", FOREVER),
+        change("ci", |change| change.is_suspended = Some(false)),
+        create(spec_with_secrets("web", &["bank-db"])),
+        Action::Access(PolicyChange::Remove(subject("app"))),
+    ] {
+        world.apply_as("app", action).unwrap();
+    }
+    let leftovers = world.state.leftovers(&subject("boss"), world.now);
+    let items: Vec<_> = leftovers.iter().map(|leftover| &leftover.item).collect();
+    assert_eq!(
+        items,
+        [
+            "binding of dev as reader over bank-*, by app",
+            "reinstatement of ci, by app",
+            "service web"
+        ]
+    );
+}
+
+#[test]
+fn lead_cannot_use_up_the_bindings_of_other_teams() {
+    let mut world = World::with_bindings(&["lead admin shop-*", "bank admin bank-*"]);
+    for name in (0..25).map(|number| format!("user-{number}")) {
+        world.apply_as_root([invite(&name, &name)]);
+        let mut grants =
+            (0..).map(|number| grant_role(&format!("{name} reader shop-{number}"), FOREVER));
+        let refusal = grants.find_map(|grant| world.apply_as("lead", grant).err()).unwrap();
+        assert!(refusal.to_string().contains("bindings per team"), "{refusal}");
+        world.apply_as("bank", grant_role(&format!("{name} reader bank-*"), FOREVER)).unwrap();
+    }
+    assert!(world.state.policy().bindings().count() < 1_030);
 }

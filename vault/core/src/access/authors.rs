@@ -1,0 +1,238 @@
+//! Records who gave each subject its access, so that removing that person can list what remains.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{
+    AccessRequest, Binding, CodeDigest, Credential, FOREVER, Identity, Login, Names, Policy,
+    PolicyChange, RequestChange, Rights, Role, SubjectName, Verdict,
+};
+use crate::limits::{AUTHORS_MAX, SPONSORS_MAX};
+use crate::time::Timestamp;
+
+/// A caller other than root who has created something.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Author {
+    /// The identity or built-in group.
+    pub name: SubjectName,
+    /// The login or access token that it used.
+    pub credential: Option<Credential>,
+    /// Whether it was an admin over `*` at the time.
+    pub is_cluster_admin: bool,
+    /// Those who gave it its own access, directly or through others. Any of them may control it.
+    pub sponsors: Arc<[SubjectName]>,
+}
+
+impl Author {
+    /// Returns its name, followed by those of its sponsors.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &SubjectName> {
+        [&self.name].into_iter().chain(&*self.sponsors)
+    }
+}
+
+/// Adds names to a list of authors. At the limit, the oldest after the first gives way.
+pub(crate) fn add_authors<'a>(
+    authors: &mut Vec<SubjectName>,
+    names: impl IntoIterator<Item = &'a SubjectName>,
+) {
+    for name in names {
+        if !authors.contains(name) {
+            authors.push(name.clone());
+        }
+        if authors.len() > AUTHORS_MAX {
+            authors.remove(1);
+        }
+    }
+}
+
+/// Access that an admin has given to a subject.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Delegation {
+    Binding(Role, Names),
+    Group(SubjectName),
+    Credential(Credential),
+    /// The end of a suspension, or a later expiry.
+    Reinstatement,
+}
+
+impl From<&Binding> for Delegation {
+    fn from(binding: &Binding) -> Self {
+        Self::Binding(binding.role, binding.names.clone())
+    }
+}
+
+impl Policy {
+    /// Returns the recorded authors, including some whose delegation has since been removed.
+    pub fn authors(&self) -> impl Iterator<Item = (&SubjectName, &Delegation, &Author)> {
+        self.authors.iter().flat_map(|(subject, authors)| {
+            authors.iter().map(move |(delegation, author)| (subject, delegation, author))
+        })
+    }
+
+    pub fn put_author(&mut self, subject: SubjectName, delegation: Delegation, author: Author) {
+        Arc::make_mut(self.authors.entry(subject).or_default()).insert(delegation, author);
+    }
+
+    pub(super) fn author_of(
+        &self,
+        subject: &SubjectName,
+        delegation: &Delegation,
+    ) -> Option<&Author> {
+        self.authors.get(subject)?.get(delegation)
+    }
+
+    /// Returns the authors of a caller's access, with their sponsors. The earliest in each chain
+    /// come /// first, so that a long chain of puppets cannot push out its origin.
+    pub(crate) fn sponsors_of(&self, rights: &Rights) -> Arc<[SubjectName]> {
+        let authors = rights
+            .subjects()
+            .filter_map(|subject| self.authors.get(subject))
+            .flat_map(|authors| authors.values());
+        let names = authors.flat_map(|author| author.sponsors.iter().chain([&author.name]));
+        let mut seen = BTreeSet::new();
+        names.filter(|name| seen.insert(*name)).take(SPONSORS_MAX).cloned().collect()
+    }
+
+    /// Returns when a delegation expires, or `None` if the subject no longer has it.
+    pub(crate) fn delegation_expiry(
+        &self,
+        subject: &SubjectName,
+        delegation: &Delegation,
+    ) -> Option<Timestamp> {
+        let identity = self.identity(subject.as_str());
+        match delegation {
+            Delegation::Binding(role, names) => self
+                .bindings_of(subject.as_str())
+                .iter()
+                .find(|binding| binding.role == *role && binding.names == *names)
+                .map(|binding| binding.until),
+            Delegation::Reinstatement => {
+                Some(identity.filter(|identity| !identity.is_suspended)?.until)
+            }
+            Delegation::Group(group) => identity?.groups.contains(group).then_some(FOREVER),
+            Delegation::Credential(Credential::Login(login)) => {
+                identity?.logins.contains(login).then_some(FOREVER)
+            }
+            Delegation::Credential(Credential::Token(digest)) => {
+                Some(identity?.token(*digest)?.until)
+            }
+            Delegation::Credential(Credential::Session(key)) => Some(identity?.session(key)?.until),
+            Delegation::Credential(Credential::Invitation(code)) => {
+                Some(identity?.invitation.filter(|invitation| invitation.code == *code)?.until)
+            }
+        }
+    }
+
+    /// Records the author of `change`, which has turned `before` into this policy.
+    pub(crate) fn record_author(
+        &mut self,
+        before: &Self,
+        change: &PolicyChange,
+        author: Option<&Author>,
+    ) {
+        match change {
+            PolicyChange::Grant(binding) => self.record_grant(before, binding, author),
+            PolicyChange::Revoke(binding) => self.update_teams(before, &binding.names, author),
+            PolicyChange::Identity(change) => {
+                let credentials = [
+                    change.invite.map(Credential::Invitation),
+                    change.add_login.clone().map(Credential::Login),
+                    change.add_token.as_ref().map(|token| Credential::Token(token.digest)),
+                ];
+                for credential in credentials.into_iter().flatten() {
+                    self.set_author(&change.name, Delegation::Credential(credential), author);
+                }
+                let is_reinstated = |old: &Arc<Identity>| {
+                    old.is_suspended && change.is_suspended == Some(false)
+                        || change.until > Some(old.until)
+                };
+                if before.identity(change.name.as_str()).is_some_and(is_reinstated) {
+                    self.set_author(&change.name, Delegation::Reinstatement, author);
+                }
+                if let Some(binding) = &change.grant {
+                    self.record_grant(before, binding, author);
+                }
+            }
+            PolicyChange::Group { name, add, .. } => {
+                for member in add {
+                    self.set_author(member, Delegation::Group(name.clone()), author);
+                }
+            }
+            PolicyChange::Request(RequestChange::Close(id, decision))
+                if decision.verdict == Verdict::Approved =>
+            {
+                // An approval changes nothing if the requester already had a longer binding.
+                if let Some(AccessRequest { grant, .. }) = before.requests.get(id)
+                    && self.bindings_of(grant.subject.as_str())
+                        != before.bindings_of(grant.subject.as_str())
+                {
+                    self.record_grant(before, &grant.binding(Timestamp::default()), author);
+                }
+            }
+            PolicyChange::Apply(batch) => {
+                batch.steps.iter().for_each(|step| self.record_author(before, step, author));
+            }
+            PolicyChange::Remove(name) => {
+                self.authors.remove(name);
+                for binding in before.bindings_of(name.as_str()) {
+                    self.update_teams(before, &binding.names, author);
+                }
+            }
+            PolicyChange::RemoveIssuer { name, .. } => {
+                for group in
+                    before.provider_groups().filter(|group| group.issuer() == Some(name.as_str()))
+                {
+                    self.authors.remove(group);
+                }
+            }
+            PolicyChange::Login { by, code, .. } => {
+                self.record_inviter(before, *code, Login::SshKey(*by));
+            }
+            PolicyChange::JwtLogin(entry) => {
+                self.record_inviter(before, entry.code, Login::Jwt(entry.login.clone()));
+            }
+            PolicyChange::Request(_)
+            | PolicyChange::Logout(_)
+            | PolicyChange::SetIssuer(_)
+            | PolicyChange::TokenLogin { .. }
+            | PolicyChange::Session(_) => {}
+        }
+    }
+
+    fn record_grant(&mut self, before: &Self, binding: &Binding, author: Option<&Author>) {
+        self.set_author(&binding.subject, binding.into(), author);
+        self.update_teams(before, &binding.names, author);
+    }
+
+    /// Attributes a new login to the author of its invitation, who may have used it themselves.
+    fn record_inviter(&mut self, before: &Self, code: Option<CodeDigest>, login: Login) {
+        if let Some(invitation) = code.map(Credential::Invitation)
+            && let Some(identity) = before.owner(&invitation)
+            && !identity.logins.contains(&login)
+        {
+            let inviter = before.author_of(&identity.name, &Delegation::Credential(invitation));
+            self.set_author(
+                &identity.name,
+                Delegation::Credential(Credential::Login(login)),
+                inviter,
+            );
+        }
+    }
+
+    /// Replaces a delegation's author, and forgets those of the subject's removed delegations.
+    fn set_author(
+        &mut self,
+        subject: &SubjectName,
+        delegation: Delegation,
+        author: Option<&Author>,
+    ) {
+        let mut authors = Arc::unwrap_or_clone(self.authors.remove(subject).unwrap_or_default());
+        authors.retain(|other, _| {
+            *other != delegation && self.delegation_expiry(subject, other).is_some()
+        });
+        authors.extend(author.map(|author| (delegation, author.clone())));
+        if !authors.is_empty() {
+            self.authors.insert(subject.clone(), Arc::new(authors));
+        }
+    }
+}

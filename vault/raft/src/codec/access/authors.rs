@@ -1,0 +1,97 @@
+//! Encoding of the authors of credentials and rights, and of pinned teams.
+
+use coffer_core::access::{
+    Author, Binding, CodeDigest, Credential, Delegation, FOREVER, Policy, TokenDigest,
+};
+
+use super::stored::{self, credential, delegation};
+use super::{
+    CodecError, Record, decode_binding, decode_digest_bytes, decode_key, decode_login,
+    decode_subject, decode_subjects, encode_binding, encode_login, required,
+};
+
+pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> {
+    let delegations = policy.authors().map(|(subject, delegation, author)| {
+        let kind = match delegation {
+            Delegation::Binding(role, names) => {
+                delegation::Kind::Binding(encode_binding(&Binding {
+                    subject: subject.clone(),
+                    role: *role,
+                    names: names.clone(),
+                    until: FOREVER,
+                }))
+            }
+            Delegation::Reinstatement => delegation::Kind::Reinstatement(stored::Blank {}),
+            Delegation::Group(group) => delegation::Kind::Group(group.to_string()),
+            Delegation::Credential(credential) => {
+                delegation::Kind::Credential(encode_credential(credential))
+            }
+        };
+        Record::Delegation(stored::Delegation {
+            subject: subject.to_string(),
+            author: Some(encode_author(author)),
+            kind: Some(kind),
+        })
+    });
+    delegations.chain(policy.pinned_teams().map(|team| Record::PinnedTeam(team.to_string())))
+}
+
+pub(in crate::codec) fn restore_delegation(
+    policy: &mut Policy,
+    record: stored::Delegation,
+) -> Result<(), CodecError> {
+    let delegation = match required("delegation", record.kind)? {
+        delegation::Kind::Binding(binding) => Delegation::from(&decode_binding(binding)?),
+        delegation::Kind::Reinstatement(_) => Delegation::Reinstatement,
+        delegation::Kind::Group(group) => Delegation::Group(decode_subject(&group)?),
+        delegation::Kind::Credential(credential) => {
+            Delegation::Credential(decode_credential(credential)?)
+        }
+    };
+    let author = decode_author(required("author", record.author)?)?;
+    policy.put_author(decode_subject(&record.subject)?, delegation, author);
+    Ok(())
+}
+
+pub(in crate::codec) fn encode_author(author: &Author) -> stored::Author {
+    stored::Author {
+        name: author.name.to_string(),
+        sponsors: author.sponsors.iter().map(ToString::to_string).collect(),
+        credential: author.credential.as_ref().map(encode_credential),
+        is_cluster_admin: author.is_cluster_admin,
+    }
+}
+
+pub(in crate::codec) fn decode_author(author: stored::Author) -> Result<Author, CodecError> {
+    Ok(Author {
+        name: decode_subject(&author.name)?,
+        sponsors: decode_subjects(&author.sponsors)?,
+        credential: author.credential.map(decode_credential).transpose()?,
+        is_cluster_admin: author.is_cluster_admin,
+    })
+}
+
+pub(in crate::codec) fn encode_credential(credential: &Credential) -> stored::Credential {
+    let kind = match credential {
+        Credential::Login(login) => credential::Kind::Login(encode_login(login)),
+        Credential::Session(key) => credential::Kind::Session(key.bytes().to_vec()),
+        Credential::Invitation(code) => credential::Kind::Invitation(code.0.to_vec()),
+        Credential::Token(digest) => credential::Kind::Token(digest.0.to_vec()),
+    };
+    stored::Credential { kind: Some(kind) }
+}
+
+pub(in crate::codec) fn decode_credential(
+    credential: stored::Credential,
+) -> Result<Credential, CodecError> {
+    Ok(match required("credential", credential.kind)? {
+        credential::Kind::Login(login) => Credential::Login(decode_login(login)?),
+        credential::Kind::Session(key) => Credential::Session(decode_key(&key)?),
+        credential::Kind::Invitation(code) => {
+            Credential::Invitation(CodeDigest(decode_digest_bytes(&code)?))
+        }
+        credential::Kind::Token(digest) => {
+            Credential::Token(TokenDigest(decode_digest_bytes(&digest)?))
+        }
+    })
+}
