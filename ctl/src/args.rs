@@ -170,7 +170,7 @@ pub(crate) enum Command {
     },
     /// Check this machine for setup problems
     #[command(
-        after_help = "Checks the kernel, FUSE, resource limits, swap, clock, disk, port and file permissions. No daemon is required; if one is running, its cluster's health is shown too. Some checks require root.\nExits with 1 if a check fails, and with 0 otherwise.\n\nExample:\n  coffer doctor"
+        after_help = "Checks the kernel, FUSE, resource limits, swap, clock, disk, port and file permissions. No daemon is required; if one is running, its cluster's health is shown too. Some checks require root.\nExits with 1 if a check fails, and with 0 otherwise.\n\nExamples:\n  coffer doctor\n  coffer doctor --production --ignore audit-sink"
     )]
     Doctor(DoctorArgs),
     /// Open the web console
@@ -390,8 +390,25 @@ pub(crate) struct DevArgs {
     pub(crate) exit: bool,
 }
 
+pub(crate) const PRODUCTION_CHECKS: [&str; 8] = [
+    "autolock",
+    "managers",
+    "backups",
+    "audit-sink",
+    "manager-tasks",
+    "socket-group",
+    "volumes",
+    "cluster",
+];
+
 #[derive(Debug, Args)]
 pub(crate) struct DoctorArgs {
+    /// Check whether the cluster is ready for production, instead of checking this machine
+    #[arg(long)]
+    pub(crate) production: bool,
+    /// Skip a check of --production (repeatable)
+    #[arg(long, value_name = "NAME", requires = "production", value_parser = PRODUCTION_CHECKS)]
+    pub(crate) ignore: Vec<String>,
     /// The daemon's state directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/coffer")]
     pub(crate) state_dir: PathBuf,

@@ -100,6 +100,8 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Console(args) => Box::pin(console::run(&host()?, &args)).await,
         Command::Dev(args) => Box::pin(dev::run(&args)).await,
         #[cfg(target_os = "linux")]
+        Command::Doctor(args) if args.production => doctor::run(&host()?, &args).await,
+        #[cfg(target_os = "linux")]
         Command::Doctor(args) => doctor::run(&selection.socket()?, &args).await,
         #[cfg(not(target_os = "linux"))]
         Command::Doctor(_) => Err(crate::platform::LinuxOnly::Doctor.into()),

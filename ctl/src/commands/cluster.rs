@@ -19,6 +19,8 @@ use crate::{clock, human, out};
 const CREATED_WITHOUT_EXTERNAL_CA: &str = "The cluster was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer cluster ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after the output of `cluster init`.
 const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.";
+const AUTOLOCK_HINT: &str =
+    "\nWithout autolock, a stolen disk is readable. See: coffer doctor --production";
 /// The maximum number of bytes read from standard input. A join token has only 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
@@ -89,6 +91,8 @@ pub(crate) async fn init(
     if let Some(key) = &unlock_key {
         lock::print_and_activate(&client, dialect, "\n", key).await?;
         lock::wait_for_disks(&client, false).await?;
+    } else {
+        out::progress(AUTOLOCK_HINT)?;
     }
     if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
 }

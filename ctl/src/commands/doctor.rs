@@ -4,6 +4,7 @@ mod cluster;
 mod findings;
 mod flushes;
 mod probe;
+mod production;
 
 use std::path::Path;
 
@@ -85,8 +86,11 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
         Some("json") => true,
         Some(other) => return Err(DoctorError::Format(other.to_owned()).into()),
     };
-    let mut findings = run_checks(host.path(), args);
-    findings.extend(cluster::check(host).await);
+    let findings = if args.production {
+        production::check(host, &args.ignore).await?
+    } else {
+        [run_checks(host.path(), args), cluster::check(host).await].concat()
+    };
     if is_json {
         out::text(findings_to_json(&findings))?;
     } else {

@@ -20,7 +20,7 @@ fn init_and_join_token_output_matches_docker() {
     let worker_hint = "To add a worker to this swarm, run the following command:\n\n    \
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
     let init_output = format!(
-        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n"
+        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n\nWithout autolock, a stolen disk is readable. See: coffer doctor --production\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), successful_run(&init_output));
     let already_joined = "Error response from daemon: This node is already part of a swarm.\n";

@@ -14,7 +14,7 @@ pub(super) async fn check(host: &Host) -> Vec<Finding> {
     client.status().await.map_or_else(|_| Vec::new(), |status| to_findings(&status))
 }
 
-fn to_findings(status: &StatusResponse) -> Vec<Finding> {
+pub(super) fn to_findings(status: &StatusResponse) -> Vec<Finding> {
     let findings: Vec<_> = all_warnings(status)
         .into_iter()
         .map(|warning| Finding {

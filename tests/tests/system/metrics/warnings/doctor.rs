@@ -135,3 +135,47 @@ fn doctor_finds_machine_problems() {
     let leftovers: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
 }
+
+#[test]
+fn production_check_lists_each_risk_of_a_new_cluster() {
+    let node = Node::for_test();
+    let _daemon = node.start();
+    assert!(node.coffer(&["cluster", "init"]).assert_ok().contains("coffer doctor --production"));
+    node.create_secret("db", b"value");
+    node.coffer(&["volume", "create", "web", "--secret", "db", "--constraint", "node.labels.a!=b"])
+        .assert_success();
+    let run = node.coffer(&["doctor", "--production", "--format", "json"]);
+    assert_eq!(run.code, Some(1), "{run:?}");
+    let report: Value = serde_json::from_str(&run.stdout).unwrap();
+    let findings = report["Findings"].as_array().unwrap();
+    let open: Vec<_> = findings.iter().filter(|finding| finding["Grade"] == "bad").collect();
+    let checks: Vec<_> = open.iter().map(|finding| finding["Check"].as_str().unwrap()).collect();
+    assert_eq!(
+        checks,
+        [
+            "autolock",
+            "managers",
+            "backups",
+            "audit-sink",
+            "manager-tasks",
+            "socket-group",
+            "volumes"
+        ]
+    );
+
+    // The production tutorial fixes the first four.
+    for finding in &open[4..] {
+        for command in finding["Hint"]
+            .as_str()
+            .unwrap()
+            .replace('\'', "")
+            .replace("NODE", "self")
+            .split(" && ")
+        {
+            node.coffer(&command.split(' ').skip(1).collect::<Vec<_>>()).assert_success();
+        }
+    }
+    let ignored = checks[..4].iter().flat_map(|check| ["--ignore", check]);
+    node.coffer(&["doctor", "--production"].into_iter().chain(ignored).collect::<Vec<_>>())
+        .assert_ok();
+}
