@@ -155,6 +155,8 @@ fn terraform_provider_applies_without_drift_and_destroys() {
 fn vaultrs_parses_every_response() {
     let program = packages::rust_client("vaultrs");
     with_clients(&[], |shell| {
+        // This client also revokes a certificate, which a certifier may not do.
+        as_root(shell.node, "access grant app developer web");
         shell.run(&format!("'{}'", program.display()));
     });
 }
