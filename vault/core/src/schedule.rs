@@ -3,6 +3,7 @@
 //!
 //! Each slot of a service is evaluated separately, based on its tasks, their nodes and their specs.
 
+mod drain;
 mod history;
 mod job;
 mod placement;
@@ -24,6 +25,7 @@ use crate::service::{Follow, Order, Service};
 use crate::state::State;
 use crate::state::command::{NewTask, TaskChange};
 use crate::time::Timestamp;
+pub use drain::DrainTimers;
 pub use job::JobProgress;
 use placement::{Load, NodeEligibility, choose, eligibility, grace_deadline};
 pub use placement::{desired_tasks, runs_tasks};
@@ -59,7 +61,6 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
         rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
-    planner.end_drains();
     let deadlines = state.nodes().filter_map(|node| grace_deadline(node));
     deadlines
         .filter(|deadline| now < *deadline)
@@ -409,18 +410,6 @@ impl<'a> Planner<'a> {
         let new = NewTask { id, service, slot: slot_number, node, attempt, beside };
         self.push(TaskChange::Create(new));
         true
-    }
-
-    /// Releases the stopping tasks that have been critical in the catalog for long enough.
-    fn end_drains(&mut self) {
-        let state = self.state;
-        for task in state.tasks().iter() {
-            match state.drain_deadline(task) {
-                Some(deadline) if deadline > self.now => self.schedule_wakeup(deadline),
-                Some(_) => self.push(TaskChange::EndDrain(task.id)),
-                None => {}
-            }
-        }
     }
 
     /// Discards the tasks of removed services.

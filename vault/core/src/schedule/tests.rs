@@ -35,6 +35,7 @@ pub(super) struct Bench {
     pub(super) state: State,
     index: u64,
     next_id: u64,
+    drains: DrainTimers,
 }
 
 fn task_id(number: u64) -> TaskId {
@@ -54,7 +55,12 @@ impl Bench {
 
     /// Creates a cluster with the given number of nodes and one service.
     pub(super) fn with(nodes: u8, service: ServiceSpec) -> Self {
-        let mut bench = Self { state: State::default(), index: 0, next_id: 100 };
+        let mut bench = Self {
+            state: State::default(),
+            index: 0,
+            next_id: 100,
+            drains: DrainTimers::default(),
+        };
         bench.apply(0, crate::state::tests::create_cluster());
         let first = Node::clone(bench.state.nodes().next().unwrap());
         for n in 1..nodes {
@@ -82,7 +88,10 @@ impl Bench {
             *next += 1;
             task_id(*next)
         };
-        plan(&self.state, Timestamp::from_nanos(ns), &mut new_id)
+        let now = Timestamp::from_nanos(ns);
+        let mut plan = plan(&self.state, now, &mut new_id);
+        self.drains.extend_plan(&self.state, now, &mut plan);
+        plan
     }
 
     /// Plans and applies until nothing is left to change; returns the last plan.

@@ -15,7 +15,6 @@ use crate::labels::Labels;
 use crate::name::Folded;
 use crate::service::task::{Task, TaskState};
 use crate::service::{Network, Port, Service};
-use crate::time::Timestamp;
 
 impl State {
     /// Returns the index of the last entry that changed the catalog. It is never 0.
@@ -184,13 +183,7 @@ impl State {
         desired != TaskState::KILL && self.drain_ns(task) > 0 && (task.is_draining || is_serving())
     }
 
-    /// Returns when a draining task's node should be told to stop it.
-    pub(crate) fn drain_deadline(&self, task: &Task) -> Option<Timestamp> {
-        let since = task.stopping_since.filter(|_| task.is_draining)?;
-        Some(since.plus(self.drain_ns(task)))
-    }
-
-    fn drain_ns(&self, task: &Task) -> u64 {
+    pub(crate) fn drain_ns(&self, task: &Task) -> u64 {
         let is_served = self.cluster().is_some_and(|cluster| cluster.settings.api.has_discovery());
         let service = self.services.get(task.service.object()).filter(|_| is_served);
         service.and_then(|service| labels::drain_ns(&service.spec.labels).ok()).unwrap_or(0)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::schedule::{depends_on_values, plan};
+use coffer_core::schedule::{DrainTimers, depends_on_values, plan};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ServiceAction};
 use coffer_os::throttle::Throttle;
@@ -19,6 +19,7 @@ use crate::manager::{CallError, Manager};
 pub struct Scheduler {
     /// Whether a change to a secret or config can, on its own, require task changes.
     watches_values: bool,
+    drains: DrainTimers,
 }
 
 impl Controller for Scheduler {
@@ -39,19 +40,23 @@ impl Controller for Scheduler {
         is_leader: bool,
     ) -> Result<Next, CallError> {
         if !is_leader {
+            self.drains = DrainTimers::default();
             return Ok(Next::Change);
         }
         let now = manager.now();
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }
-        let (plan, watches_values, pause) = view
+        let mut drains = self.drains.clone();
+        let (plan, drains, watches_values, pause) = view
             .run_blocking(move |state| {
                 let throttle = Throttle::begin();
-                let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
-                (plan, depends_on_values(state), throttle.end())
+                let mut plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
+                drains.extend_plan(state, now, &mut plan);
+                (plan, drains, depends_on_values(state), throttle.end())
             })
             .await;
+        self.drains = drains;
         if !plan.changes.is_empty() {
             manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
             // Pause before the next plan, or tasks that keep failing would keep a CPU core busy.

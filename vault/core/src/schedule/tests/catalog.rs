@@ -52,6 +52,20 @@ fn listed_task_drains_before_its_node_stops_it() {
 }
 
 #[test]
+fn slow_commit_does_not_shorten_a_drain() {
+    let mut bench = Bench::serving(&[PORT], "8600");
+    let task = bench.live()[0];
+    let stop = vec![TaskChange::Desire(task, TaskState::Shutdown)];
+    bench.apply(SECOND, Action::Service(ServiceAction::ChangeTasks(stop)));
+    for (secs, expected) in
+        [(7, TaskState::Running), (11, TaskState::Running), (12, TaskState::Shutdown)]
+    {
+        bench.settle(secs * SECOND);
+        assert_eq!(bench.assigned_state(task), expected, "{secs} s");
+    }
+}
+
+#[test]
 fn task_drains_if_its_node_is_briefly_down() {
     let mut bench = Bench::serving(&[PORT], "8600");
     let task = bench.live()[0];
