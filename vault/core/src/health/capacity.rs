@@ -133,3 +133,11 @@ pub(super) fn warn_about_slowed_callers(callers: &[String], warnings: &mut Vec<W
         ));
     }
 }
+
+#[cfg(test)]
+impl State {
+    /// Returns whether a warning about a limit suggests this command.
+    pub(crate) fn suggests(&self, command: &str) -> bool {
+        full_limits(self).iter().any(|limit| limit.remedy.contains(command))
+    }
+}

@@ -488,6 +488,16 @@ fn state_is_restored_from_snapshot_records() {
 }
 
 #[test]
+fn snapshot_keeps_the_authors_of_removed_services() {
+    let authors = vec![coffer_core::access::SubjectName::parse("pat").unwrap()];
+    let mut original = StateBuilder::default();
+    original.workload().records.former_authors.insert("web".to_owned(), authors.clone());
+    let mut restored = StateBuilder::default();
+    snapshot_records(&original.finish()).for_each(|record| restore(record, &mut restored).unwrap());
+    assert_eq!(restored.workload().records.former_authors["web"], authors);
+}
+
+#[test]
 fn task_is_restored_with_or_without_held_versions() {
     let mut state = state();
     let node = NodeId::from_entropy([2; 17]);

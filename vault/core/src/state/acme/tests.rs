@@ -320,4 +320,5 @@ fn one_user_gets_half_of_a_teams_acme_storage() {
         std::iter::from_fn(|| fixture.key(Some(user.clone()))).count()
     });
     assert_eq!(key_counts, [256, 256, 0]);
+    assert!(fixture.0.suggests("coffer cert acme rm"));
 }

@@ -318,6 +318,7 @@ fn node_limit_is_exact() {
     assert!(matches!(state.run(10, at(20, admit(3, Role::Worker))), Outcome::Created(_)));
     let refused = state.run(11, at(20, admit(4, Role::Worker)));
     assert_eq!(refused, Outcome::Refused(Refusal::TooManyNodes { max: NODES_MAX }));
+    assert!(state.suggests("coffer node rm"));
 }
 
 #[test]

@@ -227,6 +227,7 @@ fn token_limit_evicts_expired_tokens() {
             Outcome::Created(_)
         ));
     }
+    assert!(state.suggests("join-token revoke"));
     let full = Outcome::Refused(Refusal::TooManyTokens { max: TOKENS_MAX });
     assert_eq!(state.run(3, at(30, new(max, Role::Worker, None, None))), full);
     // The earliest expired token is evicted first, and only as many as necessary.

@@ -76,6 +76,7 @@ fn instances_and_checks_are_bounded() {
         let refused = attempt(10, count).and_then(|()| attempt(0, count)).unwrap_err();
         assert!(refused.text.contains(limit), "{refused}");
         assert_eq!(attempt(10, count).is_ok(), count < INSTANCES_MAX, "{limit}");
+        assert_eq!(state.suggests("coffer access suspend"), count == INSTANCES_MAX, "{limit}");
     }
 }
 

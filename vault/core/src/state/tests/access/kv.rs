@@ -184,6 +184,15 @@ fn larger_limit_of_secret_and_mount_applies() {
 }
 
 #[test]
+fn root_frees_mounts() {
+    let mut world = World::with_versions(1);
+    world.apply_as_root((0..800).map(|n| mount(&format!("m{n}"), max_versions_rule(1))));
+    assert!(world.state.suggests("secrets disable"));
+    world.apply_as_root([kv(KvAction::Unmount(MountName::parse("m0").unwrap(), Vec::new()))]);
+    assert!(!world.state.suggests("secrets disable"));
+}
+
+#[test]
 fn write_is_rejected_during_a_canary() {
     let mut world = World::with_versions(1);
     let id = id_of(DB);

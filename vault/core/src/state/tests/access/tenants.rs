@@ -227,7 +227,23 @@ fn nearly_full_limit_names_the_command_that_frees_it() {
         ["a", "b", "c", "d"]
             .map(|name| create(ServiceSpec { replicas: 10_000, ..spec_with_secrets(name, &[]) })),
     );
-    assert!(format!("{:?}", full_limits(&world.state)).contains("coffer service rm"));
+    assert!(world.state.suggests("coffer service rm"));
+}
+
+#[test]
+fn root_frees_identities_and_bindings() {
+    let mut world = World::with_bindings(&[]);
+    let policy = Arc::make_mut(&mut world.state.policy);
+    for name in (0..8_000).map(|n| format!("app-{n}")) {
+        policy.put_identity(crate::access::Identity::new(id_of(&name), subject(&name)));
+        policy.put_binding(binding(&format!("{name} reader db"), FOREVER));
+    }
+    assert!(world.state.suggests("coffer access revoke"));
+    world.apply_as_root((0..5).map(|n| revoke_role(&format!("app-{n} reader db"))));
+    assert!(!world.state.suggests("coffer access revoke"));
+    assert!(world.state.suggests("coffer access rm"));
+    world.apply_as_root([Action::Access(PolicyChange::Remove(subject("app-0")))]);
+    assert_eq!(full_limits(&world.state), []);
 }
 
 #[test]
