@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The default owner of the files. Only a consumer knows which user it runs as.
 const ROOT: (u32, u32) = (0, 0);
 
-/// What the agent is doing about one volume.
+/// The state of the agent's work on one volume.
 pub(super) enum LocalCopy {
     Placed {
         _updater: JoinSet<()>,

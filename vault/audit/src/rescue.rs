@@ -45,7 +45,7 @@ pub(super) enum Caller {
     Identity(String),
     /// An identity's changes to Consul's keys, which must not evict its own reads of secrets.
     KeyWriter(String),
-    /// What the cluster does for an identity or a team, such as its scheduled rounds.
+    /// The cluster's work for an identity or a team, such as its scheduled rounds.
     Automatic(String),
     /// The name in a client certificate signed by `--tls-ca`.
     Client(String),

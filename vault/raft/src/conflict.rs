@@ -29,7 +29,7 @@ pub(crate) struct Conflict {
     record: OnceLock<ConflictRecord>,
 }
 
-/// What this manager knew when it found a conflict.
+/// The facts that this manager had when it found a conflict.
 #[derive(Clone, Copy)]
 pub(crate) struct ConflictRecord {
     /// The last index that it had committed.

@@ -17,7 +17,7 @@ use super::Source;
 /// The bit that marks a version number as lost.
 pub(super) const LOST: u32 = 1 << 31;
 
-/// What a volume's files have to do with the last restore.
+/// The relation of a volume's files to the last restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RestoreState {
     epoch: u32,

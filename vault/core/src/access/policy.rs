@@ -67,7 +67,7 @@ pub struct Policy {
     pub(super) programs: ProgramSessions,
     /// Whether the cluster is on hold, so that what has expired is dropped only at a limit.
     pub(crate) is_on_hold: bool,
-    /// Who gave each subject its bindings, groups and credentials. Root is not recorded.
+    /// The authors of each subject's bindings, groups and credentials. Root is not recorded.
     pub(super) authors: OrdMap<SubjectName, Arc<BTreeMap<Delegation, Author>>>,
     pub(super) pinned_teams: OrdSet<Names>,
 }

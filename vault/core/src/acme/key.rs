@@ -42,7 +42,7 @@ pub struct ExternalKey {
     pub block: Option<KeyBlock>,
 }
 
-/// What a key inherits from its creator's login.
+/// The properties that a key inherits from its creator's login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyOrigin {
     /// The login or access token that created the key.

@@ -27,7 +27,7 @@ const NEWER_FILES_MAX: usize = 100;
 /// Marks a volume in a list of service names, which cannot contain spaces.
 pub(crate) const VOLUME_PREFIX: &str = "volume ";
 
-/// What a volume contains, and which nodes have it.
+/// A volume's contents, and the nodes that have it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSpec {
     pub name: ServiceName,

@@ -28,7 +28,7 @@ pub const COMMON_NAME_BYTES_MAX: usize = 64;
 pub const RECORD_BYTES_MAX: usize = 256 << 20;
 /// The share of that memory available to all teams and non-root users combined.
 pub const TENANT_RECORD_BYTES_MAX: usize = 192 << 20;
-/// What teams and users divide evenly among them in addition, once they have reached that limit.
+/// The additional bytes that teams and users divide evenly once they have reached that limit.
 pub const GUARANTEED_RECORD_BYTES: usize = 64 << 20;
 /// The share available to one team or user.
 pub const OWNER_RECORD_BYTES_MAX: usize = 32 << 20;
