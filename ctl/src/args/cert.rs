@@ -89,7 +89,7 @@ pub(crate) enum CertCommand {
         #[arg(long)]
         unlisted: bool,
         /// Revoke all certificates of 'team PATTERN', 'user NAME', 'service NAME' or 'acme ID', and
-        /// free /// their quota (only for admins over '*')
+        /// free their quota (only for admins over '*')
         #[arg(long, conflicts_with_all = ["serials", "unlisted"])]
         holder: Option<String>,
         /// Do not ask for confirmation on a terminal

@@ -9745,7 +9745,7 @@ pub struct RevokeCertRequest {
     #[prost(bool, tag = "3")]
     pub is_unlisted: bool,
     /// Instead of `serial`, revokes all certificates of a holder such as `team shop-*`, and frees
-    /// their // quota. Only admins over `*` may set it.
+    /// their quota. Only admins over `*` may set it.
     #[prost(string, tag = "4")]
     pub holder: ::prost::alloc::string::String,
 }

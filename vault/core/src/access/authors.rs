@@ -82,7 +82,7 @@ impl Policy {
     }
 
     /// Returns the authors of a caller's access, with their sponsors. The earliest in each chain
-    /// come /// first, so that a long chain of puppets cannot push out its origin.
+    /// come first, so that a long chain of puppets cannot push out its origin.
     pub(crate) fn sponsors_of(&self, rights: &Rights) -> Arc<[SubjectName]> {
         let authors = rights
             .subjects()

@@ -290,7 +290,7 @@ impl Records {
     }
 
     /// Returns the limits for a new record. Once the shared space is full, its payer may keep what
-    /// it /// has, and grow to its guaranteed share.
+    /// it has, and grow to its guaranteed share.
     fn limits(&self, record: &Record) -> Vec<(Total, usize)> {
         let mut limits = record.totals();
         let all_bytes = self.used_bytes(&Total::Unexpired);

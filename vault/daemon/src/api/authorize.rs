@@ -75,7 +75,7 @@ pub(super) struct GateLayer {
     /// Each caller's memory for running calls and unread responses.
     pub quotas: Quotas,
     /// Each caller's memory for HTTP requests that wait for their turn. If it were part of
-    /// `quotas`, /// they would leave no room for the calls that they go on to make.
+    /// `quotas`, they would leave no room for the calls that they go on to make.
     pub queues: Quotas,
     waiters: Arc<Waiters>,
     /// The main runtime, which runs Raft. It is the current runtime when the gate is created.

@@ -146,7 +146,7 @@ impl Manager {
     }
 
     /// Frees the quota of certificates in batches, and revokes them if a reason is given. Returns
-    /// the /// index of the last change.
+    /// the index of the last change.
     pub async fn release_certificates(
         &self,
         context: &RequestContext,

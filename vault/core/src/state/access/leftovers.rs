@@ -19,7 +19,7 @@ pub struct Leftover {
 
 impl State {
     /// Returns the leftovers of an identity, which may have been removed. They include what others
-    /// did /// with access that it gave them. In this order, certificates come after what would
+    /// did with access that it gave them. In this order, certificates come after what would
     /// renew them.
     pub fn leftovers(&self, name: &SubjectName, now: Timestamp) -> Vec<Leftover> {
         let is_match = |author: &Author| author.names().any(|other| other == name);
