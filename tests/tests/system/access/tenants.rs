@@ -241,6 +241,9 @@ fn stuck_tasks_are_reported_and_root_can_kill_them() {
             status.lines().find(|line| line.contains("still running after being told to stop"));
         warning.is_some_and(|line| line.contains("shop-scaled") && line.contains(&removed.0))
     });
+    as_root(&node, "node update --availability drain self");
+    let doctor = node.coffer(&["doctor", "--production"]);
+    assert!(doctor.stdout.contains("may still be on a manager"), "{doctor:?}");
     for (reference, task) in [("shop-scaled", scaled.1), (&removed.0, removed.1)] {
         assert!(task.is_alive());
         let output = as_root(&node, &format!("service kill {reference}"));

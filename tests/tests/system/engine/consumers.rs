@@ -8,13 +8,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use coffer_tests::engine::Engine;
+use coffer_tests::vault_api::create_token_with_role;
 use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Run, cluster, needs, wait_for, wait_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
 
 use super::volumes::{link_driver, node_for_engine};
-use crate::access::people::{as_root, words};
+use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
 
 /// A script that prints the password at startup and on each SIGHUP, and fails if it is "bad".
 const PROGRAM: &str = r#"show() { echo "read $(cat /run/secrets/pw)"; }
@@ -331,4 +332,39 @@ fn container_restarts_when_a_lost_version_number_is_reused() {
     rotate(manager, "two").assert_success();
     assert_eq!(reads(&engine, "app"), "one lost two");
     remove(&engine, &["app"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn thiefs_container_is_cut_off_with_a_manager_down() {
+    let engine = Engine::for_test();
+    let nodes = serving_nodes::<3>();
+    let mut daemons = cluster::form(&nodes);
+    let worker = node_for_engine(&engine).with_address();
+    let _worker_daemon = worker.start();
+    cluster::add_worker(&worker, &nodes[0]);
+    nodes[0].create_secret("pw", b"one");
+    let token = create_token_with_role(&nodes[0], "ci", "deployer", "*");
+    let thief = Person::without_key("ci").with_token(&nodes[1], &token);
+    thief.coffer("volume create shop --secret pw --constraint node.role==worker").assert_success();
+    start(&engine, "loot", &[]);
+    wait_for_consumers(&nodes[0], "loot pw@1 nothing\n");
+
+    daemons.remove(0).kill();
+    let survivors = [&nodes[1], &nodes[2]];
+    let follower = survivors[1 - cluster::leader(&survivors)];
+    cluster::wait_for_write(follower);
+    let token_id = as_root(follower, "access token ls -q");
+    let leftovers = as_root(follower, &format!("access token rm {token_id}"));
+    assert!(leftovers.contains("coffer volume rm shop"), "{leftovers}");
+    assert_eq!(thief.coffer("volume ls").code, Some(4), "the login has ended");
+    assert_refused(follower.coffer(&words("volume rm shop")), "coffer volume rm --force shop");
+    follower.coffer(&words("volume rm --force shop")).assert_success();
+    follower.coffer_with_input(&words("secret rotate pw -"), b"two").assert_success();
+    wait_until("the container has lost the file", || {
+        let read = docker(&engine, &words("exec loot cat /run/secrets/pw"));
+        assert_ne!(read.stdout, "two");
+        read.stderr.contains("No such file")
+    });
+    remove(&engine, &["loot"]);
 }

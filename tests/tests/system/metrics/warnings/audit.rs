@@ -177,8 +177,11 @@ fn unwritable_audit_sink_is_reported_and_catches_up() {
     coffer(&node, "cluster init").assert_ok();
     let secret = node.create_secret("db", b"value");
     wait_for_warning(SINK, &[&watched]);
+    let is_flagged = || coffer(&node, "doctor --production").stdout.contains("none works on");
+    assert!(is_flagged());
     fs::create_dir(file.parent().unwrap()).unwrap();
     wait_until_cleared(SINK, &[&watched]);
+    assert!(!is_flagged());
     let checkpoint = coffer(&node, "audit checkpoint").assert_ok_trimmed();
     wait_until("the sink has the record and the checkpoint", || {
         fs::read_to_string(&file)
