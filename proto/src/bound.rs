@@ -130,7 +130,8 @@ impl MemoryBudget {
     }
 
     fn charge_message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
-        // A bit set of the maps that already have an entry, indexed by field position.
+        // A bit set of the maps that already have an entry, indexed by field position. In a map
+        // beyond the set, every entry is charged like a first one.
         let mut started_maps = 0_u64;
         while !rest.is_empty() {
             let key = read_varint(&mut rest)?;
@@ -148,8 +149,9 @@ impl MemoryBudget {
                     let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = take_bytes(&mut rest, length)?;
                     if let Some((index, kind)) = kind {
-                        let is_first = started_maps >> index & 1 == 0;
-                        started_maps |= 1 << index;
+                        let bit = if index < 64 { 1 << index } else { 0 };
+                        let is_first = started_maps & bit == 0;
+                        started_maps |= bit;
                         self.charge_field(kind, is_first, bytes)?;
                     }
                     continue;
