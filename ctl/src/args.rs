@@ -68,7 +68,7 @@ pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
 pub(crate) use reading::{ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
 pub(crate) use root::RootArgs;
-pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand};
+pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand, WaitFor};
 pub(crate) use service::{
     CreateServiceArgs, LogsArgs, RunArgs, ServiceCommand, UpdateServiceArgs, WaitArgs,
 };
@@ -164,6 +164,9 @@ pub(crate) enum Command {
         /// Show the background controllers and their errors
         #[arg(long)]
         controllers: bool,
+        /// Also show Raft's terms and indexes
+        #[arg(long)]
+        verbose: bool,
         /// Format output: 'json'
         #[arg(long)]
         format: Option<String>,

@@ -80,8 +80,8 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
         Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
-        Command::Status { controllers, format } => {
-            status::show(&host()?, format.as_deref(), controllers).await
+        Command::Status { controllers, verbose, format } => {
+            status::show(&host()?, format.as_deref(), controllers, verbose).await
         }
         Command::Service(command) => Box::pin(service_command(&host()?, command)).await,
         Command::Stack(command) => Box::pin(stack::run(&host()?, command)).await,

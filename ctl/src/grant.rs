@@ -26,6 +26,7 @@ pub(crate) struct GrantRequest {
     /// An environment variable that also receives the value.
     pub(crate) variable: Option<VariableName>,
     pub(crate) field: Option<FieldName>,
+    pub(crate) is_delivery_only: bool,
 }
 
 impl GrantRequest {
@@ -39,7 +40,12 @@ impl GrantRequest {
         let file = RawFileOptions { target, uid, gid, mode: *mode, version };
         let variable = variable.clone();
         let field = self.field.clone();
-        Ok(Grant { variable, field, ..Grant::parse(class, object, file)? })
+        Ok(Grant {
+            variable,
+            field,
+            is_delivery_only: self.is_delivery_only,
+            ..Grant::parse(class, object, file)?
+        })
     }
 }
 
@@ -52,6 +58,8 @@ pub(crate) enum GrantError {
     UnknownField(Class, String),
     #[error("source is required")]
     SourceMissing,
+    #[error("invalid wait-for={0}: the only value is 'delivery'")]
+    WaitFor(String),
     #[error("missing version after '@' in '{0}'; expected a number or a label, as in db@3")]
     VersionMissing(String),
     #[error("invalid mode specified: strconv.ParseUint: parsing \"{0}\": invalid syntax")]
@@ -104,6 +112,7 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
         version: String::new(),
         variable: None,
         field: None,
+        is_delivery_only: false,
     };
     if text.contains(['=', ',']) && !is_path(text) {
         words::split(text, '"', |c| c == ',')
@@ -140,6 +149,8 @@ fn read_field(class: Class, request: &mut GrantRequest, field: &str) -> Result<(
         "gid" => value.clone_into(&mut request.gid),
         "mode" => request.mode = parse_mode(value)?,
         "field" => request.field = Some(FieldName::parse(value)?),
+        "wait-for" if value == "delivery" => request.is_delivery_only = true,
+        "wait-for" => return Err(GrantError::WaitFor(value.to_owned())),
         "env" if class.is_secret() => request.variable = Some(VariableName::parse(value)?),
         _ => return Err(GrantError::UnknownField(class, key)),
     }
@@ -216,7 +227,17 @@ mod tests {
         let gid = empty;
         let version = String::new();
         let variable = None;
-        GrantRequest { source, target, uid, gid, mode, version, variable, field: None }
+        GrantRequest {
+            is_delivery_only: false,
+            source,
+            target,
+            uid,
+            gid,
+            mode,
+            version,
+            variable,
+            field: None,
+        }
     }
 
     #[test]

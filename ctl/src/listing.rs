@@ -108,6 +108,19 @@ impl Format {
 impl Listing {
     /// Prints the list. On a terminal, the default table is colored and fitted to the width.
     pub(crate) fn print(&self, format: &Format) -> Result<(), Failure> {
+        self.print_fitted(format, table::fits_when_wrapped)
+    }
+
+    /// Like `print`, but drops the optional columns before it wraps any row.
+    pub(crate) fn print_unwrapped(&self, format: &Format) -> Result<(), Failure> {
+        self.print_fitted(format, table::fits_unwrapped)
+    }
+
+    fn print_fitted(
+        &self,
+        format: &Format,
+        fits: fn(&[Vec<String>], usize) -> bool,
+    ) -> Result<(), Failure> {
         let mut page = Page::for_stdout();
         let Some(width) = page.width().filter(|_| *format == Format::Table) else {
             return Ok(out::text(self.render(format)?)?);
@@ -118,7 +131,7 @@ impl Listing {
         }
         let optional = self.columns.iter().filter(|column| column.is_optional);
         for column in optional.rev() {
-            if !table::fits_when_wrapped(&rows, width) {
+            if !fits(&rows, width) {
                 table::remove_column(&mut rows, column.header);
             }
         }

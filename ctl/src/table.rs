@@ -56,6 +56,13 @@ pub(crate) fn fits_when_wrapped(rows: &[Vec<String>], width: usize) -> bool {
     shrink(&rows, width).is_some()
 }
 
+/// Returns whether `append` can show each row on one line.
+pub(crate) fn fits_unwrapped(rows: &[Vec<String>], width: usize) -> bool {
+    let mut rows = rows.to_vec();
+    remove_empty_columns(&mut rows);
+    fits(&rows, width)
+}
+
 pub(crate) fn remove_column(rows: &mut [Vec<String>], header: &str) {
     let Some(column) = rows[0].iter().position(|name| name == header) else { return };
     for row in rows {
@@ -143,7 +150,7 @@ fn tone(header: &str, cell: &str) -> Tone {
             None => Tone::Plain,
         },
         "STATUS" | "MANAGER STATUS" | "AVAILABILITY" | "CURRENT STATE" | "RESULT" | "ACCESS"
-        | "CERT" => state_tone(&word),
+        | "CERT" | "STATE" => state_tone(&word),
         _ => Tone::Plain,
     }
 }
@@ -151,11 +158,11 @@ fn tone(header: &str, cell: &str) -> Tone {
 fn state_tone(state: &str) -> Tone {
     match state {
         "ready" | "active" | "leader" | "reachable" | "running" | "complete" | "approved"
-        | "created" | "valid" | "loaded" => Tone::Good,
+        | "created" | "valid" | "opened" => Tone::Good,
         "pause" | "drain" | "pending" | "preparing" | "starting" | "unknown" | "suspended"
-        | "overdue" => Tone::Warning,
+        | "overdue" | "stale" | "behind" => Tone::Warning,
         "down" | "unreachable" | "failed" | "rejected" | "orphaned" | "refused" | "denied"
-        | "expired" | "revoked" | "untrusted" => Tone::Bad,
+        | "expired" | "revoked" | "untrusted" | "failing" => Tone::Bad,
         _ => Tone::Plain,
     }
 }

@@ -28,6 +28,8 @@ pub struct OpenRecord {
     pub object: String,
     /// The secret's version.
     pub version: u64,
+    /// The file's [`crate::File::inputs_hash`].
+    pub inputs_hash: u64,
     /// The calling thread's ID in the daemon's PID namespace, or 0 if it is not visible there.
     pub pid: u32,
     /// The caller's executable as reported by the kernel, or empty if unavailable.

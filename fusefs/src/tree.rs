@@ -158,6 +158,7 @@ pub(crate) struct OpenTarget {
     pub(crate) name: FileName,
     pub(crate) object: String,
     pub(crate) version: u64,
+    pub(crate) inputs_hash: u64,
 }
 
 /// The totals reported by `statfs`.
@@ -514,6 +515,7 @@ impl Tree {
             name: leaf.identity.name.clone(),
             object: leaf.identity.object.clone(),
             version: leaf.identity.version,
+            inputs_hash: leaf.identity.inputs_hash,
         })
     }
 

@@ -27,9 +27,13 @@ pub struct Database {
 impl Database {
     /// Starts a new server.
     pub fn for_test(kind: &'static str) -> Self {
+        Self::listening_at(kind, unique_address().split_once(':').unwrap().0.to_owned())
+    }
+
+    /// Starts a new server at one of this host's addresses.
+    pub fn listening_at(kind: &'static str, host: String) -> Self {
         needs::root();
         let launcher = launcher(kind);
-        let host = unique_address().split_once(':').unwrap().0.to_owned();
         let mut database = Self { kind, host, launcher, data: Scratch::new(), server: None };
         database.start();
         database

@@ -240,6 +240,21 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "passing_canary_is_promoted_and_failing_canary_rolled_back",
     ),
+    other(
+        "these containers or units are failing",
+        &[],
+        "wrong_values_take_down_only_one_container",
+    ),
+    other(
+        "tasks that use these rotated values are failing",
+        &[],
+        "status_warns_about_untested_canaries_and_failing_tasks",
+    ),
+    other(
+        "the last canary tested nothing",
+        &[],
+        "status_warns_about_untested_canaries_and_failing_tasks",
+    ),
     other("these volumes are placed on no node", &[], "volume_is_only_on_the_chosen_nodes"),
     other("these volumes cannot be updated", &[], "broken_volume_keeps_its_files_across_a_restart"),
     other(

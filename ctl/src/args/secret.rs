@@ -109,19 +109,34 @@ pub(crate) enum SharedCommand {
         /// Do not wait for the outcome of the canary
         #[arg(short, long, requires = "canary")]
         detach: bool,
-        /// Timeout for --canary
+        /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
+        /// if one is failing
+        #[arg(
+            long,
+            value_name = "delivered|opened",
+            hide_possible_values = true,
+            conflicts_with = "detach"
+        )]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]
+        wait: Option<WaitFor>,
+        /// Timeout for --canary and --wait
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
         timeout: u64,
     },
     /// Roll back to the previous version, or abort a canary
     #[command(
-        after_help = "If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password"
+        after_help = "Each rollback goes one step further back, and skips versions that were rolled back. If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password"
     )]
     Rollback {
-        /// Wait until every task, container and unit has the restored version. If any lag behind,
-        /// list them and exit with 1
-        #[arg(long)]
-        wait: bool,
+        /// The version to go back to, once for each secret. Without a terminal, a rollback that
+        /// follows a rollback needs this
+        #[arg(long, value_name = "VERSION")]
+        to: Vec<u32>,
+        /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
+        /// if one is failing
+        #[arg(long, value_name = "delivered|opened", hide_possible_values = true)]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]
+        wait: Option<WaitFor>,
         /// Timeout for --wait
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
         timeout: u64,
@@ -235,10 +250,11 @@ pub(crate) struct RotateArgs {
     /// Do not wait for the outcome of the canary
     #[arg(short, long, requires = "canary")]
     pub(crate) detach: bool,
-    /// Wait until every task, container and unit has the new version. If any lag behind, list them
-    /// and exit with 1
-    #[arg(long, conflicts_with_all = ["activate", "detach"])]
-    pub(crate) wait: bool,
+    /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
+    /// if one is failing
+    #[arg(long, value_name = "delivered|opened", hide_possible_values = true, conflicts_with_all = ["activate", "detach"])]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]
+    pub(crate) wait: Option<WaitFor>,
     /// Timeout for --canary and --wait
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
     pub(crate) timeout: u64,
@@ -252,7 +268,8 @@ pub(crate) struct RotateArgs {
     /// Rotate only if the secret still has this version index, as shown by 'inspect'
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<NonZeroU64>,
-    /// Create a new version even if the value has not changed, or breaks a volume's template
+    /// Create a new version even if the value has not changed, or breaks a volume's template. For
+    /// a scheduled round, do not wait for programs that use an older version
     #[arg(long)]
     pub(crate) force: bool,
     /// Get the new values from the secrets' drivers
@@ -275,6 +292,13 @@ pub(crate) struct RotateArgs {
     /// used only once)
     #[arg(value_name = "SECRET [file|-]", required = true)]
     pub(crate) typed: Vec<String>,
+}
+
+/// The state that `--wait` requires of every holder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum WaitFor {
+    Delivered,
+    Opened,
 }
 
 #[derive(Debug, Args)]

@@ -126,6 +126,9 @@ pub(crate) struct UpdateVolumeArgs {
     pub(crate) ca: Option<bool>,
     #[command(flatten)]
     pub(crate) placement: VolumePlacementArgs,
+    /// Go on restarting healthy containers and units, although others are failing
+    #[arg(long)]
+    pub(crate) skip_failing: bool,
     /// Take the volume from nodes that use it. They keep their files, but get no new versions
     #[arg(long)]
     pub(crate) force: bool,

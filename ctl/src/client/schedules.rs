@@ -17,8 +17,13 @@ impl Client {
         self.change(Class::Secret, "Unschedule", request(reference)).await
     }
 
-    pub(crate) async fn start_round(&self, reference: &str) -> Result<(), CallError> {
-        self.change(Class::Secret, "StartRound", request(reference)).await
+    pub(crate) async fn start_round(&self, reference: &str, force: bool) -> Result<(), CallError> {
+        self.change(
+            Class::Secret,
+            "StartRound",
+            v1::ScheduledSecretRequest { force, ..request(reference) },
+        )
+        .await
     }
 
     pub(crate) async fn cancel_round(&self, reference: &str) -> Result<(), CallError> {
@@ -27,5 +32,5 @@ impl Client {
 }
 
 fn request(reference: &str) -> v1::ScheduledSecretRequest {
-    v1::ScheduledSecretRequest { reference: reference.to_owned() }
+    v1::ScheduledSecretRequest { reference: reference.to_owned(), force: false }
 }

@@ -243,8 +243,9 @@ impl Client {
         &self,
         class: Class,
         references: &[String],
+        to: Vec<u32>,
     ) -> Result<Vec<RollbackStep>, CallError> {
-        let request = v1::RollbackSecretsRequest { references: references.to_vec() };
+        let request = v1::RollbackSecretsRequest { references: references.to_vec(), to };
         let response: v1::RollbackSecretsResponse = self.call(class, "Rollback", request).await?;
         if response.steps.len() == references.len() {
             Ok(response.steps)

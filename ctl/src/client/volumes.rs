@@ -25,7 +25,19 @@ impl Client {
         expected: u64,
         force: bool,
     ) -> Result<(), CallError> {
-        let request = v1::UpdateVolumeRequest { spec: Some(spec), expected: Some(expected), force };
+        let request = v1::UpdateVolumeRequest {
+            spec: Some(spec),
+            expected: Some(expected),
+            force,
+            skip_failing: false,
+        };
+        self.request(self.volumes().update_volume(request)).await.map(drop)
+    }
+
+    pub(crate) async fn skip_failing_consumers(&self, name: &str) -> Result<(), CallError> {
+        let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
+        let request =
+            v1::UpdateVolumeRequest { spec, expected: None, force: false, skip_failing: true };
         self.request(self.volumes().update_volume(request)).await.map(drop)
     }
 

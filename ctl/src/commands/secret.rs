@@ -93,12 +93,12 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
         SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
         SharedCommand::Rotate(args) => rotate::rotate(host, class, args).await,
         SharedCommand::Edit { reference } => edit::edit(host, class, &reference).await,
-        SharedCommand::Activate { targets, force, canary, detach, timeout } => {
-            change::activate(host, class, &targets, force, canary, (!detach).then_some(timeout))
-                .await
+        SharedCommand::Activate { targets, force, canary, detach, wait, timeout } => {
+            let goal = wait::Goal { canary: canary.is_some() && !detach, holders: wait };
+            change::activate(host, class, &targets, force, canary, goal, timeout).await
         }
-        SharedCommand::Rollback { wait, timeout, references } => {
-            Box::pin(change::roll_back(host, class, &references, wait.then_some(timeout))).await
+        SharedCommand::Rollback { to, wait, timeout, references } => {
+            Box::pin(change::roll_back(host, class, &references, to, wait, timeout)).await
         }
         SharedCommand::Versions { quiet, format, read, reference } => {
             let host = &host.with_consistency(read);

@@ -25,6 +25,7 @@ pub(crate) async fn show(
     host: &Host,
     format: Option<&str>,
     controllers: bool,
+    verbose: bool,
 ) -> Result<(), Failure> {
     let is_json = match format {
         None | Some("" | "table") => false,
@@ -36,7 +37,7 @@ pub(crate) async fn show(
     match (is_json, controllers) {
         (true, _) => out::text(status_to_json(&status)),
         (false, true) => controllers_page(Page::for_stdout(), &status.controllers, now).print(),
-        (false, false) => status_page(Page::for_stdout(), &status, now).print(),
+        (false, false) => status_page(Page::for_stdout(), &status, now, verbose).print(),
     }?;
     if is_healthy(&status) { Ok(()) } else { Err(Failure::silent(CODE_UNHEALTHY)) }
 }
@@ -91,6 +92,8 @@ fn status_to_json(status: &StatusResponse) -> String {
         .iter()
         .map(|warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }))
         .collect();
+    let notes: Vec<_> =
+        status.notes.iter().map(|note| json!({ "Text": note.text, "Hint": note.hint })).collect();
     let healthy = is_healthy(status);
     let backups = status.backups.clone().unwrap_or_default();
     let backups = json!({
@@ -128,37 +131,47 @@ fn status_to_json(status: &StatusResponse) -> String {
         "RootExpiry": status.root_expiry, "KeyEpoch": status.key_epoch, "Secrets": status.secrets,
         "Locked": status.locked, "Autolock": status.autolock, "Configs": status.configs, "Services": status.services, "Nodes": status.nodes,
         "ConnectedManager": status.worker.as_ref().map(|worker| &worker.manager_addr), "Controllers": controllers,
-        "Settings": settings, "Volumes": status.volumes,
+        "Settings": settings, "Volumes": status.volumes, "Notes": notes,
     });
     format!("{document}\n")
 }
 
-fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
-    for (label, text) in summary(status, now) {
-        page.entry(Tone::Plain, &format!("{label:<10}"), &text);
+fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bool) -> Page {
+    let warnings = all_warnings(status);
+    if warnings.is_empty() {
+        page.line(Tone::Good, "Healthy.");
+        page.line(Tone::Plain, "");
+    }
+    let warnings = warnings.iter().map(|warning| {
+        if warning.urgent { ("!! ", Tone::Bad, warning) } else { ("!  ", Tone::Warning, warning) }
+    });
+    for (mark, tone, entry) in
+        warnings.chain(status.notes.iter().map(|note| ("-  ", Tone::Plain, note)))
+    {
+        page.entry(tone, mark, &entry.text);
+        page.entry(Tone::Plain, "   ", &entry.hint);
+        page.line(Tone::Plain, "");
+    }
+    for (label, text) in
+        summary(status, now).iter().filter(|(label, _)| is_verbose || *label != "Raft")
+    {
+        page.entry(Tone::Plain, &format!("{label:<10}"), text);
     }
     if !status.locked && status.worker.is_none() {
         let header = ["MANAGER", "ADDRESS", "ROLE", "INDEX", "LAG", "SEEN", "CLOCK", "CERT"];
         let mut rows = vec![header.map(str::to_owned).to_vec()];
         rows.extend(status.managers.iter().map(|manager| row(manager, status, now)));
+        if !is_verbose {
+            table::remove_column(&mut rows, "INDEX");
+            table::remove_column(&mut rows, "LAG");
+        }
         page.line(Tone::Plain, "");
         table::append(&mut page, &rows);
-    }
-    let warnings = all_warnings(status);
-    for warning in &warnings {
-        let (mark, tone) = if warning.urgent { ("!! ", Tone::Bad) } else { ("!  ", Tone::Warning) };
-        page.line(Tone::Plain, "");
-        page.entry(tone, mark, &warning.text);
-        page.entry(Tone::Plain, "   ", &warning.hint);
-    }
-    if warnings.is_empty() {
-        page.line(Tone::Plain, "");
-        page.line(Tone::Good, "Healthy.");
     }
     page
 }
 
-/// Returns the labeled lines at the top of the screen.
+/// Returns the labeled lines that describe the cluster.
 fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     if status.locked {
         return vec![(
@@ -270,9 +283,8 @@ fn backups_text(backups: &BackupState, now: u64) -> String {
         0 if backups.every_secs == 0 => schedule,
         0 => format!("{schedule}; no backup yet"),
         verified_at => format!(
-            "{schedule}; last backup {} ago, at index {}",
-            format_approximate_duration(now.saturating_sub(verified_at)),
-            backups.verified_index
+            "{schedule}; last backup {} ago",
+            format_approximate_duration(now.saturating_sub(verified_at))
         ),
     }
 }
@@ -335,7 +347,7 @@ mod tests {
     const DAY_SECS: u64 = 86_400;
 
     fn screen(status: &StatusResponse, now: u64) -> String {
-        status_page(Page::default(), status, now).as_str().to_owned()
+        status_page(Page::default(), status, now, true).as_str().to_owned()
     }
 
     fn controllers_screen(controllers: &[ControllerState], now: u64) -> String {
@@ -436,6 +448,16 @@ mod tests {
     }
 
     #[test]
+    fn raft_details_need_verbose() {
+        let page = status_page(Page::default(), &status(vec![]), 0, false);
+        let text = page.as_str();
+        assert!(
+            text.starts_with("Healthy.\n") && !text.contains("term") && !text.contains("INDEX"),
+            "{text}"
+        );
+    }
+
+    #[test]
     fn screen_shows_certificate_expiry() {
         let mut status = status(vec![]);
         status.root_expiry = 30 * DAY_SECS;
@@ -504,7 +526,7 @@ mod tests {
         let hint = "put it out".to_owned();
         let text =
             screen(&status(vec![Warning { text, hint, urgent: true, id: String::new() }]), 0);
-        assert!(text.ends_with("\n!! it burns\n   put it out\n"), "{text}");
+        assert!(text.starts_with("!! it burns\n   put it out\n"), "{text}");
         assert!(!text.contains("Healthy"), "{text}");
     }
 }

@@ -118,6 +118,9 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     contents.has_roots = args.ca.unwrap_or(contents.has_roots);
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
     client.update_volume(spec, version_index, args.force).await?;
+    if args.skip_failing {
+        client.skip_failing_consumers(&name).await?;
+    }
     out::line(&args.reference)?;
     wait_for_nodes(&client, args.wait, &name).await.map(drop)
 }

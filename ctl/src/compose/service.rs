@@ -470,6 +470,7 @@ fn grants(
             (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
         };
         Ok(GrantRequest {
+            is_delivery_only: false,
             source: value.name.clone(),
             target,
             field,

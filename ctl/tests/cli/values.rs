@@ -385,7 +385,7 @@ fn versions_render_as_table_numbers_or_json() {
     let json = fake.stdout_of(&["secret", "versions", "--format", "json", "a"], b"");
     assert_eq!(json.lines().count(), 2);
     assert!(
-        json.contains("\"Labels\":\"current\",\"Size\":\"7B\",\"Tasks\":\"0\",\"Version\":\"2\""),
+        json.contains("\"Labels\":\"current\",\"Size\":\"7B\",\"States\":\"\",\"Tasks\":\"0\",\"Version\":\"2\""),
         "{json}"
     );
     let not_found = "Error response from daemon: secret none not found\n";

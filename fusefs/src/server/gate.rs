@@ -206,6 +206,7 @@ fn open_record(target: OpenTarget, caller: Caller, outcome: OpenOutcome) -> Open
         name: target.name.as_str().to_owned(),
         object: target.object,
         version: target.version,
+        inputs_hash: target.inputs_hash,
         pid: caller.tid,
         program: program_of(caller.tid),
         uid: caller.uid,

@@ -435,6 +435,7 @@ fn open_target_reports_the_file_and_access_scope() {
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
     let ino = lookup(&tree, top(&tree, id(1)), "a").unwrap();
     let mut expected = OpenTarget {
+        inputs_hash: 0,
         subtree: id(1),
         scope: None,
         name: FileName::parse("a").unwrap(),

@@ -79,6 +79,7 @@ fn audit_record_identifies_caller_and_version() {
     mount.system.replace(mount.id, vec![file("token", 2, b"second")]).unwrap();
     drop(mount.read("token"));
     let expected = |version| OpenRecord {
+        inputs_hash: 0,
         subtree: mount.id,
         name: "token".to_owned(),
         object: "object of token".to_owned(),

@@ -264,3 +264,14 @@ fn errors_have_expected_messages_and_sources() {
     assert_eq!(wrong_type.to_string(), "the message does not match the expected type");
     assert!(wrong_type.source().is_some());
 }
+
+#[test]
+fn every_field_of_the_widest_message_can_be_charged() {
+    let shape = <crate::stored::Command as Bounded>::SHAPE;
+    assert!(shape.fields.len() > 64);
+    for (number, _) in shape.fields {
+        let mut bytes = Vec::new();
+        prost::encoding::bytes::encode(*number, &Vec::<u8>::new(), &mut bytes);
+        assert!(matches!(MemoryBudget(usize::MAX).charge_message(shape, &bytes), Ok(())));
+    }
+}

@@ -338,6 +338,9 @@ pub struct TaskRecord {
     /// When one of the granted values last changed, in Unix nanoseconds.
     #[prost(uint64, tag = "16")]
     pub changed_at: u64,
+    /// The versions that the program has opened, as JSON.
+    #[prost(bytes = "vec", tag = "17")]
+    pub opened: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HeldCertificate {

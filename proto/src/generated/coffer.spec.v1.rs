@@ -133,6 +133,9 @@ pub struct Grant {
     /// The field of a JSON object to deliver, or empty for the whole value.
     #[prost(string, tag = "220")]
     pub field: ::prost::alloc::string::String,
+    /// Whether delivery is enough, so that nothing waits for a program to open a new version.
+    #[prost(bool, tag = "11")]
+    pub is_delivery_only: bool,
 }
 /// A certificate that tasks receive in /run/secrets/TARGET.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -77,7 +77,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482"
+        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 860, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -201,7 +201,9 @@ pub mod command {
         #[prost(message, tag = "300")]
         Rotation(super::RotationAction),
         #[prost(message, tag = "161")]
-        ReportVolumes(super::NodeVolumes),
+        ReportHolders(super::HolderReports),
+        #[prost(string, tag = "860")]
+        SkipFailing(::prost::alloc::string::String),
         #[prost(message, tag = "800")]
         EvictVolume(super::Eviction),
         #[prost(bool, tag = "801")]
@@ -277,7 +279,7 @@ pub struct EndCanary {
 pub struct RotationAction {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    #[prost(oneof = "rotation_action::Action", tags = "2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "rotation_action::Action", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub action: ::core::option::Option<rotation_action::Action>,
 }
 /// Nested message and enum types in `RotationAction`.
@@ -298,6 +300,8 @@ pub mod rotation_action {
         Create(super::NewVersion),
         #[prost(string, tag = "8")]
         FailToCreate(::prost::alloc::string::String),
+        #[prost(bool, tag = "9")]
+        Force(bool),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -345,6 +349,8 @@ pub struct SecretRotation {
     pub canceled_run: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "18")]
     pub set_by: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, tag = "19")]
+    pub is_forced: bool,
     #[prost(oneof = "secret_rotation::Step", tags = "7, 8, 9, 10, 11")]
     pub step: ::core::option::Option<secret_rotation::Step>,
 }
@@ -389,7 +395,7 @@ pub struct CanaryOutcome {
     pub started_at: u64,
     #[prost(uint64, tag = "4")]
     pub ended_at: u64,
-    #[prost(oneof = "canary_outcome::Result", tags = "5, 6, 7")]
+    #[prost(oneof = "canary_outcome::Result", tags = "5, 6, 7, 8")]
     pub result: ::core::option::Option<canary_outcome::Result>,
 }
 /// Nested message and enum types in `CanaryOutcome`.
@@ -402,6 +408,8 @@ pub mod canary_outcome {
         Failed(super::CanaryFailure),
         #[prost(message, tag = "7")]
         Aborted(super::Blank),
+        #[prost(message, tag = "8")]
+        Untested(super::Blank),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -473,21 +481,21 @@ pub struct VolumeUse {
     pub consumers: ::prost::alloc::vec::Vec<Consumer>,
     #[prost(bool, tag = "7")]
     pub is_truncated: bool,
+    #[prost(bool, tag = "8")]
+    pub is_rollback: bool,
     /// Absent if there is nothing to restart.
-    #[prost(oneof = "volume_use::Restart", tags = "4, 5, 6")]
+    #[prost(oneof = "volume_use::Restart", tags = "4, 5")]
     pub restart: ::core::option::Option<volume_use::Restart>,
 }
 /// Nested message and enum types in `VolumeUse`.
 pub mod volume_use {
     /// Absent if there is nothing to restart.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Restart {
         #[prost(message, tag = "4")]
         Wanted(super::Blank),
         #[prost(message, tag = "5")]
         Granted(super::Blank),
-        #[prost(string, tag = "6")]
-        Failed(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -502,6 +510,50 @@ pub struct Consumer {
     /// 0 nothing, 1 signal, 2 restart.
     #[prost(uint32, tag = "4")]
     pub on_rotation: u32,
+    #[prost(message, repeated, tag = "5")]
+    pub opened: ::prost::alloc::vec::Vec<Held>,
+    #[prost(bool, tag = "6")]
+    pub is_unobserved: bool,
+    #[prost(bool, tag = "7")]
+    pub is_delivery_only: bool,
+    #[prost(message, optional, tag = "8")]
+    pub failure: ::core::option::Option<ConsumerFailure>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsumerFailure {
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_repeated: bool,
+    #[prost(bool, tag = "3")]
+    pub is_skipped: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HolderReports {
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<NodeHolders>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeHolders {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub report: ::core::option::Option<HolderReport>,
+}
+/// Has either `volumes` or `tasks`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HolderReport {
+    #[prost(message, optional, tag = "1")]
+    pub volumes: ::core::option::Option<VolumeReport>,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskOpens>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TaskOpens {
+    #[prost(string, tag = "1")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub opened: ::prost::alloc::vec::Vec<Held>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateCluster {
@@ -681,6 +733,9 @@ pub struct Rollback {
     pub class: u32,
     #[prost(string, repeated, tag = "2")]
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The version that the caller named for each object, or none.
+    #[prost(uint32, repeated, tag = "3")]
+    pub to: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DestroyVersion {
@@ -2805,6 +2860,8 @@ pub struct Lifecycle {
     /// When each destroyed version was created.
     #[prost(btree_map = "uint32, uint64", tag = "4")]
     pub destroyed: ::prost::alloc::collections::BTreeMap<u32, u64>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub rolled_back: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsulKeyAction {
@@ -3071,6 +3128,8 @@ pub struct Task {
     pub is_draining: bool,
     #[prost(message, optional, tag = "15")]
     pub claim: ::core::option::Option<Claim>,
+    #[prost(message, repeated, tag = "16")]
+    pub opened: ::prost::alloc::vec::Vec<Held>,
 }
 /// The node resources that a container reserves for its exclusive use.
 #[derive(Clone, PartialEq, ::prost::Message)]

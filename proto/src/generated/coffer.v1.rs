@@ -1107,6 +1107,9 @@ pub struct RotationStatus {
     /// The reason that the schedule is stuck or has failed.
     #[prost(string, tag = "15")]
     pub problem: ::prost::alloc::string::String,
+    /// The holder that the round is waiting for. Not set in a list response.
+    #[prost(string, tag = "16")]
+    pub waits_for: ::prost::alloc::string::String,
 }
 /// Absent settings keep their values, or get their defaults in a new schedule.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1132,6 +1135,9 @@ pub struct ScheduleSecretRequest {
 pub struct ScheduledSecretRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
+    /// For `StartRound`: finishes the round without waiting for its holders.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
@@ -1577,6 +1583,9 @@ pub struct StatusResponse {
     /// Set on a worker, which leaves most other fields empty.
     #[prost(message, optional, tag = "40")]
     pub worker: ::core::option::Option<WorkerState>,
+    /// Things that are worth knowing, but are not problems yet.
+    #[prost(message, repeated, tag = "41")]
+    pub notes: ::prost::alloc::vec::Vec<Warning>,
 }
 /// Times are nanoseconds since the Unix epoch, or 0 for never.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2252,8 +2261,7 @@ pub struct Secret {
     /// The current value. Set only for configs, and only if the caller may read it.
     #[prost(bytes = "vec", tag = "9")]
     pub data: ::prost::alloc::vec::Vec<u8>,
-    /// The holders of each version, up to 1,000 entries. In a list response, a service may appear more
-    /// than once.
+    /// The holders of each version, up to 1,000 entries.
     #[prost(message, repeated, tag = "10")]
     pub holders: ::prost::alloc::vec::Vec<Holder>,
     #[prost(message, optional, tag = "320")]
@@ -2262,18 +2270,28 @@ pub struct Secret {
     /// object is requested.
     #[prost(message, optional, tag = "11")]
     pub canary: ::core::option::Option<Canary>,
-    /// Up to 1,000 holders that should have switched to another version by now.
+    /// Up to 1,000 holders that are failing, behind, stale or being watched, the most urgent first.
     #[prost(message, repeated, tag = "12")]
     pub lagging: ::prost::alloc::vec::Vec<LaggingHolder>,
     /// Reasons why the list of holders may be incomplete or out of date.
     #[prost(string, repeated, tag = "13")]
     pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of holders in each state. A volume's own files count only while they are behind.
+    /// Those that were granted another version count as "pinned". "unobserved" is part of "delivered".
+    #[prost(btree_map = "string, uint64", tag = "14")]
+    pub holder_states: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The version that a rollback would restore, or 0 if there is none.
+    #[prost(uint32, tag = "15")]
+    pub rollback_target: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Canary {
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// "running", "passed", "failed" or "aborted".
+    /// "running", "passed", "untested", "failed" or "aborted".
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
     /// The reason for the failure.
@@ -2292,11 +2310,20 @@ pub struct LaggingHolder {
     pub holder: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Set if a restart has failed, in which case waiting will not help.
+    /// Set if it or another holder has failed, in which case waiting will not help.
     #[prost(bool, tag = "4")]
     pub has_failed: bool,
+    /// "failing", "behind", "stale", "delivered" or "opened".
+    #[prost(string, tag = "5")]
+    pub state: ::prost::alloc::string::String,
+    /// Set if Coffer has yet to deliver, restart or confirm something.
+    #[prost(bool, tag = "6")]
+    pub is_pending: bool,
+    /// Set if it was signaled, and so should open the new version at any moment.
+    #[prost(bool, tag = "7")]
+    pub is_signaled: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Holder {
     /// The version number.
     #[prost(uint32, tag = "1")]
@@ -2315,6 +2342,12 @@ pub struct Holder {
     pub units: u64,
     #[prost(bool, tag = "6")]
     pub is_volume: bool,
+    /// The number of these holders in each state. Not set in a list response.
+    #[prost(btree_map = "string, uint64", tag = "7")]
+    pub states: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NewValue {
@@ -2640,6 +2673,9 @@ pub struct ActivateSecretsRequest {
 pub struct RollbackSecretsRequest {
     #[prost(string, repeated, tag = "1")]
     pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The version to restore for each object. Required for a rollback that follows a rollback.
+    #[prost(uint32, repeated, tag = "2")]
+    pub to: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RollbackSecretsResponse {
@@ -8995,7 +9031,7 @@ pub struct RolloutTally {
     /// The recipients that have the target version.
     #[prost(uint64, tag = "2")]
     pub reached: u64,
-    /// The recipients that are delayed or blocked.
+    /// The recipients that Coffer has yet to update, or that need an operator.
     #[prost(uint64, tag = "3")]
     pub lagging: u64,
     /// The recipients that were granted another version than the target, and have it.
@@ -9044,44 +9080,14 @@ pub struct RolloutRecipient {
     pub also_held: ::prost::alloc::vec::Vec<u32>,
     #[prost(bool, tag = "8")]
     pub is_canary: bool,
-    #[prost(enumeration = "RecipientState", tag = "9")]
-    pub state: i32,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RecipientState {
-    /// It follows the current version, and has what it should.
-    Settled = 0,
-    /// It was granted a fixed version or another label, and has what it should.
-    Exempt = 1,
-    /// It should catch up on its own.
-    Delayed = 2,
-    /// It needs an operator.
-    Blocked = 3,
-}
-impl RecipientState {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Settled => "RECIPIENT_STATE_SETTLED",
-            Self::Exempt => "RECIPIENT_STATE_EXEMPT",
-            Self::Delayed => "RECIPIENT_STATE_DELAYED",
-            Self::Blocked => "RECIPIENT_STATE_BLOCKED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "RECIPIENT_STATE_SETTLED" => Some(Self::Settled),
-            "RECIPIENT_STATE_EXEMPT" => Some(Self::Exempt),
-            "RECIPIENT_STATE_DELAYED" => Some(Self::Delayed),
-            "RECIPIENT_STATE_BLOCKED" => Some(Self::Blocked),
-            _ => None,
-        }
-    }
+    /// "failing", "behind", "stale", "delivered" or "opened".
+    #[prost(string, tag = "9")]
+    pub state: ::prost::alloc::string::String,
+    /// Whether it was granted a fixed version or a label other than `current`.
+    #[prost(bool, tag = "10")]
+    pub is_exempt: bool,
+    #[prost(bool, tag = "11")]
+    pub needs_operator: bool,
 }
 pub mod rollouts_client {
     use tonic::codegen::http::uri::PathAndQuery;
@@ -9263,6 +9269,12 @@ pub struct VolumeConsumer {
     /// The number of versions that are not the desired ones. The certificates count as one.
     #[prost(uint32, tag = "7")]
     pub outdated: u32,
+    /// Its most serious state for any file: "failing", "behind", "stale", "opened" or "delivered".
+    #[prost(string, tag = "8")]
+    pub state: ::prost::alloc::string::String,
+    /// The reason for the state, and what to do about it.
+    #[prost(string, tag = "9")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeRequest {
@@ -9282,6 +9294,9 @@ pub struct UpdateVolumeRequest {
     /// Changes the placement even if that takes the volume from its containers or units.
     #[prost(bool, tag = "3")]
     pub force: bool,
+    /// Lets the restarts go on without the consumers that are failing now. Nothing else is changed.
+    #[prost(bool, tag = "4")]
+    pub skip_failing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {
@@ -9795,6 +9810,11 @@ pub struct TaskCert {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub reported_at: u64,
+    /// As in `VolumeConsumer`. For a volume, these describe the consumer with the most serious state.
+    #[prost(string, tag = "11")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "12")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// The policy for a class of certificates. In a request, zero values select the defaults.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -581,9 +581,9 @@ pub struct UpdateTaskStatusRequest {
     pub session_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub updates: ::prost::alloc::vec::Vec<TaskStatusUpdate>,
-    /// Coffer extension: the node's containers and units, as a `coffer.stored.v1.VolumeReport`.
+    /// Coffer extension: the node's containers and units, as a `coffer.stored.v1.HolderReport`.
     #[prost(bytes = "vec", optional, tag = "1000")]
-    pub coffer_volumes: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+    pub coffer_holders: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatusUpdate {

@@ -17,7 +17,7 @@ mod postgres;
 mod readers;
 mod reference;
 mod release;
-mod screens;
+pub(crate) mod screens;
 mod stacks;
 mod starts;
 mod supervisor;

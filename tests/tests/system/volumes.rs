@@ -151,7 +151,7 @@ fn volumes_have_their_own_commands_and_records() {
     run(node, &format!("volume update shop {swap} --cert-rm a --cert-add c"));
     assert_eq!(list(), "shop:a-secret-with-a-long-name:b, c:ready\n");
     wait_until("both certificates are reported", || {
-        run(node, "cert ps --format {{.Target}}:{{.Status}} shop") == "b:loaded\nc:loaded\n"
+        run(node, "cert ps --format {{.Target}}:{{.Status}} shop") == "b:delivered\nc:delivered\n"
     });
     run(node, "volume update shop --secret-add a-secret-with-a-long-name");
     assert!(run(node, "volume ls").lines().all(|line| line.len() <= 80));

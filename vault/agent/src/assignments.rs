@@ -7,8 +7,8 @@ use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
 use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey, VolumeAssignment};
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::TaskState;
-use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::TaskReport;
 use coffer_core::time::Timestamp;
 use coffer_manager::client::wire::{encode_port, period_to_nanos};
@@ -19,7 +19,7 @@ use coffer_proto::swarmkit::assignments_message::Type;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use coffer_proto::swarmkit::{self, AssignedValue};
 use coffer_service_spec::message::decode_task_bytes;
-use coffer_service_spec::volume_report::encode_volume_report;
+use coffer_service_spec::volume_report::holder_report_to_bytes;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -164,20 +164,20 @@ impl Reporter {
         let updates = reports.iter().map(encode_update).collect();
         let session_id = self.session_id.clone();
         let request =
-            swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None };
+            swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_holders: None };
         self.client.update_task_status(request).await.map(drop)
     }
 
-    /// Sends this node's volume report. Returns the volumes whose containers and systemd units this
+    /// Sends a report on holders. Returns the volumes whose containers and systemd units this
     /// node may restart now.
-    pub(crate) async fn report_volumes(
+    pub(crate) async fn report_holders(
         &mut self,
-        report: &VolumeReport,
+        report: &HolderReport,
     ) -> Result<Vec<String>, Status> {
         let request = swarmkit::UpdateTaskStatusRequest {
             session_id: self.session_id.clone(),
             updates: Vec::new(),
-            coffer_volumes: Some(encode_volume_report(report)),
+            coffer_holders: Some(holder_report_to_bytes(report)),
         };
         Ok(self.client.update_task_status(request).await?.into_inner().coffer_restart_turns)
     }

@@ -19,6 +19,8 @@ use coffer_os::entropy;
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
 
+use crate::opens::tasks::{NodeOpens, Observer, TaskOpens};
+
 /// The maximum number of dedicated file systems per node. Each one has its own threads.
 const DEDICATED_MAX: usize = 200;
 /// How often to check whether a dedicated file system was aborted.
@@ -55,6 +57,7 @@ pub(super) enum ReplaceError {
 #[derive(Clone, Default)]
 pub struct DeliveryContext {
     pub opens: OpenLog,
+    pub(crate) task_opens: Arc<NodeOpens>,
     pub supervisor: SupervisorClient,
     /// The number of dedicated file systems.
     dedicated_count: Arc<AtomicUsize>,
@@ -78,7 +81,7 @@ impl Drop for CountGuard {
 
 impl DeliveryContext {
     pub fn new(opens: OpenLog, supervisor: SupervisorClient) -> Self {
-        Self { opens, supervisor, dedicated_count: Arc::default() }
+        Self { opens, supervisor, dedicated_count: Arc::default(), task_opens: Arc::default() }
     }
 }
 
@@ -165,6 +168,10 @@ impl Delivery {
     /// Returns whether tasks get files in memory unless they ask for something else.
     pub(super) fn is_in_memory(&self) -> bool {
         self.shared.is_none()
+    }
+
+    pub(super) fn task_opens(&self) -> &Arc<NodeOpens> {
+        &self.context.task_opens
     }
 
     pub(super) fn opens(&self) -> &OpenLog {
@@ -256,7 +263,9 @@ pub(super) fn options(
             .inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding"))
             .is_ok()
     };
-    Options { key, threads, observer: context.opens.hook(Box::new(save_waiters)), owner }
+    let audit = context.opens.hook(Box::new(save_waiters));
+    let observer = Arc::new(Observer { opens: Arc::clone(&context.task_opens), audit });
+    Options { key, threads, observer, owner }
 }
 
 /// Saves the file system's descriptors with the supervisor. The abort handle must come last,
@@ -302,6 +311,13 @@ impl DeliveredDirectory {
     /// Takes ownership of the files, so that dropping this removes them.
     pub(super) fn take_ownership(&mut self) {
         self.is_ours = true;
+    }
+
+    /// Starts following which versions the task opens.
+    pub(super) fn track_opens(&self, task: TaskId, opens: &Arc<TaskOpens>) {
+        if let Some((_, id)) = self.system() {
+            self.context.task_opens.register(id, task, opens);
+        }
     }
 
     fn register_reader(&self, identity: TaskIdentity) {
@@ -391,6 +407,9 @@ impl Drop for DeliveredDirectory {
     fn drop(&mut self) {
         if !self.is_ours {
             return;
+        }
+        if let Some((_, id)) = self.system() {
+            self.context.task_opens.forget(id);
         }
         match &mut self.backend {
             FileBackend::Memory(files) => files.truncate_all(),

@@ -25,6 +25,7 @@ use coffer_service_spec::message::{decode_task, encode_task};
 
 use super::certificates::{CertificateSet, HeldCertificate};
 use super::delivery::{DeliveredDirectory, FileBackend};
+use super::opens::tasks::TaskOpens;
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
@@ -151,6 +152,7 @@ impl SavedTaskRecord {
             seen,
             changed_at,
             ignored_index: _,
+            opens,
             files,
             is_healthy,
             unhealthy,
@@ -171,6 +173,7 @@ impl SavedTaskRecord {
             init_pid: self.init_pid,
             uid: self.uid,
             seen: *seen,
+            opened: opens.encode(),
             changed_at: changed_at.nanos(),
             is_healthy: *is_healthy,
             unhealthy: unhealthy.clone(),
@@ -222,6 +225,7 @@ impl SavedTaskRecord {
             .map(|certificate| decode_certificate(certificate, &mut rest));
         let versions = TaskVersions {
             seen: message.seen,
+            opens: Arc::new(TaskOpens::decode(&message.opened)),
             changed_at: Timestamp::from_nanos(message.changed_at),
             ignored_index: None,
             certificates: certificates.collect::<io::Result<_>>()?,
@@ -427,6 +431,7 @@ mod tests {
         let grants = vec![file.grant.clone(), absent.grant.clone()];
         let spec = TaskSpec { command: vec!["true".to_owned()], grants, ..TaskSpec::default() };
         let versions = TaskVersions {
+            opens: Arc::default(),
             seen: 9,
             changed_at: Timestamp::from_nanos(6),
             ignored_index: None,

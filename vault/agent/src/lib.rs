@@ -14,6 +14,7 @@ pub mod image_credentials;
 pub mod log_broker;
 pub(crate) mod log_output;
 mod logs;
+mod opens;
 mod private_images;
 pub mod pulse;
 mod reports;
@@ -41,6 +42,7 @@ use coffer_core::service::task::TaskState;
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, NetworkPool};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use volumes::Volumes;
 
@@ -135,6 +137,8 @@ async fn serve(
         )
     });
     let mut certificate_reports = Box::pin(certificates.forward_reports());
+    let mut open_reports = JoinSet::new();
+    open_reports.spawn(Arc::clone(setup.delivery.task_opens()).forward(roles.clone()));
     let mut agent = Agent {
         certificates: Arc::clone(&certificates),
         works: watch::Sender::new(Arc::default()),
@@ -170,6 +174,7 @@ async fn serve(
         is_first = false;
     }
     drop(certificate_reports);
+    open_reports.shutdown().await;
     agent.stop_all().await;
 }
 

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::{NodeId, TaskId};
-use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
+use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX, WORKER_CALL_MAX};
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::{ContainerStatus, HeldVersion, TaskState, TaskStatus};
-use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_manager::{CallError, Manager};
 use coffer_os::clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
+use super::opens::tasks::NodeOpens;
 use super::work::{self, Work};
 use super::worker::Worker;
 
@@ -97,26 +98,22 @@ impl RoleHandle {
         }
     }
 
-    /// Reports the containers and systemd units that use this node's volumes. Returns the volumes
-    /// whose consumers this node may restart now.
-    pub(super) async fn report_volumes(
-        &self,
-        report: &VolumeReport,
-    ) -> Result<Vec<String>, String> {
+    /// Makes one attempt to report what this node's programs hold.
+    async fn report_holders(&self, report: HolderReport) -> Result<Vec<String>, String> {
         match self {
             Self::Manager(manager) => {
                 let node = manager.node_id();
                 let to_message = |error: CallError| error.to_string();
                 let changes =
-                    manager.volume_report_action(node, report.clone()).await.map_err(to_message)?;
-                manager.claim_volume_restarts(node, changes).await.map_err(to_message)
+                    manager.filter_holder_report(node, report).await.map_err(to_message)?;
+                manager.store_holder_report(node, changes).await.map_err(to_message)
             }
             Self::Worker(worker) => {
                 let mut reporter = worker
                     .assigned()
                     .reporter()
                     .ok_or("this node has no session with a manager")?;
-                reporter.report_volumes(report).await.map_err(|status| status.message().to_owned())
+                reporter.report_holders(&report).await.map_err(|status| status.message().to_owned())
             }
         }
     }
@@ -134,7 +131,23 @@ impl RoleHandle {
     }
 }
 
+/// Reports what this node's programs hold. Returns the volumes whose consumers this node may restart
+/// now, or `None` if the report must be repeated.
+pub(super) async fn report_holders(
+    roles: &mut RoleReceiver,
+    report: HolderReport,
+) -> Option<Vec<String>> {
+    let role = roles.borrow_and_update().clone()?;
+    let response = tokio::select! {
+        result = tokio::time::timeout(WORKER_CALL_MAX, role.report_holders(report)) => result.ok()?,
+        // Release the reference to a manager that is shutting down.
+        _ = roles.changed() => return None,
+    };
+    response.inspect_err(|error| tracing::debug!(error, "cannot report holders")).ok()
+}
+
 enum QueueMessage {
+    AfterOpens(Arc<NodeOpens>),
     Report(TaskReport),
     Flush(oneshot::Sender<()>),
 }
@@ -204,6 +217,11 @@ impl Reports {
         self.send(TaskReport { task, status: status(state, error, code), held: None, seen: 0 });
     }
 
+    /// Holds back the following reports until the managers know of all opens so far.
+    pub(super) fn wait_for_opens(&self, opens: &Arc<NodeOpens>) {
+        self.items.send(QueueMessage::AfterOpens(Arc::clone(opens))).ok();
+    }
+
     fn send(&self, mut report: TaskReport) {
         report.status.container.clone_from(&self.container);
         // The receiver lives until the process exits.
@@ -228,11 +246,19 @@ async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<
     while receiver.recv_many(&mut pending, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
         let mut flushes = Vec::new();
+        let mut awaited_opens = None;
         for message in pending.drain(..) {
             match message {
                 QueueMessage::Report(report) => reports.push(report),
                 QueueMessage::Flush(done) => flushes.push(done),
+                QueueMessage::AfterOpens(opens) => awaited_opens = Some(opens),
             }
+        }
+        while let Some(opens) = &awaited_opens
+            && !opens.flush(&mut roles).await
+            && !receiver.is_closed()
+        {
+            sleep(RETRY).await;
         }
         for reports in split_batches(reports) {
             send_with_retry(&mut roles, reports, || receiver.is_closed()).await;

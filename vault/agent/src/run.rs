@@ -32,6 +32,8 @@ use super::work::Work;
 
 /// The first dynamic user ID. No distribution assigns this range to people, services or containers.
 const USERS_FIRST: u32 = coffer_core::limits::TASK_USERS_FIRST;
+/// The minimum time between saves that opens cause, since a save copies all of a task's values.
+const SAVE_OPENS_EVERY: Duration = Duration::from_millis(500);
 const OUTPUT_CHUNK: usize = 16 << 10;
 /// The longest that a daemon waits for a task when it exits or leaves the cluster. A service's own
 /// grace period can be days.
@@ -188,8 +190,11 @@ impl Job {
         mut commands: watch::Receiver<TaskCommand>,
     ) {
         let id = self.task;
-        let mut health = self.watch_health(&running, &mut versions);
         let init_pid = running.init_pid();
+        let opens = Arc::clone(&versions.opens);
+        opens.set_init(init_pid, &self.spec);
+        let mut save_opens_at = Instant::now();
+        let mut health = self.watch_health(&running, &mut versions);
         self.save_state(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
         let outputs = capture_output(&self.setup.logs, id, &mut running);
@@ -206,6 +211,10 @@ impl Job {
             };
             tokio::select! {
                 exit = running.wait() => break exit,
+                () = opens.changed(save_opens_at) => {
+                    save(&versions);
+                    save_opens_at = Instant::now() + SAVE_OPENS_EVERY;
+                }
                 work = self.next_change(&mut works, &versions), if last_command < TaskCommand::Revoke => {
                     let signal = tokio::select! {
                         biased;

@@ -73,13 +73,16 @@ pub fn inherit(
     }
     // Blocked readers are served as soon as a file system resumes, so register the tasks first to
     // get those opens audited.
-    for (task, _) in &visible_tasks {
-        let service = task.record.facts.as_ref().map(|facts| facts.service);
-        for backend in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
-            backend
-                .subtree()
-                .into_iter()
-                .for_each(|id| context.opens.register(id, task.id, service));
+    for (SavedTask { id, record, .. }, visible) in &visible_tasks {
+        let service = record.facts.as_ref().map(|facts| facts.service);
+        let opens = &record.versions.opens;
+        opens.set_init(record.init_pid, &record.spec);
+        opens.set_files(&visible.current, &record.spec, service);
+        for tree in
+            record.configs.into_iter().chain([record.secrets]).filter_map(SavedBackend::subtree)
+        {
+            context.opens.register(tree, *id, service);
+            context.task_opens.register(tree, *id, opens);
         }
     }
     let shared =

@@ -45,6 +45,11 @@ impl Job {
     ) -> Result<Files, RunError> {
         let files = self.render_files(versions).await?;
         self.charge.raise(cost + self.cost_of(&files))?;
+        versions.opens.set_files(
+            &files,
+            &self.spec,
+            self.facts.as_ref().map(|facts| facts.service),
+        );
         Ok(files)
     }
 
@@ -172,6 +177,12 @@ impl Job {
                 None
             }
         };
+        let node_opens = self.setup.delivery.task_opens();
+        node_opens.check_soon();
+        // Otherwise the old version would look unused, although the program has just opened it.
+        if versions.opens.has_unreported_first_open() {
+            self.reports.wait_for_opens(node_opens);
+        }
         self.report(versions);
         signal_to_send
     }

@@ -11,6 +11,7 @@ use coffer_fusefs::{AccessScope, File, FileName};
 
 use super::certificates::CertificateSet;
 use super::delivery::{DeliveredDirectory, ReplaceError};
+use super::opens::{TemplateInputs, file_key};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
 use super::templates::{GrantedValue, RenderedValue, Renderer};
@@ -24,6 +25,7 @@ const CONFIGS: &str = "/run/configs";
 pub(super) struct Files {
     pub secrets: Vec<File>,
     pub configs: Option<Vec<File>>,
+    pub inputs: TemplateInputs,
 }
 
 impl Files {
@@ -105,14 +107,23 @@ pub(super) fn build_files(
     }
     let mut secrets = Vec::new();
     let mut configs = Vec::new();
+    let mut inputs = TemplateInputs::new();
+    let identify = |position: &usize| {
+        let grant = &versions.files[*position].grant;
+        (grant.object.to_string(), file_name(*position, grant))
+    };
     for granted in &granted_values {
         let (class, name) = class_and_name(granted.grant);
         let rendered = renderer.render_value(class, granted.value, &granted_values);
         let rendered = rendered.map_err(|source| RunError::Template { class, name, source })?;
+        let included: Vec<_> = rendered.inputs.iter().map(identify).collect();
         let file = build_file(granted, rendered, owner)?;
+        if !included.is_empty() {
+            inputs.insert(file_key(&file.object, file.name.as_str()), included);
+        }
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
-    Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
+    Ok(Files { inputs, secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
 }
 
 /// Builds the files of a task's certificates, given one set for each.
@@ -161,7 +172,7 @@ pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
 
 fn build_file(
     &GrantedValue { position, grant, version, .. }: &GrantedValue<'_>,
-    RenderedValue { value, inputs_hash }: RenderedValue,
+    RenderedValue { value, inputs_hash, .. }: RenderedValue,
     (owner, group): (u32, u32),
 ) -> Result<File, RunError> {
     Ok(File {
@@ -189,6 +200,7 @@ mod tests {
     #[test]
     fn container_file_paths_match_docker_conventions() {
         let grant = |class, target: &str| Grant {
+            is_delivery_only: false,
             class,
             object: ObjectId::from_entropy([1; 17]),
             name: SecretName::parse("x").unwrap(),

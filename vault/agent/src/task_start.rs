@@ -175,6 +175,9 @@ impl Job {
         let configs = files.configs.map(|files| delivery.deliver(method, files, identity));
         let configs = configs.transpose()?;
         let (configs, config_mount) = configs.unzip();
+        for directory in configs.iter().chain([&secrets]) {
+            directory.track_opens(self.task, &versions.opens);
+        }
         versions.mark_delivered();
         let mounts = TaskMounts { secrets: mount, configs: config_mount };
         let delivered = DeliveredFiles { secrets, configs };

@@ -1,6 +1,7 @@
 //! Tracks the versions assigned to a task and the versions it actually has.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use coffer_core::service::Grant;
 use coffer_core::service::assignment::{Assignment, ValueKey};
@@ -8,6 +9,7 @@ use coffer_core::service::task::HeldVersion;
 use coffer_core::time::Timestamp;
 
 use super::certificates::HeldCertificate;
+use super::opens::tasks::TaskOpens;
 use super::task_start::RunError;
 use super::work::{Value, Values};
 
@@ -35,6 +37,8 @@ pub(super) struct TaskVersions {
     pub values: BTreeMap<ValueKey, Value>,
     /// The certificates in the task's files, in the order of its spec.
     pub certificates: Vec<HeldCertificate>,
+    /// What the program has opened. Clones share it.
+    pub opens: Arc<TaskOpens>,
 }
 
 /// The versions of one granted secret or config. A field is `None` if there is no such version. The

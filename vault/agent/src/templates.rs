@@ -1,7 +1,7 @@
 //! Renders the templates in a task's secrets, configs, environment and hostname.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env::consts::{ARCH, OS};
 use std::sync::Arc;
 
@@ -52,6 +52,8 @@ pub struct RenderedValue {
     pub value: Value,
     /// A hash of the versions that the template refers to. It changes when any of them does.
     pub inputs_hash: u64,
+    /// The positions of the grants that the template refers to.
+    pub inputs: BTreeSet<usize>,
 }
 
 /// The task and node that templates are rendered for.
@@ -149,9 +151,14 @@ impl Renderer<'_> {
         granted_values: &[GrantedValue<'_>],
     ) -> Result<RenderedValue, RenderError> {
         if !value.is_template {
-            return Ok(RenderedValue { value: value.clone(), inputs_hash: 0 });
+            return Ok(RenderedValue {
+                value: value.clone(),
+                inputs_hash: 0,
+                inputs: BTreeSet::new(),
+            });
         }
         let mut created_at = value.created_at;
+        let mut inputs = BTreeSet::new();
         let mut inputs_hash = Context::new(&SHA256);
         // If a variable is set twice, the last value wins.
         let env =
@@ -162,6 +169,7 @@ impl Renderer<'_> {
                     (granted.grant.class, granted.grant.target.as_str()) == (class, name)
                 };
                 let granted = granted_values.iter().find(is_match)?;
+                inputs.insert(granted.position);
                 created_at = created_at.max(granted.value.created_at);
                 inputs_hash.update(granted.grant.object.as_str().as_bytes());
                 inputs_hash.update(&granted.version.to_le_bytes());
@@ -182,7 +190,7 @@ impl Renderer<'_> {
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
         let inputs_hash = inputs_hash.finish();
         let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
-        Ok(RenderedValue { value, inputs_hash })
+        Ok(RenderedValue { value, inputs_hash, inputs })
     }
 }
 
@@ -205,6 +213,7 @@ mod tests {
 
     fn grant(class: Class, target: &str) -> Grant {
         Grant {
+            is_delivery_only: false,
             class,
             object: ObjectId::from_entropy([1; 17]),
             name: SecretName::parse("db").unwrap(),

@@ -22,6 +22,7 @@ use crate::budget::{Charge, files_cost, volume_cost};
 use crate::certificates::{
     self, CertificateClient, HeldCertificate, Notifier, Renewer, RenewerHandle, Update,
 };
+use crate::opens::{TemplateInputs, file_key};
 use crate::reports::Reports;
 use crate::task_start::RunError;
 use crate::task_versions::TaskVersions;
@@ -249,11 +250,12 @@ impl Updater {
         // Certificates are renewed even while a template is broken.
         let rendered = self.render(work, assignment).await;
         let certified = self.fetch_certificates().await;
-        let source = certified.and(rendered).and_then(|files| {
+        let source = certified.and(rendered).and_then(|(files, inputs)| {
             self.with_certificates(Source {
                 task: self.recipient.task,
                 service: self.facts.service,
                 files,
+                inputs,
                 standby_files: task_files::standby_files(&spec),
                 previous_certificates: Vec::new(),
                 restore: RestoreState::new(&volume),
@@ -283,7 +285,7 @@ impl Updater {
         &mut self,
         work: Arc<Work>,
         assignment: &Assignment,
-    ) -> Result<Vec<File>, RunError> {
+    ) -> Result<(Vec<File>, TemplateInputs), RunError> {
         self.versions.set_grants(&self.recipient.spec.grants);
         self.versions.renumber_lost(assignment, &work.values);
         self.versions.set_desired(assignment);
@@ -297,7 +299,9 @@ impl Updater {
         let rendering = self.recipient.clone().render(move |renderer| {
             task_files::build_files(renderer, ROOT, &versions, |file| file.desired)
         });
-        let mut files: Vec<_> = rendering.await?.iter().cloned().collect();
+        let rendered = rendering.await?;
+        let mut files: Vec<_> = rendered.iter().cloned().collect();
+        let mut inputs = rendered.inputs;
         // A lost template cannot be rendered again, so its file stays exactly as it is.
         for old in self
             .recipient
@@ -309,13 +313,18 @@ impl Updater {
             let same = files
                 .iter_mut()
                 .filter(|file| (&file.name, file.version) == (&old.name, old.version));
-            same.for_each(|file| file.inputs_hash = old.inputs_hash);
+            for file in same {
+                file.inputs_hash = old.inputs_hash;
+                let key = file_key(&file.object, file.name.as_str());
+                let included = self.published.as_ref().and_then(|source| source.inputs.get(&key));
+                inputs.extend(included.map(|included| (key, included.clone())));
+            }
         }
         if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
             files.push(certificates::roots_file(self.facts.service, &volume.roots)?);
         }
         self.charge.raise(cost + files_cost(files.iter(), 1))?;
-        Ok(files)
+        Ok((files, inputs))
     }
 
     /// Prefers this node's newer values to a backup's, also as the inputs of templates.

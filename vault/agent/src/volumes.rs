@@ -11,9 +11,11 @@ mod manifest;
 mod mount_points;
 mod observer;
 mod plugin;
+mod reads;
 mod restored;
 mod source;
 mod survey;
+mod trial;
 mod units;
 mod watch;
 
@@ -25,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use coffer_audit::secret_access::{OpenDetails, OpenLog};
+use coffer_audit::secret_access::OpenLog;
 use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::name::ServiceName;
 use coffer_core::service::assignment::{Assignment, VolumeAssignment};
@@ -40,13 +42,15 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use crate::opens::{Switch, TrackedFile};
 use ledger::Ledger;
 use manifest::Manifest;
 use observer::{Observer, PendingOpens};
 pub use plugin::ListenerGuard;
+use reads::Reads;
 pub(crate) use restored::RestoreState;
 pub(crate) use source::Source;
-use source::Volume;
+use source::{ObservedFile, Volume};
 use survey::Survey;
 pub(super) use watch::watch;
 
@@ -125,6 +129,7 @@ pub struct Volumes {
     changed: Notify,
     opens: OpenLog,
     pending: Mutex<PendingOpens>,
+    reads: Mutex<Reads>,
     /// Notified when there are pending opens.
     opened: Notify,
     /// The ledger's path and its last saved contents.
@@ -155,6 +160,10 @@ struct Inner {
     /// Set when a mount is refused, and cleared once the containers have been checked.
     has_refused_mount: bool,
     observer: Option<Observer>,
+    /// The volumes whose opens may have been missed: until when, in seconds, and their files then.
+    gaps: BTreeMap<String, (u64, Vec<TrackedFile>)>,
+    /// How many times the engine has mounted a volume.
+    mounts: u64,
 }
 
 /// The directories that volumes need.
@@ -204,6 +213,16 @@ impl Inner {
             volume.observe(source, self.observer.as_ref(), opens);
             let versions = self.ledger.shown.entry(name.to_owned()).or_default();
             versions.change(source.held(), clock::now().secs());
+        }
+    }
+
+    fn record_gaps(&mut self) {
+        for (name, source) in
+            self.sources.iter().filter(|(name, _)| self.ledger.shown.contains_key(*name))
+        {
+            let gap =
+                self.gaps.entry(name.clone()).or_insert_with(|| (0, source.file_set().track_all()));
+            gap.0 = clock::now().secs();
         }
     }
 
@@ -277,6 +296,7 @@ impl Volumes {
             changed: Notify::new(),
             opens,
             pending: Mutex::default(),
+            reads: Mutex::default(),
             opened: Notify::new(),
             ledger_file: Mutex::new((ledger_path, ledger)),
         };
@@ -307,6 +327,9 @@ impl Volumes {
             let result = Observer::start(Arc::downgrade(self));
             let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
             inner.observer = result.inspect_err(warn).ok();
+            if inner.observer.is_some() {
+                inner.record_gaps();
+            }
             for name in inner.names() {
                 inner.record_files(&name, &self.opens);
             }
@@ -373,6 +396,13 @@ impl Volumes {
                 volume.replace(previous.map_or(&[], |previous| &previous.files), &source.files)?;
             }
             volume.is_empty = false;
+        }
+        if inner.ledger.shown.contains_key(name) {
+            let before =
+                previous.map(|previous| previous.file_set().track_all()).unwrap_or_default();
+            let switch = Switch::new(&before, &source.file_set().track_all());
+            let containers = inner.ledger.containers.iter_mut().filter(|(key, _)| key.1 == name);
+            containers.for_each(|(_, record)| record.opened.follow(&switch));
         }
         for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {
             inner.ledger.mark_lost(name, version, HeldVersion::LOST);
@@ -441,6 +471,7 @@ impl Volumes {
         inner.ledger.shown.remove(name);
         inner.ledger.manifests.remove(name);
         inner.ledger.unit_volumes.remove(name);
+        inner.ledger.proven.remove(name);
         self.released.notify_one();
         let Some(volume) = inner.volumes.get_mut(name) else { return };
         self.changed.notify_one();
@@ -493,12 +524,12 @@ impl Volumes {
         let mut containers = inner.ledger.containers.iter().filter(|(key, _)| key.1 == name);
         units.all(|load| load.held.iter().all(is_current))
             && containers
-                .all(|(_, record)| !record.note.is_empty() && record.held.iter().all(is_current))
+                .all(|(_, record)| record.has_opted_in && record.held.iter().all(is_current))
     }
 
-    /// Returns the audit record for an opened volume file. If the file cannot be identified,
+    /// Returns the volume and the details of an opened file. If the file cannot be identified,
     /// records an audit gap instead.
-    fn find_open_details(&self, file: &Stat) -> Option<OpenDetails> {
+    fn find_open_details(&self, file: &Stat) -> Option<(String, ObservedFile)> {
         let inner = self.inner.lock();
         let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
         let details = volume.find_open_details(file).cloned();
@@ -506,11 +537,12 @@ impl Volumes {
             let reason = "a file of an earlier revision was opened through a descriptor";
             inner.source(name)?.record_audit_gap(&self.opens, reason);
         }
-        details
+        Some((name.clone(), details?))
     }
 
     fn record_lost_opens(&self) {
-        let inner = self.inner.lock();
+        let mut inner = self.inner.lock();
+        inner.record_gaps();
         for source in inner.ledger.shown.keys().filter_map(|name| inner.source(name)) {
             source.record_audit_gap(
                 &self.opens,
@@ -640,6 +672,7 @@ impl Volumes {
         let volume = inner.volumes.get_mut(name).filter(|volume| !volume.is_empty);
         let volume = volume.ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
         let tree = volume.files.tree()?;
+        inner.mounts += 1;
         if !std::mem::replace(&mut volume.is_shared, true) {
             inner.record_files(name, &self.opens);
         }

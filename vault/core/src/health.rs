@@ -37,7 +37,7 @@ use crate::webhook::DeliveryStatus;
 use crate::words::truncated_list;
 
 pub use certificates::local_expiry_warning;
-pub use delivery::driver_warning;
+pub use delivery::{driver_warning, notes};
 pub use divergence::StateDigest;
 pub use time::TimeFacts;
 pub use topic::Topic;

@@ -214,6 +214,9 @@ impl Secret {
     /// Makes a version current for all tasks. The old current version becomes `previous`.
     pub(crate) fn activate(&mut self, number: u32) {
         self.set_canary(0, None);
+        if self.lifecycle().rolled_back.contains(&number) {
+            self.change_lifecycle(|lifecycle| lifecycle.rolled_back.remove(&number));
+        }
         let before = self.current();
         if before != number {
             if self.version(before).is_some() {
@@ -229,6 +232,24 @@ impl Secret {
         if is_replaced || self.tags.get(&VersionLabel::pending()) == Some(number) {
             self.tags.remove(&VersionLabel::pending());
         }
+    }
+
+    /// Returns the versions that were current and were not rolled back, the most recent first.
+    pub(crate) fn earlier_versions(&self) -> Vec<u32> {
+        let moves =
+            self.versions.moves().iter().filter(|moved| moved.label == VersionLabel::current());
+        let mut targets: Vec<_> = moves.map(|moved| moved.number).collect();
+        targets.reverse();
+        let rolled_back = &self.lifecycle().rolled_back;
+        targets.retain(|number| *number != self.current() && !rolled_back.contains(number));
+        targets
+    }
+
+    /// Marks the versions that a rollback to `target` leaves or passes.
+    pub(crate) fn mark_rolled_back(&mut self, target: u32) {
+        let history = [self.current()].into_iter().chain(self.earlier_versions());
+        let passed = history.take_while(|number| *number != target);
+        self.change_lifecycle(|lifecycle| lifecycle.rolled_back.extend(passed));
     }
 
     /// Lets `tasks` tasks of each service try the pending version.
@@ -260,6 +281,7 @@ impl Secret {
             ![self.canary_version(), Some(self.current())].contains(&Some(*number))
         });
         if let Some(number) = canary_version {
+            self.change_lifecycle(|lifecycle| lifecycle.rolled_back.insert(number));
             moves.insert(Move { label: VersionLabel::current(), number, index });
         }
         let moved =

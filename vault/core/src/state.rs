@@ -79,9 +79,9 @@ use node::table::NodeTable;
 pub use secret::SecretTable;
 pub use secret::expiry::{ExpiringSecret, ExpiryProblems};
 pub use secret::held::{CanaryOrders, Holder};
-pub use secret::holdings::{DeliveryProblems, Holding, Lag};
+pub use secret::problems::DeliveryProblems;
+pub use secret::recipients::{Recipient, RecipientGroup};
 pub use secret::rotation::DueStep;
-pub use secret::spread::{Recipient, RecipientGroup, RecipientStatus};
 pub use secret::transfer::Transfer;
 pub use service::tasks::Tasks;
 use service::volumes::VolumeReports;
@@ -418,7 +418,7 @@ impl State {
                     let at = stamp.at;
                     let exit_code = None;
                     let status = TaskStatus { state, at, error, exit_code, ..task.status.clone() };
-                    Task { status, held: Vec::new(), ..Task::clone(task) }
+                    Task { status, held: Vec::new(), opened: Vec::new(), ..Task::clone(task) }
                 })
             }
             TaskChange::Forget(id) => {
@@ -507,6 +507,7 @@ impl State {
         }
         if after.status.state.has_ended() {
             after.held.clear();
+            after.opened.clear();
         }
         self.put_task(stamp, after);
     }
@@ -536,6 +537,7 @@ fn assigned_task(stamp: &Stamp, id: TaskId, service: ServiceId, node: NodeId) ->
         is_draining: false,
         claim: None,
         held: Vec::new(),
+        opened: Vec::new(),
         seen: stamp.index,
     }
 }

@@ -14,6 +14,7 @@ pub mod enrollment;
 mod external_ca;
 mod files;
 mod growth;
+mod holder_reports;
 mod https;
 pub mod init;
 mod issuer_keys;
@@ -261,6 +262,7 @@ pub struct Manager {
     probes: Probes,
     controllers: Controllers,
     signing: workload::SigningState,
+    holder_reports: holder_reports::ReportQueue,
     check_timers: Mutex<registrations::LeaderTimers>,
 }
 
@@ -350,6 +352,7 @@ impl Manager {
             probes: Probes::new(peer.rollovers),
             controllers: Controllers::default(),
             signing: workload::SigningState::default(),
+            holder_reports: holder_reports::ReportQueue::default(),
             check_timers: Mutex::default(),
         })
     }

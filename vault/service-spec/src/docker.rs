@@ -494,7 +494,12 @@ fn read_grant(
         .iter()
         .find(|existing| existing.object == grant.object && existing.target == grant.target);
     let field = parse_field(json, &field, FieldName::parse)?.or_else(|| file?.field.clone());
-    let grant = Grant { variable: parse_field(json, &env, VariableName::parse)?, field, ..grant };
+    let grant = Grant {
+        variable: parse_field(json, &env, VariableName::parse)?,
+        field,
+        is_delivery_only: file.is_some_and(|file| file.is_delivery_only),
+        ..grant
+    };
     let is_same = |existing: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
         let uid = owner(existing.uid);

@@ -1,10 +1,11 @@
 //! Encodes what a node reports about its volumes and the versions that they hold. Workers send
 //! these reports to the leader, and the Raft log stores them.
 
-use coffer_core::id::ObjectId;
+use coffer_core::id::{ObjectId, TaskId};
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
-    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
 };
 use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};
@@ -15,14 +16,40 @@ use crate::message_error::MessageError;
 /// Each variant is stored as its index in this list.
 const REACTIONS: [OnRotation; 3] = [OnRotation::Nothing, OnRotation::Signal, OnRotation::Restart];
 
-/// Encodes a volume report that a worker sends to the leader.
-pub fn encode_volume_report(report: &VolumeReport) -> Vec<u8> {
-    encode_report(report).encode_to_vec()
+/// Encodes a report that a worker sends to the leader.
+pub fn holder_report_to_bytes(report: &HolderReport) -> Vec<u8> {
+    encode_holder_report(report).encode_to_vec()
 }
 
-/// Decodes a volume report received from a worker.
-pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, MessageError> {
-    decode_report(bound::decode_stored(bytes)?)
+/// Decodes a report received from a worker.
+pub fn holder_report_from_bytes(bytes: &[u8]) -> Result<HolderReport, MessageError> {
+    decode_holder_report(bound::decode_stored(bytes)?)
+}
+
+pub fn encode_holder_report(report: &HolderReport) -> stored::HolderReport {
+    match report {
+        HolderReport::Volumes(report) => {
+            stored::HolderReport { volumes: Some(encode_report(report)), tasks: Vec::new() }
+        }
+        HolderReport::Tasks(tasks) => {
+            let tasks = tasks.iter().map(|(task, opened)| stored::TaskOpens {
+                task: task.to_string(),
+                opened: encode_held(opened),
+            });
+            stored::HolderReport { volumes: None, tasks: tasks.collect() }
+        }
+    }
+}
+
+pub fn decode_holder_report(report: stored::HolderReport) -> Result<HolderReport, MessageError> {
+    if let Some(volumes) = report.volumes {
+        return decode_report(volumes).map(HolderReport::Volumes);
+    }
+    let tasks = report
+        .tasks
+        .into_iter()
+        .map(|opens| Ok((TaskId::parse(&opens.task)?, decode_held(opens.opened)?)));
+    tasks.collect::<Result<_, _>>().map(HolderReport::Tasks)
 }
 
 pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
@@ -30,6 +57,16 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         is_unit: consumer.kind == HolderKind::Unit,
         name: consumer.name.clone(),
         held: encode_held(&consumer.held),
+        opened: encode_held(&consumer.opened),
+        is_unobserved: consumer.is_unobserved,
+        is_delivery_only: consumer.is_delivery_only,
+        failure: consumer.failure.clone().map(
+            |ConsumerFailure { reason, is_repeated, is_skipped }| stored::ConsumerFailure {
+                reason,
+                is_repeated,
+                is_skipped,
+            },
+        ),
         on_rotation: (0..)
             .zip(REACTIONS)
             .find(|(_, reaction)| *reaction == consumer.on_rotation)
@@ -38,13 +75,13 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
     let volume_to = |usage: &VolumeUse| stored::VolumeUse {
         volume: usage.volume.clone(),
         is_truncated: usage.is_truncated,
+        is_rollback: usage.is_rollback,
         shown: encode_held(&usage.shown),
         consumers: usage.consumers.iter().map(consumer_to).collect(),
         restart: match &usage.restart {
             Restart::Idle => None,
             Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
             Restart::Granted => Some(StoredRestart::Granted(stored::Blank {})),
-            Restart::Failed(reason) => Some(StoredRestart::Failed(reason.clone())),
         },
     };
     stored::VolumeReport {
@@ -91,13 +128,13 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     Ok(VolumeUse {
         volume: usage.volume,
         is_truncated: usage.is_truncated,
+        is_rollback: usage.is_rollback,
         shown: decode_held(usage.shown)?,
         consumers: usage.consumers.into_iter().map(decode_consumer).collect::<Result<_, _>>()?,
         restart: match usage.restart {
             None => Restart::Idle,
             Some(StoredRestart::Wanted(_)) => Restart::Wanted,
             Some(StoredRestart::Granted(_)) => Restart::Granted,
-            Some(StoredRestart::Failed(reason)) => Restart::Failed(reason),
         },
     })
 }
@@ -108,6 +145,16 @@ fn decode_consumer(consumer: stored::Consumer) -> Result<Consumer, MessageError>
         kind: if consumer.is_unit { HolderKind::Unit } else { HolderKind::Container },
         name: consumer.name,
         held: decode_held(consumer.held)?,
+        opened: decode_held(consumer.opened)?,
+        is_unobserved: consumer.is_unobserved,
+        is_delivery_only: consumer.is_delivery_only,
+        failure: consumer.failure.map(
+            |stored::ConsumerFailure { reason, is_repeated, is_skipped }| ConsumerFailure {
+                reason,
+                is_repeated,
+                is_skipped,
+            },
+        ),
         on_rotation: on_rotation.ok_or(MessageError::Range { field: "on_rotation" })?.1,
     })
 }

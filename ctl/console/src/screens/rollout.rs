@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::rollouts_client::RolloutsClient;
-use coffer_proto::v1::{self, RecipientState, RolloutGroup, RolloutRecipient, RolloutTally};
+use coffer_proto::v1::{self, RolloutGroup, RolloutRecipient, RolloutTally};
 use tonic::{Response, Status, Streaming};
 
 use crate::cluster::{Channel, Cluster};
@@ -104,12 +105,15 @@ struct Block {
 /// The appearance of a block. Each has its own shape or mark as well as its own color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum BlockStyle {
-    Reached,
+    Opened,
+    Delivered,
     Canary,
     Waiting,
     Exempt,
-    Delayed,
+    Stale,
+    Behind,
     Blocked,
+    Failing,
 }
 
 impl Panel {
@@ -123,12 +127,13 @@ impl Panel {
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
         let (tone, status) = match tally {
             _ if is_canary => (Tone::Info, "Canary running"),
-            _ if legend.contains(&BlockStyle::Blocked) => (Tone::Bad, "Needs attention"),
+            _ if legend.last() >= Some(&BlockStyle::Blocked) => (Tone::Bad, "Needs attention"),
             RolloutTally { lagging: 1.., .. } => (Tone::Warn, "In progress"),
             RolloutTally { missing: 1.., .. } => (Tone::Warn, "Tasks missing"),
             _ if value.is_some_and(|value| !value.blind_spots.is_empty()) => {
                 (Tone::Warn, "Unconfirmed")
             }
+            _ if legend.contains(&BlockStyle::Stale) => (Tone::Warn, "Old version in use"),
             RolloutTally { total: 0, .. } => (Tone::Plain, "No holders"),
             _ => (Tone::Good, "Complete"),
         };
@@ -141,7 +146,7 @@ impl Panel {
         });
         Self {
             headline: headline(rollout),
-            remainder: remainder(tally, is_canary),
+            remainder: remainder(tally, value, is_canary),
             status: tone.badge(status),
             tone: if is_canary { Tone::Info } else { Tone::Good },
             percent: tally.reached.saturating_mul(100).checked_div(tally.total).unwrap_or(0),
@@ -185,35 +190,44 @@ impl Row {
 
 impl BlockStyle {
     fn of(recipient: &RolloutRecipient, target: u32) -> Self {
-        match recipient.state() {
-            RecipientState::Blocked => Self::Blocked,
-            RecipientState::Delayed => Self::Delayed,
-            RecipientState::Exempt => Self::Exempt,
-            RecipientState::Settled if recipient.is_canary => Self::Canary,
-            RecipientState::Settled if recipient.held == target => Self::Reached,
-            RecipientState::Settled => Self::Waiting,
+        match recipient.state.as_str() {
+            "failing" => Self::Failing,
+            "behind" if recipient.needs_operator => Self::Blocked,
+            "behind" => Self::Behind,
+            "stale" => Self::Stale,
+            _ if recipient.is_exempt => Self::Exempt,
+            _ if recipient.is_canary => Self::Canary,
+            _ if recipient.desired != target => Self::Waiting,
+            "opened" => Self::Opened,
+            _ => Self::Delivered,
         }
     }
 
     fn class(self) -> &'static str {
         match self {
-            Self::Reached => "good reached",
+            Self::Opened => "good reached",
+            Self::Delivered => "good",
+            Self::Stale => "warn reached stale",
+            Self::Failing => "bad reached lagging",
             Self::Canary => "info reached canary",
             Self::Waiting => "plain",
             Self::Exempt => "plain exempt",
-            Self::Delayed => "warn lagging",
+            Self::Behind => "warn lagging",
             Self::Blocked => "bad lagging",
         }
     }
 
     fn meaning(self) -> &'static str {
         match self {
-            Self::Reached => "Up to date",
+            Self::Opened => "Opened",
+            Self::Delivered => "Delivered",
+            Self::Stale => "Stale",
+            Self::Failing => "Failing",
             Self::Canary => "Canary",
             Self::Waiting => "Waiting for the canary",
             Self::Exempt => "Pinned to a version or label",
-            Self::Delayed => "Lagging",
-            Self::Blocked => "Needs attention",
+            Self::Behind => "Behind",
+            Self::Blocked => "Behind, and needs attention",
         }
     }
 }
@@ -232,10 +246,13 @@ fn headline(rollout: &v1::Rollout) -> String {
     format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }
 
-fn remainder(tally: RolloutTally, is_canary: bool) -> String {
-    let counts =
-        [(tally.lagging, "lagging"), (tally.missing, "not running"), (tally.exempt, "pinned")];
-    let counts = counts.into_iter().filter(|(amount, _)| *amount > 0);
+fn remainder(tally: RolloutTally, value: Option<&v1::Secret>, is_canary: bool) -> String {
+    let states = HolderState::ALL
+        .map(HolderState::as_str)
+        .into_iter()
+        .filter_map(|state| Some((*value?.holder_states.get(state)?, state)));
+    let counts = [(tally.missing, "not running"), (tally.exempt, "pinned")];
+    let counts = counts.into_iter().chain(states).filter(|(amount, _)| *amount > 0);
     let counts = counts.map(|(amount, state)| format!("{} {state}", number(amount)));
     let canary = is_canary.then(|| "It becomes current if the canaries stay healthy".to_owned());
     canary.into_iter().chain(counts).collect::<Vec<_>>().join(" \u{b7} ")
@@ -249,6 +266,7 @@ fn canary_notice(value: &v1::Secret, now: i64) -> Option<Notice> {
     }
     let (tone, outcome) = match state.as_str() {
         "failed" => (Tone::Bad, "failed and was rolled back"),
+        "untested" => (Tone::Warn, "tested nothing, and was rolled back"),
         "aborted" => (Tone::Plain, "was aborted"),
         _ => return None,
     };
@@ -267,7 +285,7 @@ fn pending_notice(value: &v1::Secret, target: u32) -> Option<Notice> {
 }
 
 fn schedule_notice(value: &v1::Secret) -> Option<Notice> {
-    let v1::RotationStatus { step, problem, .. } = value.rotation.as_ref()?;
+    let v1::RotationStatus { step, problem, waits_for, .. } = value.rotation.as_ref()?;
     let tone = if problem.is_empty() { Tone::Info } else { Tone::Warn };
     let (tone, activity) = match step.as_str() {
         "waiting" => (tone, "is waiting to create the next version"),
@@ -278,7 +296,12 @@ fn schedule_notice(value: &v1::Secret) -> Option<Notice> {
         _ => (tone, "needs attention"),
     };
     let title = format!("The scheduled rotation {activity}");
-    Some(Notice { tone, title, at: None, lines: vec![problem.clone()] })
+    Some(Notice {
+        tone,
+        title,
+        at: None,
+        lines: vec![if problem.is_empty() { waits_for } else { problem }.clone()],
+    })
 }
 
 fn blind_spot_notice(value: &v1::Secret) -> Option<Notice> {
@@ -297,7 +320,10 @@ pub(super) fn examples(lines: &[String]) -> Vec<String> {
 fn reasons(recipients: &[RolloutRecipient]) -> Vec<(String, String)> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for recipient in recipients.iter().filter(|recipient| !recipient.reason.is_empty()) {
-        names.entry((recipient.state(), &recipient.reason)).or_default().push(full_name(recipient));
+        names
+            .entry((BlockStyle::of(recipient, recipient.held), &recipient.reason))
+            .or_default()
+            .push(full_name(recipient));
     }
     let urgent_first = names.into_iter().rev();
     urgent_first.map(|((_, reason), names)| (examples(&names).join(", "), reason.clone())).collect()

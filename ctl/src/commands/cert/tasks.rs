@@ -25,10 +25,12 @@ const COLUMNS: &[Column] = &[
     shown("Expires", "EXPIRES"),
     shown("Status", "STATUS"),
     shown("Error", "ERROR"),
+    hidden("Reason", "REASON"),
     hidden("TaskID", "TASK ID"),
     hidden("ExpiresAt", "EXPIRES AT"),
 ];
 
+const REASONS_SHOWN: usize = 20;
 /// How long to wait for one more task to switch. A connected node takes under a second.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -51,7 +53,12 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
     }
     certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
     certs.sort_by(|a, b| natural_order::compare(&a.task, &b.task));
-    Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)
+    let explained = certs
+        .iter()
+        .filter(|cert| format == Format::Table && !cert.reason.is_empty() && cert.error.is_empty());
+    let reasons: BTreeSet<_> = explained.map(|cert| out::printable(&cert.reason)).collect();
+    Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)?;
+    Ok(reasons.iter().take(REASONS_SHOWN).try_for_each(out::line)?)
 }
 
 pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<(), Failure> {
@@ -167,11 +174,6 @@ fn has_failed(cert: &TaskCert, before: &[TaskCert]) -> bool {
 }
 
 fn row(cert: TaskCert) -> Row {
-    let status = match (cert.is_current, cert.is_loaded) {
-        (false, _) => "pending",
-        (true, false) => "delivered",
-        (true, true) => "loaded",
-    };
     let expiry = Some(cert.expires_at).filter(|expires_at| *expires_at > 0);
     plain_row(vec![
         cert.serial,
@@ -179,8 +181,9 @@ fn row(cert: TaskCert) -> Row {
         cert.node,
         cert.target,
         expiry.map(format_relative_time).unwrap_or_default(),
-        status.to_owned(),
+        cert.state,
         cert.error,
+        cert.reason,
         cert.task_id,
         expiry.map(timestamp).unwrap_or_default(),
     ])

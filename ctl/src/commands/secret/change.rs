@@ -2,6 +2,7 @@
 //!
 //! On success, each subcommand prints the names or IDs that the user passed.
 
+use std::io::IsTerminal as _;
 use std::num::{NonZeroU8, NonZeroU32};
 use std::time::Duration;
 
@@ -9,8 +10,8 @@ use coffer_core::secret::Class;
 
 use super::wait::{self, Goal};
 use super::{SecretError, confirm, expiry, schedule};
-use crate::args::ChangeArgs;
-use crate::client::{Client, Labels, MetadataChange, RollbackStep};
+use crate::args::{ChangeArgs, WaitFor};
+use crate::client::{CallError, Client, Labels, MetadataChange, RollbackStep};
 use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::grant;
@@ -30,15 +31,15 @@ pub(super) async fn remove(
     .await
 }
 
-/// Atomically activates one version of each object, or starts a canary and waits up to `wait_ns`
-/// for its outcome.
+/// Atomically activates one version of each object, or starts a canary.
 pub(super) async fn activate(
     host: &Host,
     class: Class,
     targets: &[String],
     force: bool,
     canary: Option<NonZeroU8>,
-    wait_ns: Option<u64>,
+    goal: Goal,
+    timeout_ns: u64,
 ) -> Result<(), Failure> {
     let parsed: Vec<_> =
         targets.iter().map(|target| parse_target(target)).collect::<Result<_, _>>()?;
@@ -47,14 +48,14 @@ pub(super) async fn activate(
         .activate_versions(class, parsed.clone(), canary.map_or(0, NonZeroU8::get).into(), force)
         .await?;
     print(targets)?;
-    let Some(timeout) = canary.and(wait_ns).map(Duration::from_nanos) else { return Ok(()) };
-    let mut canaries = Vec::new();
-    for (name, _) in &parsed {
+    let mut versions = Vec::new();
+    for (name, _) in parsed.iter().filter(|_| goal.canary || goal.holders.is_some()) {
         let secret = client.inspect_secret(class, name).await?;
-        canaries.extend(secret.canary.map(|canary| (name.as_str(), canary.version)));
+        let canary = secret.canary.filter(|_| goal.canary);
+        versions.push((name.as_str(), canary.map_or(secret.current, |canary| canary.version)));
     }
-    let goal = Goal { canary: true, holders: false };
-    Ok(Box::pin(wait::until(&client, class, &canaries, goal, timeout)).await?)
+    Ok(Box::pin(wait::until(&client, class, &versions, goal, Duration::from_nanos(timeout_ns)))
+        .await?)
 }
 
 /// Parses `NAME` or `NAME@VERSION`.
@@ -71,19 +72,60 @@ pub(super) async fn roll_back(
     host: &Host,
     class: Class,
     references: &[String],
-    wait_ns: Option<u64>,
+    to: Vec<u32>,
+    wait: Option<WaitFor>,
+    timeout_ns: u64,
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let steps = client.rollback_secrets(class, references).await?;
+    let may_ask = to.is_empty() && std::io::stdin().is_terminal();
+    let steps = match client.rollback_secrets(class, references, to).await {
+        // The managers ask for `--to` whenever a retry could go back two steps.
+        Err(error @ CallError::Refused { .. })
+            if may_ask && error.to_string().contains("rollback --to") =>
+        {
+            let to = confirm_targets(host, &client, class, references).await?;
+            client.rollback_secrets(class, references, to).await?
+        }
+        result => result?,
+    };
     let steps = || references.iter().map(String::as_str).zip(&steps);
     let line = |(name, RollbackStep { from, to, was_canary }): (_, &_)| {
+        if from == to {
+            return format!("{name}: v{to} is already current");
+        }
         format!("{name}: v{from} -> v{to}{}", if *was_canary { " (canary aborted)" } else { "" })
     };
     print(&steps().map(line).collect::<Vec<_>>())?;
-    let Some(timeout) = wait_ns.map(Duration::from_nanos) else { return Ok(()) };
+    let timeout = Duration::from_nanos(timeout_ns);
     let versions: Vec<_> = steps().map(|(name, step)| (name, step.to)).collect();
-    let goal = Goal { canary: false, holders: true };
+    let goal = Goal { canary: false, holders: wait };
     Ok(wait::until(&client, class, &versions, goal, timeout).await?)
+}
+
+/// Names the version that each object would go back to, and asks whether to go on.
+async fn confirm_targets(
+    host: &Host,
+    client: &Client,
+    class: Class,
+    references: &[String],
+) -> Result<Vec<u32>, Failure> {
+    let mut targets = Vec::new();
+    let mut steps = Vec::new();
+    for name in references {
+        let secret = client.inspect_secret(class, name).await?;
+        if secret.rollback_target == 0 {
+            return Err(Failure::new(format_args!(
+                "{class} {name} has no earlier version to go back to"
+            )));
+        }
+        targets.push(secret.rollback_target);
+        steps.push(format!("{name} from v{} to v{}", secret.current, secret.rollback_target));
+    }
+    confirm::ask(
+        host,
+        &format!("The last change was already a rollback.\nRoll back {}?", steps.join(", and ")),
+    )?;
+    Ok(targets)
 }
 
 /// Flags that skip the safety checks when destroying a version.

@@ -2,12 +2,15 @@
 //! each of its versions. Versions are sorted newest first, and holders by name.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
+use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::{self, Canary, Holder, LaggingHolder, Version};
 use serde_json::{Value, json};
 
-use crate::{human, out};
+use crate::{human, out, table};
 
+const NAME_WIDTH_MAX: usize = 16;
 const LAGGING_SHOWN: usize = 20;
 
 /// Formats the holders of one version, such as `api (1), web (2)`.
@@ -37,13 +40,34 @@ pub(super) fn total(holder: &Holder) -> u64 {
     holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
 }
 
-/// Describes a lagging holder, which is one that has not yet received the version that it should
-/// have.
-pub(super) fn lagging_text(
-    LaggingHolder { version, holder, reason, .. }: &LaggingHolder,
-) -> String {
-    let suffix = if *version == 0 { String::new() } else { format!(" holds v{version}") };
-    out::printable(&format!("{holder}{suffix}: {reason}"))
+fn lagging_text(LaggingHolder { version, holder, reason, state, .. }: &LaggingHolder) -> String {
+    let version = if *version == 0 { String::new() } else { format!(", v{version}") };
+    out::printable(&format!("{holder} ({state}{version}): {reason}"))
+}
+
+/// Counts the holders of one version by state, such as `1 stale, 2 opened`.
+pub(super) fn states_cell(holders: &[Holder], number: u32) -> String {
+    let holders = sorted_holders(holders, number);
+    let counts = HolderState::ALL.map(HolderState::as_str).into_iter().filter_map(|state| {
+        let count: u64 = holders.iter().filter_map(|holder| holder.states.get(state)).sum();
+        (count > 0).then(|| format!("{count} {state}"))
+    });
+    counts.collect::<Vec<_>>().join(", ")
+}
+
+/// Summarizes the holders for a terminal, such as `shop +2 (v3, v2)`.
+pub(super) fn short_cell(holders: &[Holder]) -> String {
+    let services: BTreeSet<_> = holders.iter().map(|holder| &holder.service).collect();
+    let Some(first) = services.first() else { return String::new() };
+    let others =
+        if services.len() > 1 { format!(" +{}", services.len() - 1) } else { String::new() };
+    let numbers: BTreeSet<_> = holders.iter().map(|holder| holder.version).collect();
+    let versions = match Vec::from_iter(numbers)[..] {
+        [only] => format!("v{only}"),
+        [old, new] => format!("v{new}, v{old}"),
+        ref all => format!("{} versions", all.len()),
+    };
+    format!("{}{others} ({versions})", table::ellipsis(first, NAME_WIDTH_MAX))
 }
 
 /// Describes the canary rollout that is in progress, or else the most recent one.
@@ -136,8 +160,11 @@ pub(super) fn add_rollout(object: &mut Value, secret: &v1::Secret) {
             json!({"Version": version, "State": state, "Reason": reason, "EndedAt": ended_at});
     }
     if !secret.lagging.is_empty() {
-        let fields = |lagging: &LaggingHolder| json!({"Version": lagging.version, "Holder": lagging.holder, "Reason": lagging.reason});
+        let fields = |lagging: &LaggingHolder| json!({"Version": lagging.version, "Holder": lagging.holder, "State": lagging.state, "Reason": lagging.reason});
         object["Lagging"] = secret.lagging.iter().map(fields).collect();
+    }
+    if !secret.holder_states.is_empty() {
+        object["HolderStates"] = json!(secret.holder_states);
     }
     if !secret.blind_spots.is_empty() {
         object["BlindSpots"] = json!(secret.blind_spots);

@@ -10,6 +10,7 @@ use crate::client::Client;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, labels_cell, shown};
+use crate::page::Page;
 use crate::{clock, human, natural_order};
 
 const SECRET_COLUMNS: &[Column] = &[
@@ -18,7 +19,7 @@ const SECRET_COLUMNS: &[Column] = &[
     shown("Driver", "DRIVER"),
     shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
-    shown("LastRotation", "LAST ROTATION").hide_if_empty(),
+    shown("LastRotation", "LAST ROTATION").hide_if_empty().optional(),
     shown("NextRotation", "NEXT ROTATION").hide_if_empty(),
     hidden("Labels", "LABELS"),
     shown("Expires", "EXPIRES").hide_if_empty(),
@@ -43,7 +44,20 @@ pub(super) async fn list(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let mut secrets = Client::connect(host).await?.list_secrets(class, filters).await?;
     secrets.sort_by(|a, b| natural_order::compare(&a.spec().name, &b.spec().name));
-    listing(class, secrets, clock::now_ns()).print(&format)
+    let is_compact =
+        class.is_secret() && format == Format::Table && Page::for_stdout().width().is_some();
+    let summaries: Vec<_> = secrets
+        .iter()
+        .filter(|_| is_compact)
+        .map(|secret| holders::short_cell(&secret.holders))
+        .collect();
+    let mut listing = listing(class, secrets, clock::now_ns());
+    for (cell, summary) in
+        listing.rows.iter_mut().filter_map(|row| row.cells.last_mut()).zip(summaries)
+    {
+        *cell = summary;
+    }
+    listing.print_unwrapped(&format)
 }
 
 fn listing(class: Class, secrets: Vec<v1::Secret>, now: i64) -> Listing {

@@ -9,7 +9,7 @@ use coffer_proto::v1::{self, RotationStatus};
 use tokio::time::{Instant, sleep};
 
 use super::wait::{self, CHECK_FIRST, CHECK_MAX, Goal, PROGRESS_DELAY};
-use super::{SecretError, rotate};
+use super::{SecretError, holders, rotate};
 use crate::args::RotateArgs;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::for_each;
@@ -55,13 +55,20 @@ pub(super) async fn start_if_scheduled(
         if let Some(flag) = conflict(args, before) {
             return Err(RoundError::Conflict(name.clone(), flag).into());
         }
-        client.start_round(&secret.id).await?;
-        if args.wait {
+        client.start_round(&secret.id, args.force).await?;
+        let at_risk = holders::lagging_lines(&secret.lagging);
+        if args.force && !at_risk.is_empty() {
+            out::error_line(format_args!(
+                "warning: the round does not wait for these holders, which may break:\n  {}",
+                at_risk.join("\n  ")
+            ));
+        }
+        if args.wait.is_some() {
             let start = Instant::now();
             let timeout = Duration::from_nanos(args.timeout);
             let version = wait_for_round(client, name, before, timeout).await?;
             out::text(rotate::format_result(name, version))?;
-            let goal = Goal { canary: false, holders: true };
+            let goal = Goal { canary: false, holders: args.wait };
             let remaining = timeout.saturating_sub(start.elapsed());
             wait::until(client, Class::Secret, &[(name, 0)], goal, remaining).await?;
         } else {
@@ -145,6 +152,7 @@ fn progress(
             Err(RoundError::Failed(name.to_owned(), problem))
         }
         _ if !problem.is_empty() && status.failures == 0 => Ok(problem),
+        _ if !status.waits_for.is_empty() => Ok(out::printable(&status.waits_for)),
         "waiting" => Ok("waiting until nothing uses an older version".to_owned()),
         "canary" => Ok("watching the canary".to_owned()),
         _ if status.job.is_empty() => Ok("delivering the new version as 'standby'".to_owned()),

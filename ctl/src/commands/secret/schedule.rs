@@ -128,6 +128,7 @@ pub(super) fn json(status: &RotationStatus) -> Value {
         "Failures": status.failures,
         "RetryAt": time(status.retry_at),
         "Trouble": status.problem,
+        "WaitsFor": status.waits_for,
     })
 }
 
@@ -152,6 +153,12 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         ("Failed attempts:", count(status.failures)),
         ("Next attempt:", time(status.retry_at, "")),
         ("Trouble:", status.problem.clone()),
+        (
+            "Waits for:",
+            Some(status.waits_for.clone())
+                .filter(|text| *text != status.problem)
+                .unwrap_or_default(),
+        ),
     ];
     let rows = rows.iter().filter(|(_, text)| !text.is_empty());
     let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));

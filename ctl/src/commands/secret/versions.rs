@@ -16,10 +16,11 @@ use crate::{clock, human, out};
 const COLUMNS: &[Column] = &[
     shown("Version", "VERSION"),
     shown("Labels", "LABELS"),
-    shown("CreatedAt", "CREATED"),
-    shown("Size", "SIZE"),
+    shown("CreatedAt", "CREATED").optional(),
+    shown("Size", "SIZE").optional(),
     shown("HeldBy", "HELD BY"),
     shown("Holders", "HOLDERS"),
+    shown("States", "STATES").hide_if_empty(),
     hidden("Tasks", "TASKS"),
 ];
 
@@ -32,16 +33,19 @@ pub(super) async fn list(
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let secret = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    listing(secret.versions, &secret.holders, clock::now_ns()).print(&format)?;
+    listing(secret.versions, &secret.holders, clock::now_ns()).print_unwrapped(&format)?;
     // Warn in every output format if the list of holders may be incomplete. Users rely on this list
     // to decide when it is safe to disable an old password.
     for text in &secret.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
     if matches!(format, Format::Table) {
-        holders::lagging_lines(&secret.lagging)
-            .iter()
-            .try_for_each(|line| out::line(format_args!("lagging: {line}")))?;
+        holders::lagging_lines(&secret.lagging).iter().try_for_each(out::line)?;
+        if let Some(count) = secret.holder_states.get("unobserved") {
+            out::line(format_args!(
+                "Opens cannot be observed for {count} of the delivered holders."
+            ))?;
+        }
     }
     Ok(())
 }
@@ -53,6 +57,7 @@ fn listing(mut versions: Vec<Version>, holders: &[Holder], now: i64) -> Listing 
 }
 
 fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
+    let states = holders::states_cell(holders, version.number);
     let holders = || holders.iter().filter(|holder| holder.version == version.number);
     let mut services: Vec<_> = holders().map(|holder| holder.service.as_str()).collect();
     services.sort_unstable();
@@ -65,6 +70,7 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
         if version.size == 0 { "-".to_owned() } else { format!("{}B", version.size) },
         services.join(","),
         holders().map(holders::total).fold(0, u64::saturating_add).to_string(),
+        states,
         tasks.to_string(),
     ];
     Row { cells, labels: Labels::new(), mark: "" }

@@ -9,6 +9,7 @@ use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::holders;
+use crate::args::WaitFor;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::out;
 use crate::progress::ProgressLine;
@@ -18,11 +19,18 @@ pub(super) const CHECK_MAX: Duration = Duration::from_millis(500);
 /// How long to wait before showing progress, so that quick rollouts print nothing.
 pub(super) const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
+/// How long a signaled program gets to open the new version before it is reported as stale, and how
+/// long a holder that was failing must stay up.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// How long an open by a program that watches its files may take to be reported.
+const REPORT_TIME: Duration = Duration::from_secs(1);
+
 /// The conditions to wait for.
 #[derive(Clone, Copy)]
 pub(super) struct Goal {
     pub canary: bool,
-    pub holders: bool,
+    pub holders: Option<WaitFor>,
 }
 
 /// An error from waiting for a rotation.
@@ -37,6 +45,14 @@ pub(super) enum WaitError {
     #[error("{name}: v{version} is current, but not every holder has it:\n  {}", .lagging.join("\n  "))]
     Lagging { name: String, version: u32, lagging: Vec<String> },
     #[error(
+        "{name}: v{version} is current, but a holder is failing:\n  {}\nTo go back, run: coffer {class} rollback --wait {}", .lagging.join("\n  "), quoted(.name)
+    )]
+    Failing { class: Class, name: String, version: u32, lagging: Vec<String> },
+    #[error(
+        "{name}: the canary tested nothing, because no program was seen to open v{version}. Have the programs restarted or signaled on a rotation, or skip the test: coffer {class} activate {}@{version}", quoted(.name)
+    )]
+    Untested { class: Class, name: String, version: u32 },
+    #[error(
         "{name}: the canary of v{version} is still running and will continue; to abort it, run: coffer {class} rollback {}", quoted(.name)
     )]
     CanaryRuns { class: Class, name: String, version: u32 },
@@ -44,8 +60,8 @@ pub(super) enum WaitError {
 
 /// The state of one rotation.
 enum Progress {
-    /// The rotation has finished. Holds the message to print.
-    Done(String),
+    /// The rotation has finished. Holds the message to print, and the stale holders.
+    Done(String, Vec<String>),
     /// The rotation is still in progress. Holds the progress message, and the error to return if
     /// the wait times out.
     Waiting(String, WaitError),
@@ -65,12 +81,19 @@ pub(super) async fn until(
         let goal = Goal { canary: goal.canary && *version != 0, ..goal };
         let mut display = ProgressLine::on_stderr();
         let mut delay = CHECK_FIRST;
-        if !goal.canary && !goal.holders {
+        if !goal.canary && goal.holders.is_none() {
             continue;
         }
+        let mut was_failing = false;
+        let mut finished_at = None;
         loop {
+            let mut patience = Duration::ZERO;
             let progress = match client.inspect_secret(class, name).await {
-                Ok(secret) => check_progress(class, &secret, *version, goal)?,
+                Ok(secret) => {
+                    was_failing |= secret.holder_states.contains_key("failing");
+                    patience = settle_time(&secret, was_failing);
+                    check_progress(class, &secret, *version, goal)?
+                }
                 // Keep waiting while the managers are unavailable, because a rotation survives a
                 // leader change.
                 Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
@@ -80,11 +103,20 @@ pub(super) async fn until(
             };
             let (text, error) = match progress {
                 Progress::Waiting(text, error) => (text, error),
-                Progress::Done(text) => {
+                Progress::Done(..)
+                    if goal.holders.is_some()
+                        && finished_at.get_or_insert_with(Instant::now).elapsed() < patience =>
+                {
+                    sleep(CHECK_MAX / 5).await;
+                    continue;
+                }
+                Progress::Done(text, stale) => {
+                    stale.iter().try_for_each(|line| out::progress(format_args!("{line}"))).ok();
                     out::progress(format_args!("{name}: {text}")).ok();
                     break;
                 }
             };
+            finished_at = None;
             if start.elapsed() >= timeout {
                 return Err(error);
             }
@@ -98,28 +130,52 @@ pub(super) async fn until(
     Ok(())
 }
 
+/// Returns how long a finished rotation is watched before its result is printed.
+fn settle_time(secret: &v1::Secret, was_failing: bool) -> Duration {
+    if was_failing || secret.lagging.iter().any(|holder| holder.is_signaled) {
+        SETTLE_TIME
+    } else if secret.lagging.is_empty() {
+        Duration::ZERO
+    } else {
+        REPORT_TIME
+    }
+}
+
 fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     let version = secret.current;
-    let others = secret.holders.iter().filter(|holder| holder.version != version);
-    let has_standby =
-        secret.versions.iter().flat_map(|version| &version.labels).any(|label| label == "standby");
-    let holders = match others.map(holders::total).sum::<u64>() {
-        _ if !goal.holders => format!("v{version} is current"),
-        0 => format!("every holder has v{version}"),
-        others if has_standby => format!(
-            "v{version} is rolled out; other versions are held only as standby or pinned ({others})"
-        ),
-        pinned => format!(
-            "v{version} is rolled out, except to holders pinned to another version ({pinned})"
-        ),
-    };
-    match goal.canary {
-        true if secret.holders.is_empty() => {
-            format!("the canary tested nothing, because no task uses this value; {holders}")
+    let canary = match secret.canary.as_ref().filter(|canary| canary.version == version) {
+        Some(canary) if canary.state == "untested" && secret.rotation.is_some() => {
+            "the canary tested nothing; "
         }
-        true => format!("the canary passed; {holders}"),
-        false => holders,
+        _ if goal.canary => "the canary passed; ",
+        _ => "",
+    };
+    if goal.holders.is_none() {
+        return format!("{canary}v{version} is current");
     }
+    let count = |state: &str| secret.holder_states.get(state).copied().unwrap_or(0);
+    let [opened, stale] = ["opened", "stale"].map(count);
+    let mut parts = vec![match opened + stale + count("delivered") {
+        0 => format!("{canary}v{version} is current, and no running program has it"),
+        delivered => format!("{canary}v{version} delivered to {delivered}, opened by {opened}"),
+    }];
+    for (state, remark) in
+        [("unobserved", "cannot be observed"), ("pinned", "pinned to a version or label")]
+    {
+        parts.extend((count(state) > 0).then(|| format!("{} {remark}", count(state))));
+    }
+    if stale > 0 {
+        let old = match secret.lagging.first().map(|holder| holder.version) {
+            Some(old @ 1..)
+                if old != version && secret.lagging.iter().all(|holder| holder.version == old) =>
+            {
+                format!("v{old}")
+            }
+            _ => "an old version".to_owned(),
+        };
+        parts.push(format!("{stale} still {} {old}", if stale == 1 { "uses" } else { "use" }));
+    }
+    parts.join("; ")
 }
 
 fn check_progress(
@@ -142,26 +198,34 @@ fn check_progress(
                 );
                 Ok(Progress::Waiting(text, WaitError::CanaryRuns { class, name, version }))
             }
+            Some(canary) if canary.state == "untested" => {
+                Err(WaitError::Untested { class, name, version })
+            }
             Some(canary) if canary.state != "passed" => {
                 Err(WaitError::Canary { name, outcome: holders::canary_text(canary), current })
             }
             Some(_) | None => Err(WaitError::Replaced { name, version, current }),
         };
     }
-    let blind_spots = secret.blind_spots.iter().map(|text| out::printable(text));
-    let lagging: Vec<_> =
-        holders::lagging_lines(&secret.lagging).into_iter().chain(blind_spots).collect();
-    let Some(first) = lagging.first().filter(|_| goal.holders) else {
-        return Ok(Progress::Done(done_text(secret, goal)));
+    let Some(wait_for) = goal.holders else {
+        return Ok(Progress::Done(done_text(secret, goal), Vec::new()));
     };
-    let text = match secret.lagging.len() {
-        0 | 1 => format!("waiting: {first}"),
-        count => format!("waiting for {count} holders, including {first}"),
-    };
-    let error = WaitError::Lagging { name, version, lagging };
+    let lines = holders::lagging_lines(&secret.lagging);
     if secret.lagging.iter().any(|holder| holder.has_failed) {
-        Err(error)
-    } else {
-        Ok(Progress::Waiting(text, error))
+        return Err(WaitError::Failing { class, name, version, lagging: lines });
     }
+    let awaited: Vec<_> = secret
+        .lagging
+        .iter()
+        .filter(|holder| holder.is_pending || wait_for == WaitFor::Opened)
+        .cloned()
+        .collect();
+    let blind_spots = secret.blind_spots.iter().map(|text| out::printable(text));
+    let lagging: Vec<_> = holders::lagging_lines(&awaited).into_iter().chain(blind_spots).collect();
+    let text = match (lagging.first(), awaited.len()) {
+        (None, _) => return Ok(Progress::Done(done_text(secret, goal), lines)),
+        (Some(first), 0 | 1) => format!("waiting: {first}"),
+        (Some(first), count) => format!("waiting for {count} holders: {first}"),
+    };
+    Ok(Progress::Waiting(text, WaitError::Lagging { name, version, lagging }))
 }

@@ -32,11 +32,14 @@ const CONSUMER_COLUMNS: &[Column] = &[
     shown("Node", "NODE"),
     shown("Name", "NAME"),
     shown("Holds", "HOLDS"),
+    shown("State", "STATE"),
+    hidden("Reason", "REASON"),
     shown("OnRotation", "ON ROTATION").optional(),
     hidden("Kind", "KIND"),
     hidden("Secrets", "SECRETS"),
 ];
 
+const REASONS_SHOWN: usize = 20;
 /// The maximum number of nodes listed in a hint.
 const NODES_NAMED_MAX: usize = 5;
 /// The width beyond which a list in a table is replaced by a count.
@@ -198,6 +201,14 @@ pub(super) async fn list_consumers(
     }
     let rows = volumes.iter().flat_map(consumer_rows).collect();
     Listing { columns: CONSUMER_COLUMNS, rows }.print(&format)?;
+    let consumers = volumes.iter().flat_map(|volume| &volume.consumers);
+    let mut explained: Vec<_> = consumers
+        .filter(|consumer| format == Format::Table && !consumer.reason.is_empty())
+        .collect();
+    explained.sort_by_key(|consumer| (consumer.state != "failing", consumer.state == "delivered"));
+    for VolumeConsumer { name, node_hostname, reason, .. } in explained.iter().take(REASONS_SHOWN) {
+        out::line(out::printable(&format!("{name} on {node_hostname}: {reason}")))?;
+    }
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
         out::notice("warning: ", &text);
     }
@@ -248,6 +259,8 @@ fn consumer_rows(volume: &Volume) -> Vec<Row> {
                    on_rotation,
                    certificates,
                    outdated,
+                   state,
+                   reason,
                }| {
         let mut versions = version_names(&held);
         versions.extend((!certificates.is_empty()).then(|| format!("{certificates} certificate")));
@@ -257,8 +270,17 @@ fn consumer_rows(volume: &Volume) -> Vec<Row> {
             0 => format!("{} current", versions.len()),
             _ => format!("{outdated} of {} outdated", versions.len()),
         };
-        let cells =
-            vec![name_of(volume).to_owned(), node_hostname, name, summary, on_rotation, kind, list];
+        let cells = vec![
+            name_of(volume).to_owned(),
+            node_hostname,
+            name,
+            summary,
+            state,
+            reason,
+            on_rotation,
+            kind,
+            list,
+        ];
         Row { cells, labels: Labels::new(), mark: "" }
     };
     consumers.into_iter().map(row).collect()
@@ -313,6 +335,8 @@ fn to_json(volume: &Volume) -> Value {
             "Kind": consumer.kind,
             "Name": consumer.name,
             "OnRotation": consumer.on_rotation,
+            "State": consumer.state,
+            "Reason": consumer.reason,
             "Holds": version_names(&consumer.held),
             "Certificates": consumer.certificates,
         })

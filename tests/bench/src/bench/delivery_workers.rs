@@ -59,7 +59,7 @@ pub async fn run_worker(
                     }
                 }
                 let session_id = session_id.clone();
-                client.update_task_status(swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes: None }).await?;
+                client.update_task_status(swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_holders: None }).await?;
             }
             message = messages.message() => drop(message?.ok_or("the session ended")?),
             () = sleep_until(next_heartbeat) => {

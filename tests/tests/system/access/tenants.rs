@@ -385,9 +385,10 @@ fn canary_result_is_audited_under_its_initiator() {
     let daemon = node.start_cluster();
     let alice = developer("alice", &node, "bank");
     alice.coffer_with_input("secret create bank-pw -", b"old").assert_success();
-    alice.coffer_with_input("secret rotate --canary 1 bank-pw -", b"new").assert_success();
+    let canary = alice.coffer_with_input("secret rotate --canary 1 bank-pw -", b"new");
+    assert!(canary.code == Some(1) && canary.stderr.contains("tested nothing"), "{canary:?}");
     wait_until("the canary's result appears in Alice's records", || {
-        node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
+        node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 untested")
     });
     daemon.stop();
 }

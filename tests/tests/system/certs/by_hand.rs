@@ -149,12 +149,12 @@ fn renew_waits_for_tasks_and_shows_their_failures() {
             "coffer service create -d --name {name} --cert target=tls{exec} -- sleep 600"
         ));
     }
-    for (name, expected) in [("plain", "delivered"), ("good", "loaded"), ("bad", "delivered")] {
+    for (name, expected) in [("plain", "delivered"), ("good", "delivered"), ("bad", "failing")] {
         let field =
             |field| sh.run_ok(&format!("coffer cert ps {name} --format '{{{{.{field}}}}}'"));
         wait_until("the task runs with a certificate", || {
             let state = format!("coffer service ps {name} --format '{{{{.CurrentState}}}}'");
-            sh.run_ok(&state).starts_with("Running") && field("Status") == "loaded"
+            sh.run_ok(&state).starts_with("Running") && field("Status") == "delivered"
         });
         let before = field("Serial");
         let renew = format!("coffer cert renew {name}");

@@ -17,7 +17,8 @@ fn renewal_notifies_only_containers_that_opt_in() {
     node.coffer(&["volume", "create", "shop", "--cert", "web"]).assert_ok();
     let reads = |name| parse_serials(&docker(&engine, &["logs", name]).stdout);
     let mount = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
-    let script = program("trap show HUP; show");
+    // The shell opens the file itself, because a short-lived reader may go unidentified.
+    let script = program("trap ': </run/secrets/web/cert.pem; show' HUP; show");
     for (name, label) in [
         ("plain", "a=b"),
         ("restarted", "coffer.on-rotation=restart"),
@@ -34,7 +35,7 @@ fn renewal_notifies_only_containers_that_opt_in() {
     for name in ["restarted", "signaled"] {
         wait_until(name, || reads(name)[1..] == [renewed.as_str()]);
     }
-    wait_for_consumers(&node, expected);
+    wait_for_consumers(&node, &expected.replace("plain current", "plain outdated"));
     assert_eq!(reads("plain").len(), 1);
     wait_for_status(&node, "shop", |cert| !cert.is_loaded);
     docker(&engine, &["rm", "-f", "plain"]).assert_ok();

@@ -88,7 +88,7 @@ fn promoted_worker_becomes_a_voter() {
     let mut report = String::new();
     wait_until("the node responds as a manager", || {
         report = worker.coffer(&["status"]).stdout;
-        report.starts_with("Cluster")
+        report.contains("\nCluster ")
     });
     // Even the first response must be accurate, although the node has only just started to follow
     // the log.

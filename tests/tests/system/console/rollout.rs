@@ -68,11 +68,11 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
     rotate(&node, "bad");
     node.coffer(&words("secret activate -d --canary 1 shop-db")).assert_success();
     let panel = stream.wait_for("The canary of version 3 failed");
-    assert!(panel.contains("task web.1 on ") && panel.contains("1 not running"), "{panel}");
+    assert!(panel.contains("task web.1 on ") && panel.contains("1 failing"), "{panel}");
 
     cluster::add_worker(&worker, &node);
     create_service(&node, "far", "--secret shop-db --constraint node.role==worker");
-    stream.wait_for("2 of 4 tasks have version 2 Tasks missing");
+    stream.wait_for("2 of 4 tasks have version 2 Needs attention");
     worker_daemon.kill();
     let panel = stream.wait_for("its node is down");
     assert!(panel.contains("Needs attention") && panel.contains("may be incomplete"), "{panel}");

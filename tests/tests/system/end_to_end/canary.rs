@@ -49,7 +49,7 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     let tasks = node.coffer(&["service", "ps", "web"]).assert_ok();
     assert_eq!(tasks.matches("non-zero exit (3)").count(), 1, "{tasks}");
 
-    let args = ["secret", "rotate", "--canary", "1", "--wait", "pw", "-"];
+    let args = ["secret", "rotate", "--canary", "1", "--wait=opened", "pw", "-"];
     assert_eq!(node.coffer_with_input(&args, b"four").code, Some(0));
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
     assert!(holders.assert_ok().starts_with("3\n0\n"));

@@ -150,6 +150,20 @@ impl Machine {
         Path::new("/media").join(name)
     }
 
+    /// Takes over a simulated host's name, address and network link.
+    pub(crate) fn connect(&self, hosts: &coffer_tests::hosts::Hosts, index: usize) {
+        let script = "ip -n $0 link set eth0 down
+            ip -n $0 link set eth0 name lan
+            ip -n $0 link set lan netns $2
+            nsenter -t $2 -n ip addr add $1/24 dev lan
+            nsenter -t $2 -n ip link set lan up";
+        let pid = fs::read_to_string(self.scratch.path("pid")).unwrap();
+        let mut shell = clean_command(Path::new("sh"));
+        shell.args(["-ec", script, &hosts.host(index), &hosts.address(index), pid.trim_end()]);
+        Run::execute(&mut shell, b"").assert_ok();
+        self.run(&format!("echo host-{index} >/proc/sys/kernel/hostname"));
+    }
+
     fn has_started(&self) -> bool {
         let state = self.try_run("systemctl is-system-running --wait").stdout;
         ["running\n", "degraded\n"].contains(&state.as_str())
@@ -248,7 +262,7 @@ fn install_upgrade_and_purge(machine: &Machine) {
     machine.run(&format!("{create_command} '{reader}'"));
     machine.wait_for_log("reads one");
     assert!(start.elapsed() < FIRST_SECRET_TIMEOUT, "{:?}", start.elapsed());
-    assert!(machine.run("coffer status").ends_with("\nHealthy.\n"));
+    assert!(machine.run("coffer status").starts_with("Healthy.\n"));
 
     let task = find_oldest_by_argument(&marker);
     assert!(task.is_some(), "the task should be running");

@@ -143,7 +143,7 @@ impl GuideRunner {
             let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
             let mut coffer = clean_command(&binaries::coffer());
             let run = Run::execute(coffer.arg("-H").arg(socket).arg("status"), b"");
-            matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("\nHealthy."))
+            matches!(run.code, Some(0 | 2)).then(|| run.stdout.contains("Healthy.\n"))
         };
         self.shells.iter().filter_map(check_health).collect()
     }

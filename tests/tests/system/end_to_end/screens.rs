@@ -15,6 +15,10 @@ fn run_piped(node: &Node, args: &str) -> Run {
 }
 
 fn run_in_terminal(node: &Node, variables: &str, args: &str) -> String {
+    type_in_terminal(node, variables, args, b"")
+}
+
+pub(crate) fn type_in_terminal(node: &Node, variables: &str, args: &str, input: &[u8]) -> String {
     let coffer = binaries::coffer();
     let socket = node.socket();
     let coffer = coffer.display();
@@ -23,7 +27,7 @@ fn run_in_terminal(node: &Node, variables: &str, args: &str) -> String {
     needs::programs(&["script"]);
     let mut script = clean_command(Path::new("script"));
     script.env("TERM", "xterm").env_remove("NO_COLOR").args(["-qec", &line, "/dev/null"]);
-    Run::execute(&mut script, b"").stdout
+    Run::execute(&mut script, input).stdout
 }
 
 fn add_service(node: &Node) {

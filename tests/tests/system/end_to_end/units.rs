@@ -53,8 +53,11 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     assert_eq!(["restarted", "plain", "job"].map(|name| reads(&machine, name)), ["12", "1", "1"]);
     let holders = || machine.run("coffer secret versions --format '{{.Version}}:{{.Holders}}' pw");
     assert_eq!(holders(), "2:2\n1:2\n");
-    assert!(machine.run("coffer status").contains("old versions are still in use: secret pw"));
-    let rotation = machine.try_run("printf 2 | coffer secret rotate --wait --timeout 1s pw -");
+    assert!(
+        machine.run("coffer status").contains("stale programs still use an old version: secret pw")
+    );
+    let rotation =
+        machine.try_run("printf 2 | coffer secret rotate --wait=opened --timeout 1s pw -");
     assert_eq!(rotation.code, Some(1), "{rotation:?}");
     assert!(rotation.stderr.contains("unit shop@plain.service on "), "{rotation:?}");
 
@@ -70,7 +73,9 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     machine.run("systemctl stop shop@plain");
     let failed = machine.try_run("printf bad | coffer secret rotate --wait pw -");
     assert!(
-        failed.stderr.contains("shop@restarted.service failed after its restart"),
+        failed.stderr.contains(
+            "(failing, v3): after its restart, it exited; see: journalctl -u shop@restarted.service"
+        ),
         "{failed:?}"
     );
     machine.run("coffer secret rollback --wait pw");

@@ -231,7 +231,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
 
     let run = rotate(&manager, "bad");
     assert_eq!(run.code, Some(1), "{run:?}");
-    assert!(run.stderr.contains("container web failed after its restart: it exited"), "{run:?}");
+    assert!(run.stderr.contains("(failing, v3): after its restart, it exited"), "{run:?}");
     assert_holds_for("the other node is spared", Duration::from_secs(3), || {
         let mut values = [0, 1].map(|i| reads(&engines[i], "web"));
         values.sort();

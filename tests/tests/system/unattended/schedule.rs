@@ -65,7 +65,9 @@ fn rounds_alternate_users_through_a_follower_without_leaks() {
         let round = run(node, ROUND);
         assert_eq!(
             round.stdout,
-            format!("db version {version}\ndb: every holder has v{version}\n"),
+            format!(
+                "db version {version}\ndb: v{version} is current, and no running program has it\n"
+            ),
             "{round:?}"
         );
         round.assert_success();

@@ -15,7 +15,7 @@ const SCHEDULED: &str = "secret create key --generate --rotate-every 30d";
 const START: &str = "secret rotate key --generate";
 
 /// A script that prints `current` and `standby` at startup and on each SIGHUP.
-const SHOW: &str = r#"show() { echo "has $(cat /run/secrets/current) $(cat /run/secrets/standby)"; }
+const SHOW: &str = r#"show() { read -r a </run/secrets/current; read -r b </run/secrets/standby; echo "has $a $b"; }
 trap show HUP; trap exit TERM; show
 while :; do sleep 1 & wait; done"#;
 
@@ -32,7 +32,7 @@ trait Host {
 
     /// Returns the number of finished rounds, the step and any problem.
     fn progress(&self) -> String {
-        let format = "{{.Rotation.Rounds}}/{{.Rotation.Step}}/{{.Rotation.Trouble}}";
+        let format = "{{.Rotation.Rounds}}/{{.Rotation.Step}}/{{.Rotation.WaitsFor}}";
         self.attempt(&format!("secret inspect key --format {format}")).stdout
     }
 
@@ -87,7 +87,7 @@ fn tasks_notice_when_current_and_standby_swap() {
     wait_for_pair("has two one");
     assert_eq!(node.ok("secret read key@standby"), "one");
     let rollback = node.attempt("secret rollback --wait key");
-    assert!(rollback.stdout.contains("held only as standby"), "{rollback:?}");
+    assert!(rollback.stdout.contains("v1 delivered to 2"), "{rollback:?}");
     node.ok("secret destroy -y --version 2 key");
     assert_eq!(node.labels(), "1:current,standby\n");
     daemon.stop();
@@ -135,7 +135,9 @@ fn round_waits_for_a_node_that_is_down() {
     manager.ok("secret rollback key");
     manager.ok(START);
     manager.reaches("1/waiting/a task of web on ");
-    assert!(manager.progress().contains("coffer node rm"));
+    wait_until("the node is reported as down", || {
+        manager.ok("secret inspect key --format {{.Rotation.Trouble}}").contains("coffer node rm")
+    });
     let worker_daemon = worker.start();
     manager.reaches("2/idle");
     worker_daemon.stop();

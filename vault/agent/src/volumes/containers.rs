@@ -11,11 +11,10 @@ use coffer_runner::{ContainerState, Engine, InspectedContainer, VolumeUser};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::time::{Instant, sleep};
 
+use super::trial::Condition;
 use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 
 const CONTAINER_ID_BYTES: usize = 64;
-/// The prefix of the failure reason when a restart leaves the container stopped.
-pub(super) const EXITED: &str = "it exited";
 
 pub(super) fn started_secs(container: &InspectedContainer) -> u64 {
     let whole_seconds = container.state.started_at.split('.').next().unwrap_or_default();
@@ -24,12 +23,34 @@ pub(super) fn started_secs(container: &InspectedContainer) -> u64 {
 
 /// Opens a pidfd for a container's init process, if this daemon can see it.
 fn open_init_pidfd(container: &InspectedContainer) -> Option<OwnedFd> {
-    let pid = container.pid()?;
-    let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
-    // Check that the process is in the container's cgroup, because the PID may have been reused or
-    // may belong to another PID namespace.
+    let pid = Pid::from_raw(container.pid()?.try_into().ok()?)?;
+    let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+    init_pid(container).and(Some(process))
+}
+
+/// Returns a container's init process, unless its ID was reused or is from another PID namespace.
+pub(super) fn init_pid(container: &InspectedContainer) -> Option<u32> {
+    let pid = container.pid()?.try_into().ok()?;
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    (parse_container_id(&groups)? == container.id).then_some(process)
+    (parse_container_id(&groups)? == container.id).then_some(pid)
+}
+
+pub(super) fn condition(user: &VolumeUser, container: &InspectedContainer) -> Condition {
+    /// The exit codes after `SIGKILL` and `SIGTERM`, which `docker stop` sends.
+    const STOPPED: [i64; 2] = [137, 143];
+    let ContainerState { status, exit_code, oom_killed, error, .. } = &container.state;
+    match (status.as_str(), container.health()) {
+        ("running", "healthy") => Condition::Up,
+        ("running", "unhealthy") => Condition::Unhealthy,
+        ("restarting", _) if *exit_code != 0 => Condition::Looping,
+        ("running" | "restarting" | "paused", _) => Condition::Changing,
+        _ if error.is_empty() && container.always_restarts() => Condition::Stopped,
+        _ if STOPPED.contains(exit_code) && !oom_killed => Condition::Stopped,
+        _ if user.belongs_to_swarm() && *exit_code == 0 => Condition::Stopped,
+        _ if user.belongs_to_swarm() => Condition::Replaced,
+        _ if *exit_code == 0 => Condition::Finished,
+        _ => Condition::Crashed,
+    }
 }
 
 /// Returns whether a container should be running according to its restart policy, but is stopped
@@ -73,18 +94,6 @@ pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<
     }
 }
 
-/// Starts a container that exited after a restart. If its restart policy is `always` or
-/// `unless-stopped`, it must have been stopped manually, so it is left alone.
-pub(super) async fn revive(
-    engine: Engine,
-    user: VolumeUser,
-) -> Result<Option<(String, String)>, String> {
-    match engine.inspect(&user.id).await {
-        Ok(details) if !details.always_restarts() => restart(engine, user).await.map(Some),
-        _ => Ok(None),
-    }
-}
-
 /// Restarts a container, and waits until it is healthy and has stayed up for a while. Returns the
 /// ID and start time of the running container.
 pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String, String), String> {
@@ -102,7 +111,7 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
         let current = inspect().await?;
         if current.state.status != "running" || current.state.started_at != initial.state.started_at
         {
-            return Err(format!("{EXITED}; see: docker logs {}", user.name));
+            return Err(format!("it exited; see: docker logs {}", user.name));
         }
         match current.health() {
             "unhealthy" => return Err("it is unhealthy".to_owned()),

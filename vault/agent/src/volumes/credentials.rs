@@ -24,6 +24,7 @@ use tokio::net::UnixStream;
 use super::ledger::Record;
 use super::plugin::{ListenerGuard, accept, listen};
 use super::{Inner, Volumes};
+use crate::opens::{FileSet, Opened};
 
 /// The size of the oversized response that makes systemd fail a unit. It is one byte over the limit
 /// on a unit's total credential size, which is 1 MiB in systemd 247 to 257.
@@ -261,18 +262,25 @@ impl Volumes {
         let missing =
             || CredentialError::NoSecret { volume: name.to_owned(), id: request.id.clone() };
         let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
+        let mut opened = Opened::default();
         if source.is_certificate(file) {
             let start = inner.ledger.starts.entry(request.unit.clone()).or_default();
             let version = start.pin(pid, file.name.as_str(), file.version);
+            let files =
+                if version == file.version { &source.files } else { &source.previous_certificates };
             let pinned = source.certificate_credential(&request.id, version);
             (file, held) = pinned.ok_or(CredentialError::Replaced)?;
+            let set = FileSet { files, ..source.file_set() };
+            if let Some(certificate) = set.track(file) {
+                opened.record(&certificate);
+            }
         }
         let details = OpenDetails {
             reader: format!("unit {}", request.unit),
             ..source.open_details(file).ok_or_else(missing)?
         };
         let file = file.clone();
-        let load = Record { name: name.to_owned(), held, note: String::new() };
+        let load = Record { name: name.to_owned(), held, opened, ..Record::default() };
         inner.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
         *inner.loads_counted.entry(request.unit.clone()).or_default() += 1;
         inner.ledger.unit_volumes.insert(name.to_owned());

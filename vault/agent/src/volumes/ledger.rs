@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 
-use coffer_core::id::ObjectId;
 use coffer_core::service::task::HeldVersion;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::manifest::Manifest;
+use super::trial::Trial;
+use crate::opens::{Opened, versions};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
@@ -25,15 +26,23 @@ pub(super) struct Ledger {
     /// The running containers, keyed by container ID and volume name.
     #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
-    /// The failed restart of a container or unit, if any, keyed by volume name.
-    pub failures: BTreeMap<String, Record>,
+    /// The consumers that are failing, or were just restarted or signaled, keyed by volume name and
+    /// by their kind and name.
+    #[serde(with = "pairs")]
+    pub trials: BTreeMap<(String, String), Trial>,
     /// Volumes that have failed to mount since this host booted.
     pub failed_mounts: BTreeSet<String>,
     /// The files of each volume that is in the kernel's memory.
     pub manifests: BTreeMap<String, Manifest>,
     /// The volumes from which a unit has loaded a credential, whether or not it is still running.
     pub unit_volumes: BTreeSet<String>,
+    /// The versions that a rollback can safely return to, keyed by volume name.
+    pub proven: BTreeMap<String, Proven>,
 }
+
+/// The versions that healthy consumers were restarted from, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Proven(#[serde(with = "versions")] pub Vec<HeldVersion>);
 
 /// The versions in a volume's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,14 +57,17 @@ pub(super) struct VolumeVersions {
 /// A ledger entry for a container or a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// For a container, its name. For a unit, the name of its volume. For a failed restart, the
-    /// kind and name of the container or unit.
+    /// For a container, its name. For a unit, the name of its volume.
     pub name: String,
     #[serde(with = "versions")]
     pub held: Vec<HeldVersion>,
     /// The container's start time or the unit's invocation ID, which identifies one run. It is
-    /// empty until known. For a failed restart, it holds the reason instead.
+    /// empty until known.
     pub note: String,
+    /// Whether a container is restarted or signaled after a rotation.
+    pub has_opted_in: bool,
+    /// What a container has opened, or the certificate that a unit has loaded.
+    pub opened: Opened,
 }
 
 /// The certificate files loaded during one start of a unit. systemd loads all of them from one
@@ -143,54 +155,28 @@ impl Ledger {
 
 /// Stores a map as a list of pairs, because a key in JSON must be a string.
 mod pairs {
-    use super::{BTreeMap, Deserialize, Deserializer, Record, Serializer};
+    use super::{BTreeMap, Deserialize, Deserializer, Serialize, Serializer};
 
-    type Records = BTreeMap<(String, String), Record>;
+    type Records<T> = BTreeMap<(String, String), T>;
 
-    pub(super) fn serialize<S: Serializer>(
-        records: &Records,
+    pub(super) fn serialize<S: Serializer, T: Serialize>(
+        records: &Records<T>,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(records)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+    pub(super) fn deserialize<'a, D: Deserializer<'a>, T: Deserialize<'a>>(
         deserializer: D,
-    ) -> Result<Records, D::Error> {
+    ) -> Result<Records<T>, D::Error> {
         Vec::deserialize(deserializer).map(Records::from_iter)
-    }
-}
-
-/// Stores each version as `[ID, number, is_standby]`.
-mod versions {
-    use serde::de::Error as _;
-
-    use super::{Deserialize, Deserializer, HeldVersion, ObjectId, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(
-        versions: &[HeldVersion],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(
-            versions
-                .iter()
-                .map(|version| (version.object.as_str(), version.version, version.is_standby)),
-        )
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
-        deserializer: D,
-    ) -> Result<Vec<HeldVersion>, D::Error> {
-        let parse = |(id, version, is_standby): (String, u32, bool)| {
-            let object = ObjectId::parse(&id).map_err(D::Error::custom)?;
-            Ok(HeldVersion { object, version, is_standby })
-        };
-        Vec::deserialize(deserializer)?.into_iter().map(parse).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use coffer_core::id::ObjectId;
+
     use super::*;
 
     fn version(version: u32) -> Vec<HeldVersion> {
@@ -229,7 +215,7 @@ mod tests {
     fn lost_version_is_marked_only_for_its_volumes_units() {
         let mut ledger = Ledger::default();
         for (unit, volume, number) in [("a", "shop", 2), ("b", "shop", 1), ("c", "bank", 2)] {
-            let load = Record { name: volume.into(), held: version(number), note: String::new() };
+            let load = Record { name: volume.into(), held: version(number), ..Record::default() };
             ledger.loads.insert((unit.into(), "pw".into()), load);
         }
         ledger.mark_lost("shop", version(2)[0], HeldVersion::LOST);
@@ -239,8 +225,9 @@ mod tests {
 
     #[test]
     fn a_ledger_survives_a_round_trip() {
-        let record = Record { name: "a".into(), held: version(3), note: "b".into() };
-        let records = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
+        let record =
+            Record { name: "a".into(), held: version(3), note: "b".into(), ..Record::default() };
+        let records = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record)]);
         let ledger = Ledger {
             manifests: BTreeMap::new(),
             unit_volumes: ["shop".to_owned()].into(),
@@ -252,7 +239,8 @@ mod tests {
             loads: records.clone(),
             starts: [("h".into(), UnitStart::default())].into(),
             containers: records,
-            failures: [("f".into(), record)].into(),
+            trials: [(("f".into(), "g".into()), Trial::default())].into(),
+            proven: BTreeMap::new(),
             failed_mounts: ["g".into()].into(),
         };
         let json = serde_json::to_vec(&ledger).unwrap();

@@ -15,6 +15,7 @@ use rustix::fs::{Mode, OFlags, openat};
 use serde::{Deserialize, Serialize};
 
 use super::{RestoreState, Source};
+use crate::opens::TemplateInputs;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
@@ -23,6 +24,7 @@ pub(super) struct Manifest {
     last_change: (u64, u64),
     files: Vec<Entry>,
     restore: RestoreState,
+    inputs: TemplateInputs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,7 @@ impl Manifest {
             volume: source.service.to_string(),
             last_change: (index, time.nanos()),
             restore: source.restore.clone(),
+            inputs: source.inputs.clone(),
             files: source.files.iter().map(to_entry).collect(),
         }
     }
@@ -69,6 +72,7 @@ impl Manifest {
             standby_files: standby.collect(),
             previous_certificates: Vec::new(),
             restore: self.restore.clone(),
+            inputs: self.inputs.clone(),
             last_change: (index, Timestamp::from_nanos(nanos)),
         })
     }

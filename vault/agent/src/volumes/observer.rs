@@ -16,22 +16,33 @@ use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, poll};
 use tokio::time::{sleep, timeout};
 
 use super::Volumes;
 use super::containers::parse_container_id;
+use crate::opens::lineage;
 
 /// The maximum number of distinct opens awaiting a container name lookup. Further opens are counted
 /// without process details.
 const PENDING_MAX: usize = 4_096;
-/// The pause after each batch of events, which limits how much CPU time readers can make the daemon
-/// use.
+/// A pause limits how much CPU time readers can make the daemon use. It does not follow every open,
+/// because a short-lived reader can be identified only at once.
+const EVENTS_PER_PAUSE: usize = 16;
 const PAUSE: Duration = Duration::from_millis(5);
+/// The maximum number of batches that are read before a survey. A busy reader never lets up.
+const CATCH_UP_BATCHES_MAX: usize = 10;
 /// The minimum interval between container name lookups.
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
 /// A fanotify group, and a thread that reads it.
-pub(super) struct Observer(Arc<Fanotify>);
+#[derive(Clone)]
+pub(super) struct Observer {
+    group: Arc<Fanotify>,
+    /// Held while events are read and handled.
+    reading: Arc<Mutex<()>>,
+}
 
 /// The source of an open, as far as it could be determined.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,36 +63,62 @@ pub(super) struct PendingOpens {
 
 impl Observer {
     pub(super) fn start(volumes: Weak<Volumes>) -> io::Result<Self> {
-        let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC;
+        let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
         // The kernel opens the file for each event. Without `O_NONBLOCK`, that would block on a
         // reader's lease.
         let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
         let group = Arc::new(Fanotify::init(flags, file_flags)?);
-        let thread_group = Arc::clone(&group);
+        let observer = Self { group, reading: Arc::default() };
+        let listener = observer.clone();
         thread::Builder::new()
             .name("volume-opens".to_owned())
-            .spawn(move || listen(&thread_group, &volumes))?;
-        Ok(Self(group))
+            .spawn(move || listener.listen(&volumes))?;
+        Ok(observer)
     }
 
     /// Starts reporting opens on a file system, through any of its mounts.
     pub(super) fn observe(&self, root: BorrowedFd<'_>) -> io::Result<()> {
         let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
-        Ok(self.0.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
+        Ok(self.group.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
     }
-}
 
-fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
-    loop {
-        let events = group.read_events();
-        let Some(volumes) = volumes.upgrade() else { return };
-        match events {
-            Ok(events) => events.iter().for_each(|event| handle_event(&volumes, event)),
-            Err(nix::errno::Errno::EINTR) => {}
+    /// Handles the opens that have already happened.
+    pub(super) fn catch_up(&self, volumes: &Volumes) {
+        for _ in 0..CATCH_UP_BATCHES_MAX {
+            if self.read_batch(volumes) == 0 {
+                break;
+            }
+        }
+    }
+
+    fn listen(&self, volumes: &Weak<Volumes>) {
+        let mut handled = 0;
+        loop {
+            poll(&mut [PollFd::new(&self.group, PollFlags::IN)], None).ok();
+            let Some(volumes) = volumes.upgrade() else { return };
+            handled += self.read_batch(&volumes).max(1);
+            drop(volumes);
+            if handled >= EVENTS_PER_PAUSE {
+                handled = 0;
+                thread::sleep(PAUSE);
+            }
+        }
+    }
+
+    /// Returns the number of events.
+    fn read_batch(&self, volumes: &Volumes) -> usize {
+        let _turn = self.reading.lock();
+        match self.group.read_events() {
+            Ok(events) => {
+                for event in &events {
+                    handle_event(volumes, event);
+                }
+                return events.len();
+            }
+            Err(nix::errno::Errno::EINTR | nix::errno::Errno::EAGAIN) => {}
             Err(_) => volumes.record_lost_opens(),
         }
-        drop(volumes);
-        thread::sleep(PAUSE);
+        0
     }
 }
 
@@ -92,15 +129,22 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     if pid == std::process::id() {
         return;
     }
+    let lineage = {
+        let reads = volumes.reads.lock();
+        lineage::of(pid, |pid| reads.inits.contains(&pid))
+    };
     let uid = fs::metadata(format!("/proc/{pid}")).map(|process| process.uid());
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
-    let Some(details) =
-        rustix::fs::fstat(file).ok().and_then(|stat| volumes.find_open_details(&stat))
-    else {
-        return;
-    };
+    let Ok(stat) = rustix::fs::fstat(file) else { return };
+    let Some((volume, (details, tracked))) = volumes.find_open_details(&stat) else { return };
+    let inode = (stat.st_dev, stat.st_ino);
+    if tracked
+        .is_some_and(|tracked| volumes.reads.lock().add(lineage, (file, inode), volume, tracked))
+    {
+        volumes.changed.notify_one();
+    }
     let origin = match parse_container_id(&groups) {
         Some(id) => Origin::Container(id.to_owned()),
         None if !program.is_empty() => Origin::Host,
@@ -159,13 +203,13 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
     }
 }
 
-fn mount_of(file: BorrowedFd<'_>) -> Option<u64> {
+pub(super) fn mount_of(file: BorrowedFd<'_>) -> Option<u64> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
 }
 
 /// Returns the IDs of the mounts visible to a process.
-fn mounts_of(pid: u64) -> BTreeSet<u64> {
+pub(super) fn mounts_of(pid: u64) -> BTreeSet<u64> {
     let mounts = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
     let mounts = String::from_utf8_lossy(&mounts);
     mounts.lines().filter_map(|line| line.split(' ').next()?.parse().ok()).collect()

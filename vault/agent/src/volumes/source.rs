@@ -15,10 +15,14 @@ use rustix::fs::{AtFlags, Stat};
 
 use super::observer::Observer;
 use super::restored::{RestoreState, is_certified};
+use crate::opens::{FileSet, TemplateInputs, TrackedFile};
 
 /// The number of recent revisions whose files can still be identified. This is needed because opens
 /// are reported with a short delay.
 const REVISIONS_KNOWN: usize = 16;
+
+/// The audit record for opening a file, and what its reader then holds.
+pub(super) type ObservedFile = (OpenDetails, Option<Arc<TrackedFile>>);
 
 /// The files of one volume.
 #[derive(Clone)]
@@ -26,6 +30,7 @@ pub(crate) struct Source {
     pub task: TaskId,
     pub service: ServiceId,
     pub files: Vec<File>,
+    pub inputs: TemplateInputs,
     /// The object and name of each file that follows the `standby` label.
     pub standby_files: BTreeSet<(ObjectId, String)>,
     /// The previous files of each certificate, for a unit that was starting during a renewal.
@@ -46,7 +51,7 @@ pub(super) struct Volume {
     device: u64,
     /// The recent revisions, newest first. Each maps a file's device and inode numbers to the audit
     /// record for opening that file.
-    revisions: VecDeque<BTreeMap<(u64, u64), OpenDetails>>,
+    revisions: VecDeque<BTreeMap<(u64, u64), ObservedFile>>,
 }
 
 impl Source {
@@ -92,21 +97,25 @@ impl Source {
     }
 
     pub(super) fn version_of(&self, file: &File) -> Option<HeldVersion> {
-        let object = ObjectId::parse(&file.object).ok()?;
-        let is_standby = self.standby_files.contains(&(object, file.name.as_str().to_owned()));
-        Some(HeldVersion { object, version: file.version.try_into().ok()?, is_standby })
+        self.file_set().version_of(file)
     }
 
-    /// Returns a file and the versions it was built from. A template may include any of the volume's
-    /// secrets and configs.
+    pub(super) fn file_set(&self) -> FileSet<'_> {
+        FileSet {
+            files: &self.files,
+            standby: &self.standby_files,
+            inputs: &self.inputs,
+            service: Some(self.service),
+        }
+    }
+
+    /// Returns a file and the versions it was built from.
     pub(super) fn credential(&self, id: &str) -> Option<(&File, Vec<HeldVersion>)> {
         let file = self.files.iter().find(|file| self.has_id(file, id))?;
         if file.inputs_hash == 0 || self.is_certificate(file) {
             return Some((file, vec![self.version_of(file)?]));
         }
-        let mut versions = self.held();
-        versions.retain(|version| version.object != self.service.object());
-        Some((file, versions))
+        Some((file, self.file_set().track(file)?.versions))
     }
 
     /// Returns a file from a given version of a certificate, if the volume still has that version.
@@ -181,7 +190,10 @@ impl Volume {
         }
         let find_open_details = |file: &File| {
             let stat = rustix::fs::statat(self.files.root(), file.name.as_str(), AtFlags::empty());
-            Some((key_of(&stat.ok()?), source.open_details(file)?))
+            Some((
+                key_of(&stat.ok()?),
+                (source.open_details(file)?, source.file_set().track(file).map(Arc::new)),
+            ))
         };
         let revision = source.files.iter().filter_map(find_open_details).collect();
         self.revisions.push_front(revision);
@@ -193,7 +205,7 @@ impl Volume {
     }
 
     /// Returns the audit record for an open of a file, if it belongs to a recent revision.
-    pub(super) fn find_open_details(&self, file: &Stat) -> Option<&OpenDetails> {
+    pub(super) fn find_open_details(&self, file: &Stat) -> Option<&ObservedFile> {
         self.revisions.iter().find_map(|revision| revision.get(&key_of(file)))
     }
 }

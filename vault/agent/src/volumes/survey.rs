@@ -4,23 +4,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::id::TaskId;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{Consumer, HolderKind, OnRotation};
 use coffer_os::error_chain::chain;
 use coffer_runner::{InspectedContainer, VolumeUser};
 use tokio::time::timeout;
 
 use super::ledger::{Ledger, Record};
+use super::observer::mounts_of;
+use super::reads::{Read, Reader};
+use super::trial::Condition;
 use super::units::{self, Unit};
-use super::{Inner, Volumes};
+use super::{Inner, Volumes, containers};
 
 /// The last known state of the containers and systemd units that use volumes.
 #[derive(Default)]
 pub(super) struct Survey {
     /// The containers with volumes, running or not, by ID.
     pub containers: BTreeMap<String, VolumeUser>,
-    /// Details of the running containers that opted in to a signal or a restart on rotation.
+    /// Details of the containers that are running, may be starting, or are on trial.
     pub inspected: BTreeMap<String, InspectedContainer>,
+    /// The init process of each running container that this daemon can see.
+    inits: BTreeMap<String, u32>,
+    /// The number of mounts before the last survey of the containers.
+    mounts: u64,
     pub units: BTreeMap<String, Unit>,
     /// The error from the latest query to the engine or to systemd, if it failed.
     pub engine_error: Option<String>,
@@ -37,8 +46,43 @@ pub(super) struct TrackedConsumer {
     /// Whether the consumer is running and would get different versions if it started now.
     pub is_outdated: bool,
     /// The container's start time or the unit's invocation ID, which identifies the current run.
-    /// Empty unless the consumer is up and healthy.
-    pub healthy_run: String,
+    pub run: String,
+    pub condition: Condition,
+    /// How often its own restart policy has restarted it.
+    pub restarts: u64,
+    /// The versions that the current run started with, if they are known.
+    pub started_with: Vec<HeldVersion>,
+}
+
+impl TrackedConsumer {
+    pub(super) fn absent(volume: &str, consumer: Consumer) -> Self {
+        Self {
+            volume: volume.to_owned(),
+            id: consumer.name.clone(),
+            consumer,
+            is_outdated: false,
+            run: String::new(),
+            condition: Condition::Stopped,
+            restarts: 0,
+            started_with: Vec::new(),
+        }
+    }
+
+    /// Returns the key of its trial, which stays the same when a container is created again.
+    pub(super) fn key(&self) -> (String, String) {
+        (self.volume.clone(), identity(self.consumer.kind, &self.consumer.name))
+    }
+}
+
+/// Names a consumer without the task ID that Docker Swarm appends, which changes on replacement.
+fn identity(kind: HolderKind, name: &str) -> String {
+    let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
+    format!("{kind} {}", parts.map_or(name, |(slot, _)| slot))
+}
+
+/// Returns whether a container is running, or its restart policy is about to run it again.
+fn is_consumer(user: &VolumeUser) -> bool {
+    user.is_alive() || user.state == "restarting"
 }
 
 impl Survey {
@@ -54,66 +98,107 @@ impl Survey {
     }
 
     async fn refresh_containers(&mut self, volumes: &Volumes) -> Result<(), String> {
-        let users = volumes.containers().await.map_err(|error| chain(&error))?;
+        let observer = volumes.inner.lock().observer.clone();
+        if let Some(observer) = observer {
+            observer.catch_up(volumes);
+        }
+        let reads = volumes.reads.lock().waiting();
+        let mounts = volumes.inner.lock().mounts;
+        let on_trial: BTreeSet<_> =
+            volumes.inner.lock().ledger.trials.keys().map(|(_, name)| name.clone()).collect();
+        let mut users = volumes.containers().await.map_err(|error| chain(&error))?;
         let mut inspected = BTreeMap::new();
-        for user in users.iter().filter(|user| user.is_alive()) {
-            if user.has_bad_label()
-                && !self.containers.get(&user.id).is_some_and(VolumeUser::is_alive)
-            {
+        for user in &mut users {
+            if user.has_bad_label() && !self.containers.contains_key(&user.id) {
                 tracing::warn!(
                     container = user.name,
                     "ignoring the label coffer.on-rotation: expected 'restart' or a signal"
                 );
             }
-            if user.on_rotation() != OnRotation::Nothing {
-                let details = volumes.engine.inspect(&user.id).await;
-                inspected.extend(details.ok().map(|details| (user.id.clone(), details)));
+            // After a mount, a program may be running although its container is still listed as
+            // created or exited. An inspection waits until its start is complete.
+            let is_needed = is_consumer(user)
+                || mounts != self.mounts
+                || on_trial.contains(&identity(HolderKind::Container, &user.name));
+            if is_needed && let Ok(details) = volumes.engine.inspect(&user.id).await {
+                user.state.clone_from(&details.state.status);
+                inspected.insert(user.id.clone(), details);
             }
         }
+        self.mounts = mounts;
         self.containers = users.into_iter().map(|user| (user.id.clone(), user)).collect();
+        self.inits = inspected
+            .iter()
+            .filter_map(|(id, details)| Some((id.clone(), containers::init_pid(details)?)))
+            .collect();
         self.inspected = inspected;
-        let ledger = &mut volumes.inner.lock().ledger;
-        let live_users = self.containers.values().filter(|user| user.is_alive());
-        let mounts =
-            live_users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
-        let records = mounts.map(|(user, volume)| {
-            let key = (user.id.clone(), volume.clone());
-            let record = self.build_record(user, &key, ledger);
-            (key, record)
-        });
-        ledger.containers = records.collect();
+        self.update_ledger(volumes, &reads);
+        volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
         Ok(())
     }
 
-    /// Builds a container's ledger entry. If the container opted in to an action on rotation, it is
-    /// assumed to use the versions it started with until it is signaled or restarted.
-    fn build_record(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
-        let name = user.name.clone();
-        let existing = ledger.containers.get(key);
-        let Some(details) = self.inspected.get(&user.id) else {
-            return Record { name, ..existing.cloned().unwrap_or_default() };
-        };
-        let versions_at_start = || {
-            ledger
-                .shown
-                .get(&key.1)
-                .map(|versions| versions.at(super::containers::started_secs(details)).to_vec())
-        };
-        let held = existing
-            .filter(|existing| existing.note == details.state.started_at)
-            .map(|existing| existing.held.clone());
-        Record {
-            name,
-            held: held.or_else(versions_at_start).unwrap_or_default(),
-            note: details.state.started_at.clone(),
+    fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
+        let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
+        let has_unidentified = reads.iter().any(|read| matches!(read.reader, Reader::Mount(_)));
+        let by_mount: BTreeMap<_, _> = by_init
+            .iter()
+            .filter(|_| has_unidentified)
+            .flat_map(|(pid, id)| mounts_of((*pid).into()).into_iter().map(|mount| (mount, *id)))
+            .collect();
+        let Inner { ledger, gaps, .. } = &mut *volumes.inner.lock();
+        let gaps = std::mem::take(gaps);
+        let users = self.containers.values().filter(|user| is_consumer(user));
+        let mounts = users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
+        let records = mounts.map(|(user, volume)| {
+            let key = (user.id.clone(), volume.clone());
+            let mut record = self.build_record(user, &key, ledger);
+            let started_secs = self.inspected.get(&user.id).map_or(0, containers::started_secs);
+            if let Some((_, files)) =
+                gaps.get(volume).filter(|(end_secs, _)| started_secs <= *end_secs)
+            {
+                record.opened.assume_if_empty(files);
+            }
+            (key, record)
+        });
+        ledger.containers = records.collect();
+        for read in reads {
+            let id = match &read.reader {
+                Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
+                Reader::Mount(mount) => by_mount.get(mount),
+            };
+            let key = id.map(|id| ((*id).clone(), read.volume.clone()));
+            let Some(record) = key.and_then(|key| ledger.containers.get_mut(&key)) else {
+                continue;
+            };
+            match read.reader {
+                Reader::Lineage(_) => record.opened.record(&read.file),
+                Reader::Mount(_) => record.opened.record_unidentified(&read.file),
+            }
         }
+    }
+
+    /// Builds a container's ledger entry, which starts afresh with each run.
+    fn build_record(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
+        let existing = ledger.containers.get(key).cloned().unwrap_or_default();
+        let record = match self.inspected.get(&user.id) {
+            Some(details) if existing.note != details.state.started_at => Record {
+                held: versions_at_start(ledger, &key.1, details),
+                note: details.state.started_at.clone(),
+                ..Record::default()
+            },
+            _ => existing,
+        };
+        let has_opted_in = user.on_rotation() != OnRotation::Nothing && !record.note.is_empty();
+        Record { name: user.name.clone(), has_opted_in, ..record }
     }
 
     async fn refresh_units(&mut self, volumes: &Volumes) -> Result<(), String> {
         let (names, loads_before) = {
             let inner = volumes.inner.lock();
-            let names: BTreeSet<String> =
-                inner.ledger.loads.keys().map(|(unit, _)| unit.clone()).collect();
+            let on_trial =
+                inner.ledger.trials.keys().filter_map(|(_, name)| name.strip_prefix("unit "));
+            let loaded = inner.ledger.loads.keys().map(|(unit, _)| unit.as_str());
+            let names: BTreeSet<_> = loaded.chain(on_trial).map(str::to_owned).collect();
             (names, inner.loads_counted.clone())
         };
         if names.is_empty() {
@@ -128,7 +213,7 @@ impl Survey {
             if load.note.is_empty() {
                 load.note.clone_from(&unit.invocation);
             }
-            !unit.is_stopped && load.note == unit.invocation
+            unit.condition == Condition::Looping || !unit.is_stopped && load.note == unit.invocation
         });
         let loaded_units: BTreeSet<&String> =
             inner.ledger.loads.keys().map(|(unit, _)| unit).collect();
@@ -140,51 +225,91 @@ impl Survey {
     /// Returns all consumers listed in the ledger.
     pub(super) fn consumers(&self, inner: &Inner) -> Vec<TrackedConsumer> {
         let containers = inner.ledger.containers.iter();
-        let mut consumers: Vec<_> =
-            containers.map(|(key, record)| self.container(key, record, inner)).collect();
+        let mut consumers: Vec<_> = containers
+            .map(|((id, volume), record)| self.container(id, volume, record, inner))
+            .collect();
         for ((name, credential), load) in &inner.ledger.loads {
             if consumers.last().is_none_or(|last| last.id != *name) {
                 consumers.push(self.unit(name, &load.name));
             }
             let Some(tracked) = consumers.last_mut() else { continue };
-            tracked.consumer.held.extend(&load.held);
-            tracked.consumer.held.sort_unstable();
-            tracked.consumer.held.dedup();
+            let Consumer { held, opened, .. } = &mut tracked.consumer;
+            opened.extend(load.opened.versions(&BTreeSet::new()));
+            for versions in [held, opened, &mut tracked.started_with] {
+                versions.extend(&load.held);
+                versions.sort_unstable();
+                versions.dedup();
+            }
             // A unit is outdated only if its credential still exists, because it could not start
             // again without the credential.
             let next = inner.source(&load.name).and_then(|source| source.credential(credential));
-            tracked.is_outdated |=
-                !tracked.healthy_run.is_empty() && next.is_some_and(|(_, held)| held != load.held);
+            tracked.is_outdated |= tracked.condition == Condition::Up
+                && next.is_some_and(|(_, held)| held != load.held);
         }
         consumers
     }
 
-    fn container(
+    /// Describes a consumer that is on trial, but not in the ledger because it is not running.
+    pub(super) fn stopped(
         &self,
-        (id, volume): &(String, String),
-        record: &Record,
+        (volume, name): &(String, String),
         inner: &Inner,
     ) -> TrackedConsumer {
+        if let Some(unit) = name.strip_prefix("unit ") {
+            return self.unit(unit, volume);
+        }
+        let matching = self.containers.values().filter(|user| {
+            user.volumes.contains(volume) && identity(HolderKind::Container, &user.name) == *name
+        });
+        let newest =
+            matching.max_by_key(|user| self.inspected.get(&user.id).map(containers::started_secs));
+        let Some(user) = newest else {
+            // It may be about to be created again, so it still holds back the others.
+            let name = name.trim_start_matches("container ");
+            return TrackedConsumer::absent(
+                volume,
+                Consumer::new(HolderKind::Container, name, Vec::new(), OnRotation::Restart),
+            );
+        };
+        self.container(
+            &user.id,
+            volume,
+            &Record { name: user.name.clone(), ..Record::default() },
+            inner,
+        )
+    }
+
+    fn container(&self, id: &str, volume: &str, record: &Record, inner: &Inner) -> TrackedConsumer {
         let current = inner.ledger.shown.get(volume).map_or(&[][..], |versions| &versions.now);
         let user = self.containers.get(id);
         let details = self.inspected.get(id);
-        let has_opted_in = !record.note.is_empty();
-        let held = if has_opted_in { record.held.clone() } else { current.to_vec() };
+        let held = if record.has_opted_in { record.held.clone() } else { current.to_vec() };
         let is_running = user.is_some_and(|user| user.state == "running");
-        let healthy = details.filter(|details| details.health() == "healthy");
         let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
+        let has_assumptions = record.opened.has_assumptions();
+        let source = inner.source(volume).filter(|_| has_assumptions).into_iter();
+        let openable =
+            source.flat_map(|source| source.file_set().track_all()).flat_map(|file| file.versions);
+        let is_observed =
+            inner.volumes.get(volume).is_some_and(|volume| volume.is_observed == Some(true))
+                && self.inits.contains_key(id);
         TrackedConsumer {
-            volume: volume.clone(),
-            id: id.clone(),
+            volume: volume.to_owned(),
+            id: id.to_owned(),
             is_outdated: is_running && !current.is_empty() && held != current,
-            healthy_run: healthy
-                .map(|details| details.state.started_at.clone())
+            run: details.map(|details| details.state.started_at.clone()).unwrap_or_default(),
+            condition: user.zip(details).map_or(Condition::Changing, |(user, details)| {
+                containers::condition(user, details)
+            }),
+            restarts: details.map_or(0, |details| details.restart_count),
+            started_with: details
+                .map(|details| versions_at_start(&inner.ledger, volume, details))
                 .unwrap_or_default(),
             consumer: Consumer {
-                kind: HolderKind::Container,
-                name: record.name.clone(),
-                held,
-                on_rotation,
+                opened: record.opened.versions(&openable.collect()),
+                is_unobserved: has_assumptions || !is_observed,
+                is_delivery_only: user.is_some_and(VolumeUser::is_delivery_only),
+                ..Consumer::new(HolderKind::Container, &record.name, held, on_rotation)
             },
         }
     }
@@ -193,17 +318,38 @@ impl Survey {
         let unit = self.units.get(name).cloned().unwrap_or_default();
         let on_rotation =
             if unit.wants_restart { OnRotation::Restart } else { OnRotation::Nothing };
+        let consumer = Consumer {
+            is_delivery_only: unit.is_delivery_only,
+            ..Consumer::new(HolderKind::Unit, name, Vec::new(), on_rotation)
+        };
         TrackedConsumer {
-            volume: volume.to_owned(),
-            id: name.to_owned(),
-            consumer: Consumer {
-                kind: HolderKind::Unit,
-                name: name.to_owned(),
-                held: Vec::new(),
-                on_rotation,
-            },
-            is_outdated: false,
-            healthy_run: if unit.is_active { unit.invocation } else { String::new() },
+            run: unit.invocation,
+            condition: unit.condition,
+            restarts: unit.restarts,
+            ..TrackedConsumer::absent(volume, consumer)
         }
+    }
+}
+
+fn versions_at_start(
+    ledger: &Ledger,
+    volume: &str,
+    container: &InspectedContainer,
+) -> Vec<HeldVersion> {
+    let started_secs = containers::started_secs(container);
+    ledger.shown.get(volume).map(|versions| versions.at(started_secs).to_vec()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replacements_of_a_swarm_container_share_its_slot() {
+        assert_eq!(
+            identity(HolderKind::Container, "web.1.0k3v9a7zq1x8m2c5b4n6d0f1g"),
+            "container web.1"
+        );
+        assert_eq!(identity(HolderKind::Unit, "shop.service"), "unit shop.service");
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         task: TaskId::from_entropy([task; 17]),
         service,
         files,
+        inputs: BTreeMap::new(),
         standby_files: BTreeSet::new(),
         previous_certificates: Vec::new(),
         last_change: Default::default(),

@@ -6,20 +6,25 @@ use std::process::{Command, Stdio};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use super::trial::Condition;
 use super::{RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 
 /// The `Environment=` entry with which a unit opts in to restarts.
 const OPT_IN: &str = "COFFER_ON_ROTATION=restart";
-const PROPERTIES: &str = "--property=Id,ActiveState,SubState,InvocationID,Type,Job,Environment";
+const DELIVERY_ONLY: &str = "COFFER_WAIT_FOR=delivery";
+const PROPERTIES: &str =
+    "--property=Id,ActiveState,SubState,InvocationID,Type,Job,Environment,Result,NRestarts";
 
 /// The state of a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent properties of a unit")]
 pub(super) struct Unit {
-    pub is_active: bool,
+    pub condition: Condition,
+    /// How often its own `Restart=` has restarted it.
+    pub restarts: u64,
     /// Whether the unit has no process that could hold a credential.
     pub is_stopped: bool,
-    pub has_failed: bool,
+    pub is_delivery_only: bool,
     /// The invocation ID, which changes with each start.
     pub invocation: String,
     pub has_job: bool,
@@ -36,16 +41,25 @@ fn parse(output: &str) -> BTreeMap<String, Unit> {
         let properties: BTreeMap<_, _> =
             block.lines().filter_map(|line| line.split_once('=')).collect();
         let get = |name| properties.get(name).copied().unwrap_or_default();
-        let has_opted_in = get("Environment").split(' ').any(|entry| entry == OPT_IN);
+        let has_variable = |setting| get("Environment").split(' ').any(|entry| entry == setting);
         let unit = Unit {
-            is_active: get("ActiveState") == "active",
+            condition: match get("ActiveState") {
+                "active" => Condition::Up,
+                "failed" => Condition::Crashed,
+                "inactive" => Condition::Finished,
+                _ if get("SubState").starts_with("auto-restart") && get("Result") != "success" => {
+                    Condition::Looping
+                }
+                _ => Condition::Changing,
+            },
+            restarts: get("NRestarts").parse().unwrap_or(0),
             is_stopped: ["inactive", "failed"].contains(&get("ActiveState"))
                 || get("SubState").starts_with("auto-restart"),
-            has_failed: get("ActiveState") == "failed",
+            is_delivery_only: has_variable(DELIVERY_ONLY),
             invocation: get("InvocationID").to_owned(),
             has_job: !get("Job").is_empty(),
             // Restarting a one-shot unit would do its work a second time.
-            wants_restart: has_opted_in && get("Type") != "oneshot",
+            wants_restart: has_variable(OPT_IN) && get("Type") != "oneshot",
         };
         (get("Id").to_owned(), unit)
     };
@@ -62,14 +76,11 @@ pub(super) async fn restart(name: String) -> Result<(), String> {
     run_job("try-restart", name).await
 }
 
-/// Starts a unit that is still in the failed state after a restart.
+/// Restarts a failing unit, whether or not it is running.
 pub(super) async fn revive(name: String) -> Result<(), String> {
-    if !state(&name).await.is_ok_and(|unit| unit.has_failed && unit.wants_restart) {
-        return Ok(());
-    }
-    // Reset the unit's failed state first, because it may have hit its start rate limit.
-    systemctl(&["reset-failed"], vec![name.clone()]).await?;
-    run_job("start", name).await
+    // It may have hit its start rate limit. This fails if systemd has unloaded the unit.
+    systemctl(&["reset-failed"], vec![name.clone()]).await.ok();
+    run_job("restart", name).await
 }
 
 async fn run_job(verb: &str, name: String) -> Result<(), String> {
@@ -82,13 +93,16 @@ async fn run_job(verb: &str, name: String) -> Result<(), String> {
         match &started {
             // The unit was not running, so there was nothing to restart.
             None if !unit.has_job
-                && unit.is_stopped
+                && verb == "try-restart"
+                && unit.condition == Condition::Finished
                 && ["", &old_invocation].contains(&unit.invocation.as_str()) =>
             {
                 return Ok(());
             }
             None if unit.has_job => {}
-            None if unit.is_active => started = Some((unit.invocation, Instant::now())),
+            None if unit.condition == Condition::Up => {
+                started = Some((unit.invocation, Instant::now()));
+            }
             None if !unit.is_stopped => {}
             Some((invocation, since)) if !unit.is_stopped && unit.invocation == *invocation => {
                 if since.elapsed() >= RESTART_SETTLE {

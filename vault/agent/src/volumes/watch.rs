@@ -3,12 +3,11 @@
 //! containers whose volume was not ready in time.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::id::TaskId;
 use coffer_core::limits::WORKER_CALL_MAX;
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
     Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
@@ -20,8 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::Record;
 use super::survey::{Survey, TrackedConsumer};
-use super::{Inner, RESTART_SETTLE, Volumes, containers, units};
-use crate::reports::RoleReceiver;
+use super::trial::{Condition, Trial, next_versions};
+use super::{Inner, Volumes, containers, units};
+use crate::reports::{RoleReceiver, report_holders};
 
 /// Changes within this window are handled as one batch.
 const DEBOUNCE: Duration = Duration::from_millis(100);
@@ -36,6 +36,14 @@ const PAUSE_MAX_WITH_UNITS: Duration = Duration::from_secs(4);
 /// volume.
 const RECOVERY_WINDOW: Duration = Duration::from_mins(2);
 
+/// How long a signaled container must stay up before it counts as having the new versions.
+const SIGNAL_SETTLE: Duration = Duration::from_secs(2);
+/// The maximum number of versions per volume that are remembered as safe to roll back to.
+const PROVEN_MAX: usize = 1_000;
+
+/// The versions in each volume.
+type Shown = BTreeMap<String, Vec<HeldVersion>>;
+
 /// The result of a restart. For a container, it includes the ID and start time of the running
 /// instance.
 type RestartResult = Result<Option<(String, String)>, String>;
@@ -48,9 +56,10 @@ struct Watcher {
     /// For each volume, the consumer that is being restarted, and the versions that it will get.
     restarting: BTreeMap<String, (TrackedConsumer, Vec<HeldVersion>)>,
     restarts: JoinSet<(String, RestartResult)>,
-    /// For each volume with a failed restart, the consumer's current healthy run and when that run
-    /// was first seen.
-    recovered: BTreeMap<String, (String, Instant)>,
+    /// The run and condition of each consumer on trial, and since when it has had them.
+    steady: BTreeMap<(String, String), ((String, Condition), Instant)>,
+    /// The containers that were just signaled, with their previous versions.
+    settling: BTreeMap<(String, String), (Vec<HeldVersion>, Instant)>,
     recover_until: Instant,
     /// The last report that the managers accepted.
     sent: Option<(VolumeReport, Instant)>,
@@ -59,10 +68,17 @@ struct Watcher {
 /// Monitors the volumes' containers and units for as long as this node is in a cluster.
 pub(crate) async fn watch(
     volumes: Option<Arc<Volumes>>,
-    roles: RoleReceiver,
+    mut roles: RoleReceiver,
     tasks_unaudited: bool,
 ) {
-    let Some(volumes) = volumes else { return std::future::pending().await };
+    let Some(volumes) = volumes else {
+        let report =
+            HolderReport::Volumes(VolumeReport { tasks_unaudited, ..VolumeReport::default() });
+        while report_holders(&mut roles, report.clone()).await.is_none() {
+            sleep(PAUSE_FIRST).await;
+        }
+        return std::future::pending().await;
+    };
     let mut watcher = Watcher {
         volumes,
         roles,
@@ -70,7 +86,8 @@ pub(crate) async fn watch(
         survey: Survey::default(),
         restarting: BTreeMap::new(),
         restarts: JoinSet::new(),
-        recovered: BTreeMap::new(),
+        steady: BTreeMap::new(),
+        settling: BTreeMap::new(),
         recover_until: Instant::now() + RECOVERY_WINDOW,
         sent: None,
     };
@@ -105,40 +122,62 @@ impl Volumes {
 impl Watcher {
     /// Performs all pending work, and returns the maximum delay before the next round.
     async fn run_round(&mut self) -> Duration {
+        // The report vouches only for these files, because the survey finds all opens of older ones.
+        let shown = self.shown();
         self.survey.refresh(&self.volumes).await;
         let has_retained = self.volumes.release_unused(&self.survey);
         self.start_stranded().await;
         self.send_signals().await;
-        let consumers = self.survey.consumers(&self.volumes.inner.lock());
-        for (volume, failure) in self.clear_failures(&consumers) {
-            self.revive(volume, failure);
+        let (consumers, retries) = self.judge_consumers();
+        // A failing consumer is already down, so its restart needs no turn.
+        for tracked in retries {
+            self.begin_restart(tracked);
         }
         self.volumes.save_ledger();
-        let report = self.report(&consumers);
+        let report = self.report(&consumers, &shown);
         let is_busy = report.volumes.iter().any(|usage| usage.restart != Restart::Idle);
-        let Some(turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
-        // Restart only if the report is still accurate, because the files may have changed while it
-        // was in flight.
-        if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&consumers)) {
-            for volume in turns {
-                self.restart_next(volume, &consumers);
-            }
+        let Some(mut turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
+        // The files may have changed while the report was in flight.
+        turns.retain(|volume| {
+            shown.get(volume) == Some(&self.volumes.inner.lock().visible_versions(volume))
+        });
+        for tracked in consumers
+            .iter()
+            .filter(|tracked| turns.contains(&tracked.volume) && wants_restart(tracked))
+        {
+            self.begin_restart(tracked.clone());
         }
-        match is_busy {
-            true => PAUSE_FIRST,
-            false if !has_retained && self.volumes.inner.lock().ledger.loads.is_empty() => {
-                PAUSE_MAX
-            }
-            false => PAUSE_MAX_WITH_UNITS,
+        self.volumes.save_ledger();
+        let ledger = &self.volumes.inner.lock().ledger;
+        if is_busy
+            || !self.settling.is_empty()
+            || ledger.trials.values().any(|trial| trial.failure.is_some())
+        {
+            PAUSE_FIRST
+        } else if has_retained || !ledger.loads.is_empty() || !ledger.trials.is_empty() {
+            PAUSE_MAX_WITH_UNITS
+        } else {
+            PAUSE_MAX
         }
     }
 
-    fn report(&self, consumers: &[TrackedConsumer]) -> VolumeReport {
+    fn shown(&self) -> Shown {
+        let inner = self.volumes.inner.lock();
+        inner
+            .names()
+            .into_iter()
+            .map(|name| (name.clone(), inner.visible_versions(&name)))
+            .collect()
+    }
+
+    fn report(&self, consumers: &[TrackedConsumer], shown: &Shown) -> VolumeReport {
         let inner = self.volumes.inner.lock();
         // A consumer is reported with its old versions until its restart has succeeded.
         let restarting = self.restarting.values().map(|(tracked, _)| tracked);
         let is_settled = |tracked: &&TrackedConsumer| {
-            self.restarting.get(&tracked.volume).is_none_or(|(other, _)| other.id != tracked.id)
+            self.restarting
+                .get(&tracked.volume)
+                .is_none_or(|(other, _)| other.key() != tracked.key())
         };
         // A mounted volume is reported even without consumers, since a container may be starting.
         let mounted = inner.ledger.shown.keys().filter(|name| inner.volumes.contains_key(*name));
@@ -146,17 +185,14 @@ impl Watcher {
         for tracked in consumers.iter().filter(is_settled).chain(restarting) {
             let entry = uses.entry(&tracked.volume).or_default();
             entry.consumers.push(tracked.consumer.clone());
-            if wants_restart(tracked) {
+            if wants_restart(tracked) && entry.restart == Restart::Idle {
                 entry.restart = Restart::Wanted;
+                entry.is_rollback = is_rollback(tracked, &inner);
             }
-        }
-        for (volume, failure) in &inner.ledger.failures {
-            let reason = format!("{} failed after its restart: {}", failure.name, failure.note);
-            uses.entry(volume).or_default().restart = Restart::Failed(reason);
         }
         let with_name = |(volume, usage): (&String, _)| VolumeUse {
             volume: volume.clone(),
-            shown: inner.visible_versions(volume),
+            shown: shown.get(volume).cloned().unwrap_or_else(|| inner.visible_versions(volume)),
             ..usage
         };
         // An engine error is irrelevant if no volume was ever mounted, since no container can be
@@ -194,14 +230,7 @@ impl Watcher {
         }
         self.sent = None;
         self.volumes.inner.lock().reported.retain(|name| report.volume(name).is_some());
-        let role = self.roles.borrow_and_update().clone()?;
-        let response = tokio::select! {
-            result = timeout(WORKER_CALL_MAX, role.report_volumes(&report)) => result.ok()?,
-            // Release the reference to a manager that is shutting down.
-            _ = self.roles.changed() => return None,
-        };
-        let turns =
-            response.inspect_err(|error| tracing::debug!(error, "cannot report volumes")).ok()?;
+        let turns = report_holders(&mut self.roles, HolderReport::Volumes(report.clone())).await?;
         self.volumes.inner.lock().reported =
             report.volumes.iter().map(|usage| usage.volume.clone()).collect();
         self.volumes.published.notify_waiters();
@@ -209,132 +238,149 @@ impl Watcher {
         Some(turns)
     }
 
-    fn restart_next(&mut self, volume: String, consumers: &[TrackedConsumer]) {
-        let next =
-            consumers.iter().find(|tracked| tracked.volume == volume && wants_restart(tracked));
-        let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
-        tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
-        let engine = self.volumes.engine.clone();
-        let id = next.id.clone();
-        let container = self.survey.containers.get(&id).cloned();
-        self.begin_restart(next.clone(), async move {
-            match container {
-                Some(user) => containers::restart(engine, user).await.map(Some),
-                None => units::restart(id).await.map(|()| None),
-            }
-        });
-    }
-
-    /// Starts a container or unit with the new versions after a failed restart left it stopped. It
-    /// is already down, so this node does not need the managers' permission to restart it.
-    fn revive(&mut self, volume: String, failure: Record) {
-        let Some((kind, name)) = failure.name.split_once(' ') else { return };
-        let to_tracked = |kind, id: &str| {
-            let name = name.to_owned();
-            let held = failure.held.clone();
-            let consumer = Consumer { kind, name, held, on_rotation: OnRotation::Restart };
-            let volume = volume.clone();
-            let id = id.to_owned();
-            TrackedConsumer { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
-        };
-        let is_match = |user: &&VolumeUser| {
-            user.name == name
-                && user.state == "exited"
-                && user.on_rotation() == OnRotation::Restart
-                && !user.belongs_to_swarm()
-                && failure.note.starts_with(containers::EXITED)
-        };
-        if kind == HolderKind::Unit.to_string() {
-            let revival = units::revive(name.to_owned());
-            self.begin_restart(to_tracked(HolderKind::Unit, name), async {
-                revival.await.map(|()| None)
-            });
-        } else if let Some(user) = self.survey.containers.values().find(is_match).cloned() {
-            let tracked = to_tracked(HolderKind::Container, &user.id);
-            self.begin_restart(tracked, containers::revive(self.volumes.engine.clone(), user));
-        }
-    }
-
-    fn begin_restart(
-        &mut self,
-        tracked: TrackedConsumer,
-        restart: impl Future<Output = RestartResult> + Send + 'static,
-    ) {
+    /// Restarts a consumer, unless another of its volume's is being restarted.
+    fn begin_restart(&mut self, tracked: TrackedConsumer) {
         let volume = tracked.volume.clone();
-        if let Entry::Vacant(entry) = self.restarting.entry(volume.clone()) {
-            entry.insert((tracked, self.volumes.inner.lock().visible_versions(&volume)));
-            self.restarts.spawn(async move { (volume, restart.await) });
+        if self.restarting.contains_key(&volume) {
+            return;
         }
+        let Consumer { kind, name, held, failure, .. } = &tracked.consumer;
+        tracing::info!(volume, %kind, name, "restarting after a rotation");
+        let inner = &mut *self.volumes.inner.lock();
+        let next = next_versions(*kind, held, &inner.visible_versions(&volume));
+        let is_failing = failure.is_some();
+        if !is_failing {
+            // The next daemon must notice a failure, if this one does not live to see it.
+            inner
+                .ledger
+                .trials
+                .insert(tracked.key(), Trial { held: next.clone(), ..Trial::default() });
+            let proven = &mut inner.ledger.proven.entry(volume.clone()).or_default().0;
+            proven.retain(|version| !held.contains(version));
+            proven.extend(held);
+            proven.drain(..proven.len().saturating_sub(PROVEN_MAX));
+        }
+        let engine = self.volumes.engine.clone();
+        let id = tracked.id.clone();
+        let container = self.survey.containers.get(&id).cloned();
+        self.restarting.insert(volume.clone(), (tracked, next));
+        self.restarts.spawn(async move {
+            let result = match container {
+                Some(user) => containers::restart(engine, user).await.map(Some),
+                None if is_failing => units::revive(id).await.map(|()| None),
+                None => units::restart(id).await.map(|()| None),
+            };
+            (volume, result)
+        });
     }
 
     fn finish_restart(&mut self, volume: &str, outcome: RestartResult) {
         let Some((tracked, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
+        let Consumer { kind, name, failure, .. } = &tracked.consumer;
+        let mut trial = Trial { held: held.clone(), ..Trial::default() };
         match outcome {
             Ok(Some((id, started_at))) => {
-                let record = Record { name: tracked.consumer.name, held, note: started_at };
-                ledger.containers.insert((id, tracked.volume), record);
+                let record = ledger.containers.entry((id, volume.to_owned())).or_default();
+                if record.note != started_at {
+                    *record = Record { name: name.clone(), note: started_at, ..Record::default() };
+                }
+                record.held = held;
             }
             Ok(None) => {}
             Err(reason) => {
-                let name = describe(&tracked);
-                tracing::error!(volume, name, reason, "a restart failed; pausing further restarts");
-                ledger.failures.insert(tracked.volume, Record { name, held, note: reason });
+                tracing::error!(volume, %kind, name, reason, "a restart failed; pausing further restarts");
+                trial.failure = Some(format!("after its restart, {reason}"));
+                trial.is_repeated = failure.is_some();
             }
         }
+        ledger.trials.insert(tracked.key(), trial);
     }
 
-    /// Clears a recorded restart failure after the next rotation or rollback, or once the container
-    /// or unit stays up. Returns the failures for which new versions are available and whose
-    /// container or unit is still stopped.
-    fn clear_failures(&mut self, consumers: &[TrackedConsumer]) -> Vec<(String, Record)> {
-        let mut stopped = Vec::new();
+    /// Updates the trials. Returns all consumers, and the failing ones that have new files to try.
+    fn judge_consumers(&mut self) -> (Vec<TrackedConsumer>, Vec<TrackedConsumer>) {
         let inner = &mut *self.volumes.inner.lock();
-        let mut recovered = std::mem::take(&mut self.recovered);
-        for (volume, failure) in inner.ledger.failures.clone() {
-            let is_match = |tracked: &&TrackedConsumer| {
-                tracked.volume == volume
-                    && strip_task_id(&describe(tracked)) == strip_task_id(&failure.name)
+        let mut consumers = self.survey.consumers(inner);
+        self.settling.retain(|_, (_, since)| since.elapsed() < SIGNAL_SETTLE);
+        for tracked in &mut consumers {
+            if let Some((previous, _)) = self.settling.get(&tracked.key()) {
+                tracked.consumer.held.clone_from(previous);
+            }
+            if tracked.condition == Condition::Looping {
+                let trial = || Trial {
+                    held: tracked.started_with.clone(),
+                    is_repeated: true,
+                    ..Trial::default()
+                };
+                inner.ledger.trials.entry(tracked.key()).or_insert_with(trial);
+            }
+        }
+        let mut retries = Vec::new();
+        let mut steady = std::mem::take(&mut self.steady);
+        for (key, mut trial) in std::mem::take(&mut inner.ledger.trials) {
+            let running = consumers.iter().position(|tracked| tracked.key() == key);
+            let mut tracked = running
+                .map_or_else(|| self.survey.stopped(&key, inner), |index| consumers[index].clone());
+            let visible = inner.visible_versions(&tracked.volume);
+            let error = if tracked.consumer.kind == HolderKind::Unit {
+                &self.survey.systemd_error
+            } else {
+                &self.survey.engine_error
             };
-            let run = consumers
-                .iter()
-                .find(is_match)
-                .filter(|tracked| !tracked.is_outdated && !tracked.healthy_run.is_empty());
-            let previous = recovered.remove(&volume);
-            let since = run.map(|tracked| match previous {
-                Some((run, since)) if run == tracked.healthy_run => (run, since),
-                _ => (tracked.healthy_run.clone(), Instant::now()),
-            });
-            let versions = inner.visible_versions(&volume);
-            let is_fixed =
-                since.as_ref().is_some_and(|(_, since)| since.elapsed() >= 2 * RESTART_SETTLE);
-            let is_superseded = !versions.is_empty() && versions != failure.held;
-            if !is_fixed && !is_superseded && !inner.is_absent(&volume) {
-                self.recovered.extend(since.map(|since| (volume, since)));
+            let is_certain =
+                error.is_none() && self.restarting.values().all(|(other, _)| other.key() != key);
+            let phase = (tracked.run.clone(), tracked.condition);
+            let unchanged =
+                steady.remove(&key).filter(|(previous, _)| is_certain && *previous == phase);
+            let since = unchanged.map_or_else(Instant::now, |(_, since)| since);
+            if inner.is_absent(&tracked.volume)
+                || is_certain && !trial.observe(&tracked, &visible, since.elapsed())
+            {
                 continue;
             }
-            inner.ledger.failures.remove(&volume);
-            if is_superseded && !consumers.iter().any(|tracked| is_match(&tracked)) {
-                stopped.push((volume, failure));
+            self.steady.insert(key.clone(), (phase, since));
+            if let Some(failure) = trial.reported_failure() {
+                // The details of each run are left out, or a crash loop would fill the log.
+                tracked.consumer = Consumer {
+                    name: key.1.split_once(' ').map_or("", |(_, name)| name).to_owned(),
+                    held: trial.held.clone(),
+                    opened: Vec::new(),
+                    is_unobserved: false,
+                    failure: Some(failure),
+                    ..tracked.consumer
+                };
+                retries.extend(
+                    (is_certain && trial.wants_retry(&tracked, &visible)).then(|| tracked.clone()),
+                );
+                consumers.retain(|other| other.key() != key);
+                consumers.push(tracked);
             }
+            inner.ledger.trials.insert(key, trial);
         }
-        stopped
+        (consumers, retries)
     }
 
-    async fn send_signals(&self) {
+    async fn send_signals(&mut self) {
         let consumers = self.survey.consumers(&self.volumes.inner.lock());
         for tracked in consumers.into_iter().filter(|tracked| tracked.is_outdated) {
             let user = self.survey.containers.get(&tracked.id);
             let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
             let versions = self.volumes.inner.lock().visible_versions(&tracked.volume);
-            let result = containers::signal(&self.volumes.engine, &tracked.id, signal).await;
-            let container = tracked.consumer.name;
-            if let Err(error) = result {
-                tracing::warn!(container, error, "cannot signal a container");
-            } else if let Some(record) =
-                self.volumes.inner.lock().ledger.containers.get_mut(&(tracked.id, tracked.volume))
+            let container = &tracked.consumer.name;
+            if let Err(error) = containers::signal(&self.volumes.engine, &tracked.id, signal).await
             {
-                tracing::info!(container, "signaled a container after a rotation");
+                tracing::warn!(container, error, "cannot signal a container");
+                continue;
+            }
+            tracing::info!(container, "signaled a container after a rotation");
+            let ledger = &mut self.volumes.inner.lock().ledger;
+            let trial = ledger.trials.entry(tracked.key()).or_default();
+            if trial.failure.is_none() {
+                trial.held.clone_from(&versions);
+            }
+            self.steady.remove(&tracked.key());
+            self.settling.insert(tracked.key(), (tracked.consumer.held, Instant::now()));
+            if let Some(record) = ledger.containers.get_mut(&(tracked.id, tracked.volume)) {
                 record.held = versions;
             }
         }
@@ -383,25 +429,15 @@ impl Watcher {
     }
 }
 
-fn wants_restart(tracked: &TrackedConsumer) -> bool {
-    tracked.is_outdated && tracked.consumer.on_rotation == OnRotation::Restart
+/// Returns whether a healthy consumer is waiting for its turn to restart.
+fn wants_restart(TrackedConsumer { is_outdated, consumer, .. }: &TrackedConsumer) -> bool {
+    *is_outdated && consumer.on_rotation == OnRotation::Restart && consumer.failure.is_none()
 }
 
-fn describe(tracked: &TrackedConsumer) -> String {
-    format!("{} {}", tracked.consumer.kind, tracked.consumer.name)
-}
-
-/// Strips the task ID that Docker Swarm appends to a name, since it changes with each replacement.
-fn strip_task_id(name: &str) -> &str {
-    let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
-    parts.map_or(name, |(slot, _)| slot)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn replacements_of_a_swarm_container_share_its_slot() {
-        assert_eq!(super::strip_task_id("web.1.0k3v9a7zq1x8m2c5b4n6d0f1g"), "web.1");
-        assert_eq!(super::strip_task_id("shop.service"), "shop.service");
-    }
+/// Returns whether a restart would only bring back versions that consumers have run on.
+fn is_rollback(TrackedConsumer { volume, consumer, .. }: &TrackedConsumer, inner: &Inner) -> bool {
+    let mut changes = next_versions(consumer.kind, &consumer.held, &inner.visible_versions(volume));
+    changes.retain(|version| !consumer.held.contains(version));
+    let proven = inner.ledger.proven.get(volume).filter(|_| !changes.is_empty());
+    proven.is_some_and(|proven| changes.iter().all(|version| proven.0.contains(version)))
 }

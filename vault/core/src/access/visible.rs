@@ -170,7 +170,15 @@ impl Rights {
             facts.slowed_callers.clear();
         }
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
-        for (_, failure) in &mut facts.rotations {
+        facts
+            .delivery
+            .waiting_rounds
+            .retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
+        facts
+            .delivery
+            .failing_consumers
+            .retain(|(volume, _)| self.may(Verb::See, Kind::Service, volume));
+        for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
             failure.reason = self.visible_reason(failure).to_owned();
         }
         let services = &mut facts.services;
@@ -190,7 +198,13 @@ impl Rights {
         {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
-        for objects in [&mut delivery.lagging, &mut delivery.failed_canaries] {
+        for objects in [
+            &mut delivery.lagging,
+            &mut delivery.failed_canaries,
+            &mut delivery.untested_canaries,
+            &mut delivery.stale,
+            &mut delivery.failing_tasks,
+        ] {
             objects.retain(|(class, name)| self.may(Verb::See, *class, name));
         }
     }

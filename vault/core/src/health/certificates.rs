@@ -33,7 +33,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
         warnings.push(warning(
             false,
             format!("these services or volumes may still be using an expiring or revoked certificate: {list}"),
-            "restart their programs, and have them notified of renewals (docs/how-to/https.md); use exec=true for one that rereads its files itself",
+            "find the stale programs with coffer cert ps NAME, and restart them; then have them notified of renewals (docs/how-to/https.md)",
             Topic::for_objects("certificates-not-loaded", &problems.unloaded),
         ));
     }

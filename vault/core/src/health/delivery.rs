@@ -12,6 +12,7 @@ const NAMES_SHOWN: usize = 10;
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    warn_about_holders(problems, warnings);
     warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
     if !problems.down_workers.is_empty() {
@@ -58,11 +59,65 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             false,
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
-                "see what failed: coffer volume ps {first}; then restart the failed container or unit, or roll the secret back"
+                "they resume when it has recovered. To go on without it: coffer volume update --skip-failing {first}"
             ),
             Topic::for_objects("restarts-paused", &problems.failed_restarts),
         ));
     }
+}
+
+fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    if let Some((first, _)) = problems.failing_consumers.first() {
+        let holders: Vec<_> =
+            problems.failing_consumers.iter().map(|(_, holder)| holder.clone()).collect();
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these containers or units are failing: {list}"),
+            format!("see why: coffer volume ps {first}; then repair them, or roll the secret back"),
+            Topic::for_objects("consumers-failing", &holders),
+        ));
+    }
+    if let Some((class, first)) = problems.failing_tasks.first() {
+        let list = format_object_list(&problems.failing_tasks);
+        warnings.push(warning(
+            false,
+            format!("tasks that use these rotated values are failing: {list}"),
+            format!("see which: coffer {class} versions {}", quoted(first)),
+            Topic::for_objects("holders-failing", names(&problems.failing_tasks)),
+        ));
+    }
+    if let Some((class, first)) = problems.untested_canaries.first() {
+        let list = format_object_list(&problems.untested_canaries);
+        warnings.push(warning(
+            false,
+            format!(
+                "the last canary tested nothing, and no program has opened its version: {list}"
+            ),
+            format!("see which programs to restart: coffer {class} versions {}", quoted(first)),
+            Topic::for_objects("canaries-untested", names(&problems.untested_canaries)),
+        ));
+    }
+}
+
+/// Returns what is worth knowing about holders but is not a problem yet, each with a hint.
+pub fn notes(problems: &DeliveryProblems) -> Vec<(String, String)> {
+    let rounds = problems.waiting_rounds.iter().take(NAMES_SHOWN).map(|(name, cause)| {
+        (
+            format!("the scheduled rotation of {name} is waiting: {}", cause.reason),
+            format!("see all its holders: coffer secret versions {}", quoted(name)),
+        )
+    });
+    let stale = problems.stale.first().map(|(class, first)| {
+        (
+            format!(
+                "stale programs still use an old version: {}",
+                format_object_list(&problems.stale)
+            ),
+            format!("see which, and what to do: coffer {class} versions {}", quoted(first)),
+        )
+    });
+    rounds.chain(stale).collect()
 }
 
 fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {

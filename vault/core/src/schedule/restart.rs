@@ -66,6 +66,7 @@ mod tests {
     fn ended(state: TaskState, attempt: u32) -> Task {
         let at = Timestamp::from_nanos(20 * SECOND);
         Task {
+            opened: Vec::new(),
             id: TaskId::from_entropy([1; 17]),
             service: ServiceId::from_entropy([2; 17]),
             created_index: 1,

@@ -38,6 +38,8 @@ pub struct CanaryOutcome {
 pub enum CanaryResult {
     /// The version became current.
     Passed,
+    /// No program opened the version. It became current only if a schedule ran the canary.
+    Untested,
     Failed(Failure),
     /// An operator rolled the canary back, or started another rotation.
     Aborted,
@@ -48,6 +50,7 @@ impl CanaryResult {
     pub fn display_name(&self) -> &'static str {
         match self {
             Self::Passed => "passed",
+            Self::Untested => "untested",
             Self::Failed(_) => "failed",
             Self::Aborted => "aborted",
         }

@@ -6,11 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::secret::canary::{CanaryResult, Decision, Failure};
 use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
+use crate::service::holder::Cause;
 use crate::service::task::{HeldVersion, Task, TaskState};
-use crate::service::volume::{Consumer, OnRotation, Restart};
+use crate::service::volume::HolderKind;
 use crate::service::{Follow, RestartCondition, Service, TaskSpec};
-use crate::state::State;
+use crate::state::{Recipient, State};
 use crate::time::Timestamp;
+
+/// How long a canary with a shorter monitor period waits for an open to be reported.
+const OPEN_TIMEOUT_NS: u64 = 5_000_000_000;
 
 /// The current assessment of a canary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +53,11 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
                 verdict = Verdict::Failed(Failure { service: String::new(), reason });
             }
             let since = previous.0.remove(&key).unwrap_or(now);
-            let is_early = now < since.plus(monitor_ns);
+            let is_early = now < since.plus(monitor_ns)
+                || verdict == Verdict::Healthy
+                    && followers.contains_key(&object.id)
+                    && now < since.plus(OPEN_TIMEOUT_NS)
+                    && !state.is_opened(object, version.number);
             if verdict == Verdict::Healthy {
                 timers.0.insert(key, since);
             }
@@ -151,7 +159,9 @@ impl Trial<'_> {
         let verdicts = followers.iter().map(|follower| {
             (self.judge_service(follower, canary_targets), follower.service.spec.update.monitor_ns)
         });
-        verdicts.fold((Verdict::Healthy, 0), |(worst, longest), (verdict, monitor_ns)| {
+        let has_volumes = followers.iter().any(|follower| follower.service.spec.is_volume());
+        let consumers = if has_volumes { self.judge_consumers() } else { Verdict::Healthy };
+        verdicts.fold((consumers, 0), |(worst, longest), (verdict, monitor_ns)| {
             (worst.max(verdict), longest.max(monitor_ns))
         })
     }
@@ -210,7 +220,7 @@ impl Trial<'_> {
         } else if state < TaskState::Running {
             Some(Verdict::Wait)
         } else if task.held.binary_search(&held).is_ok() {
-            Some(self.evaluate_consumers(service, task, held))
+            Some(Verdict::Healthy)
         } else if task.seen >= self.object.meta.version_index {
             Some(self.task_failed(service, task, "it could not load the new version"))
         } else {
@@ -218,33 +228,24 @@ impl Trial<'_> {
         }
     }
 
-    /// Judges the containers and units that use the task's volume and have opted in to restarts.
-    fn evaluate_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
-        let name = service.spec.name.as_str();
-        let report = self.state.volume_report(task.node);
-        let Some(volume) = report.and_then(|report| report.volume(name)) else {
-            return Verdict::Healthy;
+    /// Judges the volumes, containers and units that take part in the canary.
+    fn judge_consumers(&self) -> Verdict {
+        let judge = |volume: &str, recipient: &Recipient| match &recipient.cause {
+            _ if !recipient.is_canary || recipient.kind == HolderKind::Task => Verdict::Healthy,
+            Some(Cause::Failed(reason)) => {
+                let node = self.state.node_name(recipient.node);
+                let reason =
+                    format!("{} {} on {node} is failing: {reason}", recipient.kind, recipient.name);
+                Verdict::Failed(Failure { service: volume.to_owned(), reason })
+            }
+            _ if recipient.is_pending() => Verdict::Wait,
+            _ => Verdict::Healthy,
         };
-        let is_behind = |consumer: &Consumer| {
-            consumer.on_rotation == OnRotation::Restart
-                && consumer
-                    .held
-                    .iter()
-                    .any(|version| version.object == held.object && !version.is_standby)
-                && !consumer.held.contains(&held)
-        };
-        match &volume.restart {
-            Restart::Failed(reason) if volume.shown.contains(&held) => {
-                let reason = format!("on {}, {reason}", self.state.node_name(task.node));
-                Verdict::Failed(Failure { service: name.to_owned(), reason })
-            }
-            Restart::Idle if !volume.predates(held) && !volume.consumers.iter().any(is_behind) => {
-                Verdict::Healthy
-            }
-            Restart::Idle | Restart::Wanted | Restart::Granted | Restart::Failed(_) => {
-                Verdict::Wait
-            }
-        }
+        let groups = self.state.recipients(self.object);
+        let verdicts = groups.iter().flat_map(|(volume, group)| {
+            group.recipients.iter().map(|recipient| judge(volume, recipient))
+        });
+        verdicts.max().unwrap_or(Verdict::Healthy)
     }
 
     fn task_failed(&self, service: &Service, task: &Task, error: &str) -> Verdict {

@@ -1,6 +1,6 @@
 //! The deleted and destroyed versions of an object, and the rules for writing new ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::expiry::Expiry;
@@ -43,6 +43,8 @@ pub struct Lifecycle {
     pub deleted: BTreeMap<u32, Timestamp>,
     /// When each destroyed version was created.
     pub destroyed: BTreeMap<u32, Timestamp>,
+    /// The versions that were rolled back, which later rollbacks skip.
+    pub rolled_back: BTreeSet<u32>,
 }
 
 static EMPTY: Lifecycle = Lifecycle {
@@ -53,6 +55,7 @@ static EMPTY: Lifecycle = Lifecycle {
     canary_started_at: None,
     deleted: BTreeMap::new(),
     destroyed: BTreeMap::new(),
+    rolled_back: BTreeSet::new(),
 };
 
 impl Lifecycle {
@@ -104,7 +107,8 @@ impl Secret {
         let first = self.next.saturating_sub(limit.versions());
         let current = self.current();
         let retained: Vec<_> = self.versions.iter().map(|version| version.number).collect();
-        self.change_lifecycle(|Lifecycle { deleted, destroyed, expiry, .. }| {
+        self.change_lifecycle(|Lifecycle { deleted, destroyed, expiry, rolled_back, .. }| {
+            rolled_back.retain(|number| retained.contains(number));
             expiry.dates.retain(|number, _| retained.contains(number));
             destroyed.retain(|number, _| *number >= first || *number == current);
             deleted.retain(|number, _| retained.contains(number) || destroyed.contains_key(number));

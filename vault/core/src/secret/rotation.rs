@@ -96,6 +96,8 @@ pub struct Rotation {
     pub retry_at: Option<Timestamp>,
     /// The reason that the schedule is stuck or has failed. It says what to do next.
     pub failure: Option<Failure>,
+    /// Whether an operator has told this round not to wait for its holders.
+    pub is_forced: bool,
 }
 
 /// The steps of a round.
@@ -122,6 +124,8 @@ pub enum RotationChange {
     Remove,
     /// Starts a round, or retries a failed one without further delay.
     Start,
+    /// Like `Start`, but the round does not wait for its holders.
+    Force,
     /// Abandons the round. The next one is due after a full interval.
     Cancel,
 }

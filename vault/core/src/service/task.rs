@@ -221,12 +221,19 @@ pub struct Task {
     /// The log index of the latest secret or config change that the node had seen when it reported
     /// `held`. Later changes may be in transit or already delivered.
     pub seen: u64,
+    /// The versions that the task's program last opened, sorted. Empty once the task has exited.
+    pub opened: Vec<HeldVersion>,
 }
 
 impl Task {
     /// Returns the display name: `web.1`, or `web` for a task of a global service.
     pub(crate) fn name(&self, service: &str) -> String {
         if self.slot == 0 { service.to_owned() } else { format!("{service}.{}", self.slot) }
+    }
+
+    /// Returns the versions that the task's program uses.
+    pub(crate) fn in_use(&self) -> Vec<HeldVersion> {
+        HeldVersion::in_use(&self.held, &self.opened)
     }
 }
 

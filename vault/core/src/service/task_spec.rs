@@ -36,6 +36,8 @@ pub struct Grant {
     pub variable: Option<VariableName>,
     /// The field of a JSON object to deliver instead of the whole value.
     pub field: Option<FieldName>,
+    /// Whether delivery is enough, so that nothing waits for a program to open a new version.
+    pub is_delivery_only: bool,
 }
 
 impl Grant {
@@ -126,6 +128,7 @@ impl Grant {
             purpose: Purpose::File,
             variable: None,
             field: None,
+            is_delivery_only: false,
         })
     }
 

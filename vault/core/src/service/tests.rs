@@ -58,6 +58,7 @@ pub(crate) fn grant(object: ObjectId, name: &str, target: &str) -> Grant {
         purpose: Purpose::File,
         variable: None,
         field: None,
+        is_delivery_only: false,
     }
 }
 

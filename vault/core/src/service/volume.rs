@@ -83,15 +83,61 @@ pub struct VolumeUse {
     pub restart: Restart,
     /// Whether versions or consumers were left out, because the report was too large.
     pub is_truncated: bool,
+    /// Whether the restart would return to versions that this node's consumers have run on.
+    pub is_rollback: bool,
 }
 
-/// A running container or systemd unit that has a volume's secrets.
+/// A container or systemd unit that has a volume's secrets, and is running or crashing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
     pub kind: HolderKind,
     pub name: String,
+    /// The versions that it was last started or signaled with, or else those in its files.
     pub held: Vec<HeldVersion>,
+    /// The versions that its program last opened.
+    pub opened: Vec<HeldVersion>,
     pub on_rotation: OnRotation,
+    /// Whether some of its opens may have been missed.
+    pub is_unobserved: bool,
+    /// Whether it has declared that delivery is enough.
+    pub is_delivery_only: bool,
+    pub failure: Option<ConsumerFailure>,
+}
+
+/// The reason why a consumer is not running properly.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerFailure {
+    pub reason: String,
+    /// Whether it was already failing before it got its present versions.
+    pub is_repeated: bool,
+    /// Whether an operator has let the restarts go on without it. Only the managers set this.
+    pub is_skipped: bool,
+}
+
+impl Consumer {
+    /// Describes a healthy consumer that has opened nothing.
+    pub fn new(
+        kind: HolderKind,
+        name: &str,
+        held: Vec<HeldVersion>,
+        on_rotation: OnRotation,
+    ) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+            held,
+            opened: Vec::new(),
+            on_rotation,
+            is_unobserved: false,
+            is_delivery_only: false,
+            failure: None,
+        }
+    }
+
+    /// Returns the versions that it was given or has opened, including duplicates.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &HeldVersion> {
+        self.held.iter().chain(&self.opened)
+    }
 }
 
 /// The kind of workload that holds a version.
@@ -121,9 +167,6 @@ pub enum Restart {
     Wanted,
     /// The node may restart its consumers now. Only the managers set this state.
     Granted,
-    /// Restarting a consumer with the volume's current versions failed, so the rolling restart is
-    /// paused on all nodes.
-    Failed(String),
 }
 
 /// An error for a volume that cannot be taken from a node because it is, or may be, in use.
@@ -234,7 +277,7 @@ impl VolumeReport {
 
     /// Returns the versions held by all consumers, including duplicates.
     pub fn held(&self) -> impl Iterator<Item = &HeldVersion> {
-        self.volumes.iter().flat_map(|usage| &usage.consumers).flat_map(|consumer| &consumer.held)
+        self.volumes.iter().flat_map(|usage| &usage.consumers).flat_map(Consumer::versions)
     }
 
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
@@ -256,29 +299,30 @@ impl VolumeReport {
         let mut consumers_left = CONSUMERS_MAX;
         let mut versions_left = HELD_REPORTED_MAX;
         for usage in by_size {
-            let mut try_add = |consumers: usize, held: &[HeldVersion]| {
-                let left = consumers_left
-                    .checked_sub(consumers)
-                    .zip(versions_left.checked_sub(held.len()));
+            let mut try_add = |consumers: usize, versions: usize| {
+                let left =
+                    consumers_left.checked_sub(consumers).zip(versions_left.checked_sub(versions));
                 match left {
                     Some(left) => (consumers_left, versions_left) = left,
                     None => usage.is_truncated = true,
                 }
                 left.is_some()
             };
-            if !try_add(0, &usage.shown) {
+            if !try_add(0, usage.shown.len()) {
                 usage.shown.clear();
             }
-            usage.consumers.retain(|consumer| try_add(1, &consumer.held));
+            usage
+                .consumers
+                .retain(|consumer| try_add(1, consumer.held.len().max(consumer.opened.len())));
         }
         sanitize(&mut self.blind_spot);
         self.newer_files.truncate(NEWER_FILES_MAX);
         self.newer_files.iter_mut().for_each(sanitize);
         for usage in &mut self.volumes {
             sanitize(&mut usage.volume);
-            usage.consumers.iter_mut().for_each(|consumer| sanitize(&mut consumer.name));
-            if let Restart::Failed(reason) = &mut usage.restart {
-                sanitize(reason);
+            for consumer in &mut usage.consumers {
+                sanitize(&mut consumer.name);
+                consumer.failure.iter_mut().for_each(|failure| sanitize(&mut failure.reason));
             }
         }
         self
@@ -319,7 +363,7 @@ mod tests {
     fn oversized_report_is_truncated_and_flagged() {
         let kind = HolderKind::Unit;
         let on_rotation = OnRotation::Nothing;
-        let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
+        let consumer = Consumer::new(kind, &"a\u{1b}".repeat(999), vec![], on_rotation);
         let usage = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
         let report = VolumeReport { volumes: vec![usage; 2], ..VolumeReport::default() }.bounded();
         let [usage, truncated] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };

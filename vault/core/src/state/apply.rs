@@ -39,7 +39,7 @@ impl State {
             SecretAction::Activate(class, targets, canary) => {
                 self.activate_versions(stamp, class, targets, canary)
             }
-            SecretAction::Rollback(class, ids) => self.rollback_secrets(stamp, class, ids),
+            SecretAction::Rollback(class, ids, to) => self.rollback_secrets(stamp, class, ids, &to),
             SecretAction::Rotation(action) => self.act_on_rotation(stamp, *action),
             SecretAction::Consul(action) => self.apply_key_action(stamp, action),
             SecretAction::Kv(action) => self.apply_kv_action(stamp, action),
@@ -69,7 +69,8 @@ impl State {
                 Ok(self.report_tasks(stamp, node, reports))
             }
             ServiceAction::Registration(action) => self.act_on_registration(stamp, action),
-            ServiceAction::ReportVolumes(node, report) => Ok(self.report_volumes(node, *report)),
+            ServiceAction::ReportHolders(reports) => Ok(self.report_holders(reports, stamp.at)),
+            ServiceAction::SkipFailing(id) => Ok(self.skip_failing(id)),
         }
     }
 

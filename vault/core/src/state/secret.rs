@@ -5,9 +5,9 @@ pub(super) mod canaries;
 pub(super) mod expiry;
 pub(super) mod granted_files;
 pub(super) mod held;
-pub(super) mod holdings;
+pub(super) mod problems;
+pub(super) mod recipients;
 pub(super) mod rotation;
-pub(super) mod spread;
 pub(super) mod standby;
 pub(super) mod transfer;
 pub(super) mod trash;
@@ -374,18 +374,20 @@ impl State {
         stamp: &mut Stamp,
         class: Class,
         ids: Vec<ObjectId>,
+        to: &[u32],
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         reject_duplicate_ids(values, ids.iter().copied())?;
         let mut changed = Vec::new();
         let mut steps = Vec::new();
-        for id in ids {
+        for (position, id) in ids.into_iter().enumerate() {
             let mut object = Secret::clone(values.get(id)?);
             object.refuse_during_round()?;
-            let step = self.plan_rollback(class, &object)?;
+            let step = self.plan_rollback(class, &object, to.get(position).copied())?;
             if !step.was_canary {
                 self.refuse_deleted(&object, step.to, stamp.at)?;
             }
+            object.mark_rolled_back(step.to);
             self.make_current(&mut object, step.to);
             self.protect_grants(class, values.get(id)?, &object)?;
             #[cfg(debug_assertions)]

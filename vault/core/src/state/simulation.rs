@@ -157,7 +157,9 @@ fn action(state: &State, step: &SimCommand) -> Action {
             vec![(id(*n), VersionRef::Number((*version).into()))],
             0,
         )),
-        SimCommand::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
+        SimCommand::Rollback(n) => {
+            Action::Secret(SecretAction::Rollback(class, vec![id(*n)], vec![]))
+        }
         SimCommand::Destroy(n, version, is_forced) => {
             let id = id(*n);
             let number = (*version).into();

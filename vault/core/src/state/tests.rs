@@ -337,7 +337,7 @@ fn rotation_and_rollback_move_version_labels() {
     assert_eq!(state.run(3, at(30, rotate(vec![new_version(5, 2)]))), rotated(&[(5, 2)]));
     let rotated = [("current".to_owned(), 2), ("previous".to_owned(), 1)];
     assert_eq!(tags(&state, 5), rotated);
-    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
+    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![]));
     assert!(matches!(state.run(4, at(40, rollback)), Outcome::RolledBack(_)));
     assert_eq!(tags(&state, 5), [("current".to_owned(), 1), ("previous".to_owned(), 2)]);
     assert_eq!(numbers(&state, 5), [1, 2]);
@@ -486,8 +486,8 @@ fn current_version_cannot_be_destroyed() {
     assert!(matches!(missing, Outcome::Refused(Refusal::NoVersion { .. })));
     assert_eq!(state.run(5, at(30, destroy(1))), Outcome::Done);
     assert_eq!(tags(&state, 5), [("current".to_owned(), 2)]);
-    let rollback =
-        state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
+    let rollback = state
+        .run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![]))));
     assert!(matches!(rollback, Outcome::Refused(Refusal::NoPrevious { .. })));
     state.run(7, at(30, rotate(vec![new_version(5, 3)])));
     assert_eq!(numbers(&state, 5), [2, 3], "a number is never used twice");

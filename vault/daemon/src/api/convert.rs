@@ -13,11 +13,12 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::{Availability, Node, NodeStatus, Role};
 use coffer_core::secret::{Class, Secret, Version, VersionLabel};
 use coffer_core::service::TaskSpec;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::service::task::{Task, TaskState};
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Actor;
 use coffer_core::state::command::outcome_cache::RequestId;
-use coffer_core::state::{Holder, Holding, State};
+use coffer_core::state::{Holder, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
@@ -202,18 +203,21 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             .is_some_and(|service| service.spec.is_volume()),
         ..v1::Holder::default()
     };
-    let to_consumer = |holding: Holding| v1::Holder {
-        version: holding.version,
-        containers: (holding.kind == HolderKind::Container).into(),
-        units: (holding.kind == HolderKind::Unit).into(),
-        service: holding.service,
-        ..v1::Holder::default()
-    };
-    let consumers = state.consumer_holdings(object).into_iter().map(to_consumer);
+    let consumers = state.consumers_holding(object.id).flat_map(|(_, usage, consumer)| {
+        let mut in_use = HeldVersion::in_use(
+            HeldVersion::of_object(&consumer.held, object.id),
+            &consumer.opened,
+        );
+        in_use.dedup_by_key(|held| held.version);
+        in_use.into_iter().map(|held| v1::Holder {
+            version: held.version,
+            containers: (consumer.kind == HolderKind::Container).into(),
+            units: (consumer.kind == HolderKind::Unit).into(),
+            service: usage.volume.clone(),
+            ..v1::Holder::default()
+        })
+    });
     let holders = state.holders(object.id).map(to_holder).chain(consumers);
-    let (visible, hidden): (Vec<_>, Vec<_>) =
-        holders.partition(|holder| rights.may(Verb::See, Kind::Service, &holder.service));
-    let holders = visible.into_iter().chain(anonymize(hidden));
     let driver = state.driver(object.id);
     v1::Secret {
         id: object.id.to_string(),
@@ -230,23 +234,34 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
         current: object.current(),
         expiry: super::expiry::message(object),
         version_limit: state.version_limit(class, object).versions(),
-        holders: holders.take(HOLDERS_SHOWN_MAX).collect(),
+        holders: merge_holders(rights, holders).take(HOLDERS_SHOWN_MAX).collect(),
         rotation: object.rotation().map(|rotation| schedules::describe(rights, rotation)),
         ..v1::Secret::default()
     }
 }
 
-/// Merges holders into one unnamed entry per version. Omitting them would make an object that is in
-/// use look unused.
-fn anonymize(holders: Vec<v1::Holder>) -> impl Iterator<Item = v1::Holder> {
+/// Merges holders into one entry per version and service. Services that the caller may not see
+/// share an unnamed one, because omitting them would make an object that is in use look unused.
+pub(super) fn merge_holders(
+    rights: &Rights,
+    holders: impl Iterator<Item = v1::Holder>,
+) -> impl ExactSizeIterator<Item = v1::Holder> {
     let mut totals = BTreeMap::new();
-    for v1::Holder { version, tasks, containers, units, .. } in holders {
-        let new_total =
-            || v1::Holder { version, service: HIDDEN.to_owned(), ..v1::Holder::default() };
-        let total = totals.entry(version).or_insert_with(new_total);
+    for v1::Holder { version, service, tasks, containers, units, is_volume, states } in holders {
+        let is_visible = rights.may(Verb::See, Kind::Service, &service);
+        let service = if is_visible { service } else { HIDDEN.to_owned() };
+        let total = totals.entry((version, service.clone())).or_insert_with(|| v1::Holder {
+            version,
+            service,
+            ..v1::Holder::default()
+        });
+        total.is_volume |= is_volume && is_visible;
         total.tasks += tasks;
         total.containers += containers;
         total.units += units;
+        for (state, count) in states {
+            *total.states.entry(state).or_default() += count;
+        }
     }
     totals.into_values()
 }
@@ -289,6 +304,7 @@ pub(super) fn value_with_versions(
     };
     v1::Secret {
         versions: object.versions.iter().map(version).collect(),
+        rollback_target: state.rollback_targets(object).first().copied().unwrap_or(0),
         ..value(state, rights, class, object)
     }
 }

@@ -2,6 +2,7 @@
 //! fixed.
 
 use coffer_core::secret::rotation::{Rotation, RoundStep};
+use coffer_core::service::holder::HolderState;
 use coffer_core::time::Timestamp;
 
 use super::cluster_health::ClusterHealth;
@@ -11,6 +12,15 @@ use super::text::{MetricsWriter, number};
 const REASONS: [&str; 5] = ["paused", "setup", "blocked", "failed", "canary"];
 
 pub(super) fn write(text: &mut MetricsWriter, health: &ClusterHealth) {
+    let holders = health.view.state.count_holders(health.facts.now_secs);
+    let holders = HolderState::ALL.map(|state| {
+        ([("state", state.as_str())], number(holders.get(&state).copied().unwrap_or(0)))
+    });
+    text.gauges(
+        metric_family("coffer_holders", "Holders of secrets, configs and certificates."),
+        &holders.each_ref().map(|(labels, count)| (&labels[..], *count)),
+    );
+
     let rotations: Vec<_> =
         health.view.state.scheduled_secrets().filter_map(|secret| secret.rotation()).collect();
     let family =

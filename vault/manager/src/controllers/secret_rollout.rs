@@ -65,7 +65,7 @@ async fn apply_decision(manager: &Manager, decision: Decision) -> Result<(), Cal
     let failure = decision.failure.clone();
     manager.act(Action::Secret(SecretAction::EndCanary(Box::new(decision)))).await?;
     match failure {
-        None => tracing::info!(%class, "the canary passed: all tasks get the new versions"),
+        None => tracing::info!(%class, "the canary ended without a failure"),
         Some(failure) => tracing::warn!(%class, failure.service, "the canary failed: rolled back"),
     }
     Ok(())

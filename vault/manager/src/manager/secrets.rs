@@ -246,10 +246,12 @@ impl Manager {
         context: RequestContext,
         class: Class,
         references: &[String],
+        to: Vec<u32>,
     ) -> Result<Changed, CallError> {
         let references: Vec<_> = references.iter().map(String::as_str).collect();
         let ids = self.find_values(&context, class, &references).await?;
-        self.change(context, ids.clone(), Action::Secret(SecretAction::Rollback(class, ids))).await
+        self.change(context, ids.clone(), Action::Secret(SecretAction::Rollback(class, ids, to)))
+            .await
     }
 
     /// Destroys one version. If forced, it does so even while tasks hold the version.

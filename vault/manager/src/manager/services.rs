@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coffer_core::access::{Kind, Verb};
-use coffer_core::id::{NodeId, ServiceId};
+use coffer_core::id::ServiceId;
 use coffer_core::limits::TASK_CHANGES_MAX;
 use coffer_core::service::task::TaskState;
-use coffer_core::service::volume::VolumeReport;
 use coffer_core::service::{Service, ServiceSpec, refuse_job_to_service, refuse_stale_pins};
 use coffer_core::state::command::{Action, ServiceAction, TaskChange, UpdateService};
 use coffer_os::entropy;
@@ -107,31 +106,6 @@ impl Manager {
             .await?;
         }
         Ok((changes.len(), engines))
-    }
-
-    /// Returns the action that stores a node's volume report, or `None` if the report contains
-    /// nothing new.
-    pub async fn volume_report_action(
-        &self,
-        node: NodeId,
-        report: VolumeReport,
-    ) -> Result<Option<Action>, CallError> {
-        let update = self.read().await?.state.filter_volume_report(node, report);
-        Ok(update
-            .map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
-    }
-
-    /// Applies the action from `volume_report_action`, if there is one, and returns the volumes
-    /// whose consumers the node may restart now.
-    pub async fn claim_volume_restarts(
-        &self,
-        node: NodeId,
-        action: Option<Action>,
-    ) -> Result<Vec<String>, CallError> {
-        if let Some(action) = action {
-            self.act(action).await?;
-        }
-        Ok(self.read().await?.state.restart_turns(node))
     }
 
     /// Looks up a service in an up-to-date view. Updates should be conditional on the returned

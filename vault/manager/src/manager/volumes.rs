@@ -82,6 +82,16 @@ impl Manager {
             .await
     }
 
+    /// Lets a volume's restarts go on without the consumers that are failing.
+    pub async fn skip_failing(
+        &self,
+        context: RequestContext,
+        id: ServiceId,
+    ) -> Result<Changed, CallError> {
+        self.change(context, vec![id.object()], Action::Service(ServiceAction::SkipFailing(id)))
+            .await
+    }
+
     /// Removes a volume, which must be forced if it is in use.
     pub async fn remove_volume(
         &self,

@@ -150,7 +150,9 @@ fn encode_secret_action(action: &SecretAction) -> Stored {
             versions: versions.iter().map(encode_new_version).collect(),
         }),
         SecretAction::Activate(class, targets, canary) => encode_activate(*class, targets, *canary),
-        SecretAction::Rollback(class, ids) => Stored::Rollback(encode_rollback(*class, ids)),
+        SecretAction::Rollback(class, ids, to) => {
+            Stored::Rollback(encode_rollback(*class, ids, to))
+        }
         SecretAction::Rotation(action) => Stored::Rotation(rotation::encode_action(action)),
         SecretAction::Consul(action) => Stored::ConsulKey(consul_kv::encode_action(action)),
         SecretAction::Kv(action) => Stored::Kv(kv::encode_action(action)),
@@ -182,8 +184,9 @@ fn encode_service_action(action: &ServiceAction) -> Stored {
         ServiceAction::Evict(id, node) => {
             Stored::EvictVolume(stored::Eviction { volume: id.to_string(), node: node.to_string() })
         }
-        ServiceAction::ReportVolumes(id, report) => {
-            Stored::ReportVolumes(delivery::encode_volumes(*id, report))
+        ServiceAction::SkipFailing(id) => Stored::SkipFailing(id.to_string()),
+        ServiceAction::ReportHolders(reports) => {
+            Stored::ReportHolders(delivery::encode_reports(reports))
         }
     }
 }
@@ -264,8 +267,9 @@ fn encode_cluster_action(action: &ClusterAction) -> Stored {
     }
 }
 
-fn encode_rollback(class: Class, ids: &[ObjectId]) -> stored::Rollback {
+fn encode_rollback(class: Class, ids: &[ObjectId], to: &[u32]) -> stored::Rollback {
     stored::Rollback {
+        to: to.to_vec(),
         class: encode_class(class),
         ids: ids.iter().map(ObjectId::to_string).collect(),
     }
@@ -273,12 +277,7 @@ fn encode_rollback(class: Class, ids: &[ObjectId]) -> stored::Rollback {
 
 fn decode_rollback(rollback: stored::Rollback) -> Result<Action, CodecError> {
     let ids = decode_all(rollback.ids, |id| Ok(ObjectId::parse(&id)?))?;
-    Ok(Action::Secret(SecretAction::Rollback(decode_class(rollback.class)?, ids)))
-}
-
-fn decode_volumes(volumes: stored::NodeVolumes) -> Result<Action, CodecError> {
-    let (node, report) = delivery::decode_volumes(volumes)?;
-    Ok(Action::Service(ServiceAction::ReportVolumes(node, Box::new(report))))
+    Ok(Action::Secret(SecretAction::Rollback(decode_class(rollback.class)?, ids, rollback.to)))
 }
 
 fn encode_destroy(class: Class, destroy: &DestroyVersion) -> stored::DestroyVersion {
@@ -421,7 +420,13 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
         Stored::ReportSecondClaim(id) => {
             RestoreChange::ReportSecondClaim(NodeId::parse(&id)?).into()
         }
-        Stored::ReportVolumes(volumes) => decode_volumes(volumes)?,
+        Stored::ReportHolders(batch) => Action::Service(ServiceAction::ReportHolders(decode_all(
+            batch.reports,
+            delivery::decode_node_report,
+        )?)),
+        Stored::SkipFailing(id) => {
+            Action::Service(ServiceAction::SkipFailing(ServiceId::parse(&id)?))
+        }
         Stored::WantEpochAfter(epoch) => Action::Keys(KeysAction::WantEpochAfter(Epoch(epoch))),
         Stored::UseKey(key) => Action::Keys(KeysAction::UseEpoch(decode_use_key(key)?)),
         Stored::DropEpochsBefore(epoch) => Action::Keys(KeysAction::DropEpochsBefore(Epoch(epoch))),

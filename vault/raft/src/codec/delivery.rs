@@ -3,12 +3,15 @@
 
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::RolledBack;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::canary_outcome::Result as StoredResult;
-use coffer_service_spec::volume_report::{decode_report, encode_report};
+use coffer_service_spec::volume_report::{
+    decode_holder_report, decode_report, encode_holder_report, encode_report,
+};
 
 use super::common::{decode_class, decode_versions, encode_class, encode_versions};
 use super::{CodecError, required};
@@ -48,6 +51,7 @@ pub(super) fn encode_canary(id: ObjectId, outcome: &CanaryOutcome) -> stored::Ca
         result: Some(match &outcome.result {
             CanaryResult::Passed => StoredResult::Passed(stored::Blank {}),
             CanaryResult::Failed(failure) => StoredResult::Failed(encode_failure(failure)),
+            CanaryResult::Untested => StoredResult::Untested(stored::Blank {}),
             CanaryResult::Aborted => StoredResult::Aborted(stored::Blank {}),
         }),
     }
@@ -59,6 +63,7 @@ pub(super) fn decode_canary(
     let result = match required("result", outcome.result)? {
         StoredResult::Passed(_) => CanaryResult::Passed,
         StoredResult::Failed(failure) => CanaryResult::Failed(decode_failure(failure)),
+        StoredResult::Untested(_) => CanaryResult::Untested,
         StoredResult::Aborted(_) => CanaryResult::Aborted,
     };
     let [started_at, ended_at] = [outcome.started_at, outcome.ended_at].map(Timestamp::from_nanos);
@@ -95,4 +100,18 @@ pub(super) fn decode_volumes(
     volumes: stored::NodeVolumes,
 ) -> Result<(NodeId, VolumeReport), CodecError> {
     Ok((NodeId::parse(&volumes.node)?, decode_report(required("report", volumes.report)?)?))
+}
+
+pub(super) fn encode_reports(reports: &[(NodeId, HolderReport)]) -> stored::HolderReports {
+    let reports = reports.iter().map(|(node, report)| stored::NodeHolders {
+        node: node.to_string(),
+        report: Some(encode_holder_report(report)),
+    });
+    stored::HolderReports { reports: reports.collect() }
+}
+
+pub(super) fn decode_node_report(
+    stored: stored::NodeHolders,
+) -> Result<(NodeId, HolderReport), CodecError> {
+    Ok((NodeId::parse(&stored.node)?, decode_holder_report(required("report", stored.report)?)?))
 }

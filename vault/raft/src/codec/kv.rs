@@ -189,6 +189,7 @@ pub(super) fn encode_lifecycle(lifecycle: &Lifecycle) -> stored::Lifecycle {
         canary_started_at: lifecycle.canary_started_at.map(Timestamp::nanos),
         created_index: lifecycle.key.created_index,
         flags: lifecycle.key.flags,
+        rolled_back: lifecycle.rolled_back.iter().copied().collect(),
         deleted: convert_times(&lifecycle.deleted),
         destroyed: convert_times(&lifecycle.destroyed),
     }
@@ -207,6 +208,7 @@ pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle
         canary_started_at,
         created_index,
         flags,
+        rolled_back,
     } = lifecycle;
     let convert_times = |by_version: BTreeMap<u32, u64>| {
         by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
@@ -223,5 +225,6 @@ pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle
         key: KeyAttributes { created_index, flags },
         deleted: convert_times(deleted),
         destroyed: convert_times(destroyed),
+        rolled_back: rolled_back.into_iter().collect(),
     })
 }

@@ -24,6 +24,7 @@ pub(super) fn encode_action(action: &RotationAction) -> stored::RotationAction {
         }
         RotationAction::Change(_, RotationChange::Remove) => Stored::Remove(true),
         RotationAction::Change(_, RotationChange::Start) => Stored::Start(true),
+        RotationAction::Change(_, RotationChange::Force) => Stored::Force(true),
         RotationAction::Change(_, RotationChange::Cancel) => Stored::Cancel(true),
         RotationAction::Advance(_) => Stored::Advance(true),
         RotationAction::Create(version) => Stored::Create(encode_new_version(version)),
@@ -40,6 +41,7 @@ pub(super) fn decode_action(stored: stored::RotationAction) -> Result<SecretActi
         }
         Stored::Remove(_) => RotationAction::Change(id, RotationChange::Remove),
         Stored::Start(_) => RotationAction::Change(id, RotationChange::Start),
+        Stored::Force(_) => RotationAction::Change(id, RotationChange::Force),
         Stored::Cancel(_) => RotationAction::Change(id, RotationChange::Cancel),
         Stored::Advance(_) => RotationAction::Advance(id),
         Stored::Create(version) => RotationAction::Create(decode_new_version(version)?),
@@ -89,6 +91,7 @@ pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
         trusted_version: rotation.trusted_version,
         canceled_run: rotation.canceled_run,
         rounds: rotation.rounds,
+        is_forced: rotation.is_forced,
         last_at: rotation.last_at.map(Timestamp::nanos),
         next_at: rotation.next_at.nanos(),
         step: Some(step),
@@ -119,6 +122,7 @@ pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation
         trusted_version: stored.trusted_version,
         canceled_run: stored.canceled_run,
         rounds: stored.rounds,
+        is_forced: stored.is_forced,
         last_at: stored.last_at.map(Timestamp::from_nanos),
         next_at: Timestamp::from_nanos(stored.next_at),
         step,

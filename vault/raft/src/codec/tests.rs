@@ -211,7 +211,7 @@ fn actions() -> Vec<(&'static str, Action)> {
                 2,
             )),
         ),
-        ("rollback", Action::Secret(SecretAction::Rollback(Class::Secret, vec![id]))),
+        ("rollback", Action::Secret(SecretAction::Rollback(Class::Secret, vec![id], vec![]))),
         ("update", Action::Secret(SecretAction::Update(Class::Secret, update))),
         (
             "destroy-version",

@@ -74,6 +74,11 @@ impl VolumeUser {
     pub fn belongs_to_swarm(&self) -> bool {
         self.swarm_service().is_some()
     }
+
+    /// Returns whether the container has declared that nothing should wait for its opens.
+    pub fn is_delivery_only(&self) -> bool {
+        self.labels.get("coffer.wait-for").is_some_and(|label| label == "delivery")
+    }
 }
 
 /// A client for the Docker Engine's API.

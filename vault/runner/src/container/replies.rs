@@ -46,6 +46,8 @@ pub struct InspectedContainer {
     pub id: String,
     pub state: ContainerState,
     host_config: HostConfig,
+    /// How often its restart policy has restarted it since it was last started on request.
+    pub restart_count: u64,
 }
 
 /// The state of a container's current or most recent run.
@@ -59,6 +61,9 @@ pub struct ContainerState {
     pub started_at: String,
     pid: u64,
     health: Option<Health>,
+    pub exit_code: i64,
+    #[serde(rename = "OOMKilled")]
+    pub oom_killed: bool,
 }
 
 #[derive(Default, Deserialize)]

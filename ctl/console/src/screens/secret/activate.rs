@@ -77,10 +77,17 @@ pub(super) async fn submit(
 
 async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleError> {
     if let Some(expected) = form.current {
-        let current = form.target.inspect(cluster).await?.current;
+        let v1::Secret { current, rollback_target, .. } = form.target.inspect(cluster).await?;
         if ![expected, form.version].contains(&current) {
             let text = format!("Version {current} became current after you opened this form.");
             return Err(Status::aborted(text).into());
+        }
+        if form.version == rollback_target && rollback_target < current {
+            let request = v1::RollbackSecretsRequest {
+                references: vec![form.target.name.clone()],
+                to: vec![rollback_target],
+            };
+            return call_for!(cluster, form.target.kind, rollback(request)).map(drop);
         }
     }
     let reference = form.target.name.clone();

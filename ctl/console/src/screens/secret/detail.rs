@@ -168,8 +168,8 @@ impl Facts<'_> {
     }
 }
 
-/// Returns the step that `coffer secret rollback` would take. There is none after a rollback or a
-/// failed canary, when the bad version is already out of use.
+/// Returns the step that `coffer secret rollback` would take. There is none after a failed canary,
+/// when the bad version is already out of use.
 fn rollback_step(value: &v1::Secret) -> Option<(&'static str, u32)> {
     if running_canary(value).is_some() {
         return Some(("Abort canary", value.current));
@@ -178,7 +178,7 @@ fn rollback_step(value: &v1::Secret) -> Option<(&'static str, u32)> {
     let is_reverted = value.canary.as_ref().is_some_and(|canary| {
         canary.state != "passed" && canary.version >= newest && canary.version > value.current
     });
-    let previous = value.versions.iter().find(|version| has_label(version, "previous"))?;
+    let previous = value.versions.iter().find(|version| version.number == value.rollback_target)?;
     let is_usable = previous.number < value.current && !has_label(previous, DELETED);
     (is_usable && !is_reverted).then_some(("Roll back", previous.number))
 }

@@ -79,7 +79,7 @@ pub(super) async fn start_round(
     if value.rotation.as_ref().is_some_and(|status| status.rounds > form.rounds) {
         return Ok(target.redirect());
     }
-    let request = v1::ScheduledSecretRequest { reference: value.id.clone() };
+    let request = v1::ScheduledSecretRequest { reference: value.id.clone(), force: false };
     let Err(error) = call!(cluster, SecretsClient::start_round(request)).await else {
         return Ok(target.redirect());
     };

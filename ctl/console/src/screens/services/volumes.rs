@@ -86,6 +86,11 @@ fn badge(state: &str) -> Badge {
         "retained" => Tone::Warn.badge("Retained"),
         "down" => Tone::Warn.badge("Node down"),
         "unplaced" => Tone::Warn.badge("On no node"),
+        "opened" => Tone::Good.badge("Opened"),
+        "delivered" => Tone::Plain.badge("Delivered"),
+        "stale" => Tone::Warn.badge("Stale"),
+        "behind" => Tone::Warn.badge("Behind"),
+        "failing" => Tone::Bad.badge("Failing"),
         "removing" => Tone::Info.badge("Removing"),
         _ => Tone::Info.badge("Updating"),
     }

@@ -43,9 +43,9 @@ impl<'a> Worker<'a> {
     }
 
     /// Sends a report, which also counts as a heartbeat.
-    fn send(&self, updates: Vec<swarmkit::TaskStatusUpdate>, coffer_volumes: Option<Vec<u8>>) {
+    fn send(&self, updates: Vec<swarmkit::TaskStatusUpdate>, coffer_holders: Option<Vec<u8>>) {
         let session_id = self.session_id.clone();
-        let request = swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_volumes };
+        let request = swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_holders };
         let path = "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus";
         self.identity.call(self.manager, path, &request).unwrap();
     }
@@ -90,9 +90,16 @@ impl<'a> Worker<'a> {
         let held = vec![stored::Held { object: self.secret.clone(), version, is_standby: false }];
         let volume = volume.to_owned();
         let name = "<b>.service".to_owned();
-        let consumers = vec![stored::Consumer { is_unit: true, name, held, on_rotation: 0 }];
+        let consumers = vec![stored::Consumer {
+            is_unit: true,
+            name,
+            opened: held.clone(),
+            held,
+            ..Default::default()
+        }];
         let volumes = vec![stored::VolumeUse { volume, consumers, ..Default::default() }];
-        let report = stored::VolumeReport { volumes, ..Default::default() };
+        let volumes = Some(stored::VolumeReport { volumes, ..Default::default() });
+        let report = stored::HolderReport { volumes, tasks: Vec::new() };
         self.send(Vec::new(), Some(report.encode_to_vec()));
     }
 }
@@ -137,8 +144,68 @@ fn panel_keeps_up_with_a_thousand_tasks() {
         worker.report_tasks(&worker.wait_for_tasks("shop", 1), 2);
     });
     worker.report_unit("shop", 1);
-    let panel =
-        stream.wait_for("unit <b>.service on host-2: it keeps this version until you restart");
+    let panel = stream.wait_for("unit <b>.service on host-2: it has not opened the new version");
     assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
     wait_for_texts(&console, "volume?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn a_thousand_opens_add_few_log_entries() {
+    const NODES: usize = 10;
+    let [node, workers @ ..] = &cluster::nodes::<{ NODES + 1 }>();
+    let _daemon = node.start_cluster();
+    let secret = node.create_secret("shop-db", b"one");
+    let mut sessions = Vec::new();
+    let keep_alive =
+        |sessions: &[Worker<'_>]| sessions.iter().for_each(|worker| worker.send(Vec::new(), None));
+    for worker in workers {
+        sessions.push(Worker::replacing(worker, node, secret.clone()));
+        keep_alive(&sessions);
+    }
+    create_service(
+        node,
+        "web",
+        &format!("--replicas {TASKS} --secret shop-db --constraint node.role==worker"),
+    );
+    let mut reports = Vec::new();
+    for worker in &sessions {
+        let tasks = worker.wait_for_tasks("web", TASKS / NODES);
+        worker.report_tasks(&tasks, 1);
+        keep_alive(&sessions);
+        reports.push((&worker.identity, &worker.session_id, tasks));
+    }
+    let last_index = || {
+        let status = node.coffer(&words("status --format json")).stdout;
+        serde_json::from_str::<serde_json::Value>(&status).unwrap()["LastIndex"].as_u64().unwrap()
+    };
+    let opens = |task: &swarmkit::Task| stored::TaskOpens {
+        task: task.id.clone(),
+        opened: vec![stored::Held { object: secret.clone(), version: 1, is_standby: false }],
+    };
+    // Each node sends twenty reports, one after the other.
+    let report_all = |(identity, session_id, tasks): (&Impostor, &String, Vec<_>)| {
+        for tasks in tasks.chunks(5) {
+            let report =
+                stored::HolderReport { volumes: None, tasks: tasks.iter().map(opens).collect() };
+            let request = swarmkit::UpdateTaskStatusRequest {
+                session_id: session_id.clone(),
+                updates: Vec::new(),
+                coffer_holders: Some(report.encode_to_vec()),
+            };
+            identity
+                .call(node, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", &request)
+                .unwrap();
+        }
+    };
+    let before = last_index();
+    std::thread::scope(|scope| {
+        for report in reports {
+            scope.spawn(|| report_all(report));
+        }
+    });
+    let entries = last_index() - before;
+    println!("{TASKS} opens added {entries} log entries");
+    assert!(entries <= 100, "{entries}");
+    assert!(node.coffer(&words("secret versions shop-db")).stdout.contains("1000 opened"));
 }

@@ -54,7 +54,7 @@ fn workload_ca_renews_itself_and_warns_of_expiry() {
         format!("cert issue -q --force -o {} web", node.scratch().path("tls").display());
     run(&node, &issue_command);
     run(&node, "service create --name api --cert tls -- sleep 1000");
-    wait_until("the node reports", || run(&node, "cert ps api").contains("loaded"));
+    wait_until("the node reports", || run(&node, "cert ps api").contains("delivered"));
     run(&node, "cert ca rotate --root -d");
     faketime::step(&node, 6 * DAY);
     wait_for_warning(UNLOADED, &[&watched]);
@@ -106,7 +106,7 @@ fn expired_certificate_on_a_cut_off_worker_is_reported() {
         manager.node,
         "service create --name api --cert tls --constraint node.role==worker -- sleep 1000",
     );
-    wait_until("the node reports", || run(manager.node, "cert ps api").contains("loaded"));
+    wait_until("the node reports", || run(manager.node, "cert ps api").contains("delivered"));
 
     manager.kill();
     nodes.iter().for_each(|node| faketime::step(node, 8 * DAY));

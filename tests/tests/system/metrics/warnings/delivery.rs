@@ -20,7 +20,7 @@ fn dead_worker_and_its_secret_holders_are_reported() {
     let args = ["secret", "rotate", "--wait", "--timeout", "2s", "pw", "-"];
     let run = manager.coffer_with_input(&args, b"two");
     assert_eq!(run.code, Some(1), "{run:?}");
-    assert!(run.stderr.contains("task web on ") && run.stderr.contains("holds v1"), "{run:?}");
+    assert!(run.stderr.contains("task web on ") && run.stderr.contains("(behind, v1)"), "{run:?}");
     wait_for_warning("these workers are down", &[&watched]);
     wait_for_warning("old versions are still in use", &[&watched]);
 

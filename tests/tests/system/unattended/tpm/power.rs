@@ -60,7 +60,7 @@ impl<'a> Rack<'a> {
 
     fn wait_until_healthy(&self, version: usize) {
         self.nodes.iter().for_each(|node| wait_for_copy(node, version));
-        self.nodes.iter().for_each(|node| wait_for_status(node, "\nHealthy."));
+        self.nodes.iter().for_each(|node| wait_for_status(node, "Healthy.\n"));
     }
 
     /// Rotates the unlock key, and cuts each disk's power when it has changed these files.

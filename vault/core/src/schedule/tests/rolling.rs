@@ -451,7 +451,7 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     // to another.
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
     let object = ObjectId::from_entropy([5; 17]);
-    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));
+    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object], vec![]));
     bench.apply(22 * SECOND, rollback);
     let native_task = after.1.0;
     let seen = 1_000;

@@ -68,7 +68,9 @@ impl State {
             SecretAction::Activate(class, targets, _) => {
                 self.needs_to_switch(*class, targets.iter().map(|target| target.0))
             }
-            SecretAction::Rollback(class, ids) => self.needs_to_switch(*class, ids.iter().copied()),
+            SecretAction::Rollback(class, ids, _) => {
+                self.needs_to_switch(*class, ids.iter().copied())
+            }
             SecretAction::Read(versions) => versions
                 .iter()
                 .filter_map(|(id, _)| self.need_on_value(Verb::Read, Class::Secret, *id))
@@ -130,7 +132,10 @@ impl State {
             ServiceAction::Registration(action) => self.needs_of_registration(action),
             ServiceAction::ChangeTasks(_)
             | ServiceAction::ReportTasks(..)
-            | ServiceAction::ReportVolumes(..) => on_cluster(),
+            | ServiceAction::ReportHolders(_) => on_cluster(),
+            ServiceAction::SkipFailing(id) => Vec::from_iter(
+                self.services.get(id.object()).map(|service| on_service(Verb::Write, service)),
+            ),
         }
     }
 

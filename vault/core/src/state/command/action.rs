@@ -23,8 +23,8 @@ use crate::secret::rotation::RotationAction;
 use crate::secret::trash::TrashChange;
 use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
+use crate::service::holder::HolderReport;
 use crate::service::task::TaskState;
-use crate::service::volume::VolumeReport;
 use crate::webhook::WebhookChange;
 use crate::workload::CertAction;
 use crate::{access, audit};
@@ -66,7 +66,8 @@ pub enum SecretAction {
     Activate(Class, Vec<(ObjectId, VersionRef)>, u8),
     /// Atomically aborts each object's canary or, if there is none, makes its `previous` version
     /// current.
-    Rollback(Class, Vec<ObjectId>),
+    /// The numbers are the versions that the caller named, in the same order, if it named any.
+    Rollback(Class, Vec<ObjectId>, Vec<u32>),
     /// Ends a canary and records whether the leader found that it passed or failed.
     EndCanary(Box<Decision>),
     Rotation(Box<RotationAction>),
@@ -92,8 +93,10 @@ pub enum ServiceAction {
     ChangeTasks(Vec<TaskChange>),
     /// Records a node's reports on its tasks.
     ReportTasks(NodeId, Vec<TaskReport>),
-    /// Replaces a node's report of the containers and systemd units that use its volumes.
-    ReportVolumes(NodeId, Box<VolumeReport>),
+    /// Records what the programs on these nodes hold.
+    ReportHolders(Vec<(NodeId, HolderReport)>),
+    /// Lets a volume's restarts go on without the consumers that are failing.
+    SkipFailing(ServiceId),
     /// Removes a volume's files from a node that has retained them.
     Evict(ServiceId, NodeId),
     Registration(RegistrationAction),
@@ -245,7 +248,7 @@ impl SecretAction {
             Self::Create(_, objects) => objects.iter().map(|object| object.id).collect(),
             Self::Rotate(_, versions) => versions.iter().map(|version| version.id).collect(),
             Self::Activate(_, targets, _) => targets.iter().map(|(id, _)| *id).collect(),
-            Self::Rollback(_, ids) => ids.clone(),
+            Self::Rollback(_, ids, _) => ids.clone(),
             Self::Rotation(action) => vec![action.secret()],
             Self::Consul(action) => action.objects(),
             Self::Kv(action) => action.objects(),
@@ -263,7 +266,7 @@ impl SecretAction {
 impl ServiceAction {
     fn objects(&self) -> Vec<ObjectId> {
         match self {
-            Self::Rollback(id, _) | Self::Remove(id) => vec![id.object()],
+            Self::Rollback(id, _) | Self::Remove(id) | Self::SkipFailing(id) => vec![id.object()],
             Self::Evict(id, node) => vec![id.object(), node.object()],
             // Include the secrets and configs granted to the service, because its tasks can read
             // them without leaving an audit record, either through a template or as in-memory
@@ -276,7 +279,7 @@ impl ServiceAction {
             Self::ChangeTasks(changes) => {
                 changes.iter().filter_map(TaskChange::killed_task).collect()
             }
-            Self::ReportTasks(..) | Self::ReportVolumes(..) | Self::Registration(_) => Vec::new(),
+            Self::ReportTasks(..) | Self::ReportHolders(_) | Self::Registration(_) => Vec::new(),
         }
     }
 }

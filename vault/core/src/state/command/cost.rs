@@ -73,6 +73,9 @@ impl State {
             Action::Service(ServiceAction::ChangeTasks(changes)) => {
                 changes.len().saturating_mul(UNITS_PER_SERVICE)
             }
+            Action::Service(ServiceAction::ReportHolders(reports)) => {
+                sum(reports.iter().map(|(_, report)| (report.weight() / ITEMS_PER_UNIT).max(1)))
+            }
             Action::Service(ServiceAction::ReportTasks(_, reports)) => {
                 let held_counts =
                     reports.iter().map(|report| report.held.as_ref().map_or(0, Vec::len));

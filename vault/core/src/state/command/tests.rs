@@ -122,7 +122,7 @@ fn actions_list_their_objects_for_the_audit_log() {
             &[1, 2],
         ),
         (Action::Secret(SecretAction::Activate(class, targets.into(), 0)), &[1, 2]),
-        (Action::Secret(SecretAction::Rollback(class, vec![id(1), id(2)])), &[1, 2]),
+        (Action::Secret(SecretAction::Rollback(class, vec![id(1), id(2)], vec![])), &[1, 2]),
         (Action::Secret(SecretAction::Remove(class, id(1))), &[1]),
         (Action::Secret(SecretAction::DestroyVersion(class, destroy_args)), &[1]),
         (Action::Secret(SecretAction::Update(class, update)), &[1]),

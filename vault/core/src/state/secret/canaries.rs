@@ -6,7 +6,9 @@ use crate::access::{RefusalKind, Rights, SubjectName, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::canary_timers::has_canary_services;
+use crate::secret::rotation::RoundStep;
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
+use crate::service::holder::{Cause, HolderState};
 use crate::state::command::{Action, Outcome, Refusal, RolledBack, SecretAction};
 use crate::state::event::Change;
 use crate::state::{Stamp, State};
@@ -151,26 +153,37 @@ impl State {
         let reason = "activating it would break a service that follows the 'previous' label";
         let to_failure = || Failure { service: String::new(), reason: reason.to_owned() };
         let failure = failure.or_else(|| targets.iter().any(breaks_grants).then(to_failure));
+        let is_tested = targets.iter().any(|(id, version)| {
+            self.any_value(*id).is_some_and(|object| self.is_opened(object, *version))
+        });
         let finish = |(id, version): (ObjectId, u32)| {
             let object = self
                 .of_class(class)
                 .get(id)
                 .filter(|object| object.canary_version() == Some(version))?;
             let mut object = Secret::clone(object);
-            let number = if failure.is_some() { object.current() } else { version };
+            let is_round = object
+                .rotation()
+                .is_some_and(|rotation| rotation.step == RoundStep::Canary { version });
+            let number = if failure.is_none() && (is_tested || is_round) {
+                version
+            } else {
+                object.current()
+            };
             self.make_current(&mut object, number);
             Some(object)
         };
         if let Some(changed) = targets.into_iter().map(finish).collect() {
-            let result = failure.map_or(CanaryResult::Passed, CanaryResult::Failed);
+            let healthy = if is_tested { CanaryResult::Passed } else { CanaryResult::Untested };
+            let result = failure.map_or(healthy, CanaryResult::Failed);
             self.store_with_canary_result(stamp, class, changed, &result);
         }
         Outcome::Done
     }
 
     /// Records the outcome of a canary if the change from `before` to `after` ends one, and returns
-    /// that outcome as event attributes. The recorded result is `Passed` if the canary version has
-    /// become current. In any other case it is the `otherwise` argument.
+    /// that outcome as event attributes. The recorded result is `Passed` if an operator has activated
+    /// the version. In any other case it is the `otherwise` argument.
     pub(in crate::state) fn note_canary_end(
         &mut self,
         stamp: &Stamp,
@@ -180,7 +193,8 @@ impl State {
     ) -> Option<Arc<[Change]>> {
         let version =
             before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
-        let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
+        let is_promoted = after.current() == version && *otherwise == CanaryResult::Aborted;
+        let result = if is_promoted { &CanaryResult::Passed } else { otherwise };
         let started_at = before.canary_started_at(before.version(version)?);
         let result = result.clone();
         let old = format!("v{version} running");
@@ -191,38 +205,82 @@ impl State {
         Some([Change { attribute: Change::CANARY, old, new }].into())
     }
 
-    /// Decides whether a rollback aborts a canary or returns to the previous version.
+    /// Returns the versions that successive rollbacks would restore.
+    pub fn rollback_targets(&self, object: &Secret) -> Vec<u32> {
+        let previous = object.tags.get(&VersionLabel::previous());
+        let mut targets = object.earlier_versions();
+        // A rollback to a deleted previous version is refused, rather than going further back.
+        targets.retain(|number| {
+            Some(*number) == previous || self.refuse_deleted(object, *number, self.clock).is_ok()
+        });
+        targets
+    }
+
+    /// Decides whether a rollback aborts a canary or returns to an earlier version.
     ///
-    /// If the object was already rolled back, the request is rejected, because the operator most
-    /// likely did not intend a second rollback.
+    /// Unless it simply undoes a rotation, the caller must name the version. Otherwise a retry
+    /// could go back two steps.
     pub(in crate::state) fn plan_rollback(
         &self,
         class: Class,
         object: &Secret,
+        requested: Option<u32>,
     ) -> Result<RolledBack, Refusal> {
         let id = object.id;
         let current = object.current();
         let name = object.name.clone();
-        if let Some(from) = object.canary_version() {
+        if let Some(from) =
+            object.canary_version().filter(|_| requested.is_none_or(|to| to == current))
+        {
             return Ok(RolledBack { id, from, to: current, was_canary: true });
         }
-        let Some(to) = object.tags.get(&VersionLabel::previous()) else {
-            return Err(Refusal::NoPrevious { kind: class.into(), name });
-        };
-        let reason = match self.reverted_canary(object) {
-            Some(CanaryOutcome { version, .. }) if to < current => format!(
-                "active because the canary of version {version} was already rolled back. To go further back: coffer {class} activate {}@{to}",
-                quoted(&name)
-            ),
-            Some(CanaryOutcome { version, .. }) => {
-                format!("active because the canary of version {version} was already rolled back")
+        let step = |to| Ok(RolledBack { id, from: current, to, was_canary: false });
+        let targets = self.rollback_targets(object);
+        let quoted_name = quoted(&name);
+        if let Some(number) = requested {
+            if number == current || targets.contains(&number) {
+                return step(number);
             }
-            None if to > current => format!(
-                "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {}@{to}",
-                quoted(&name)
+            let reason = format!(
+                "not a rollback target: it was rolled back, was never current, or is gone. See: coffer {class} versions {quoted_name}"
+            );
+            return Err(Refusal::VersionNeeded { kind: class.into(), name, number, reason });
+        }
+        let target = targets.first().copied();
+        let situation =
+            match (self.reverted_canary(object), object.tags.get(&VersionLabel::previous())) {
+                (_, None) => return Err(Refusal::NoPrevious { kind: class.into(), name }),
+                (Some(CanaryOutcome { version, .. }), _) => format!(
+                    "active because the canary of version {version} was already rolled back"
+                ),
+                (None, Some(previous)) if target == Some(previous) && previous < current => {
+                    return step(previous);
+                }
+                (None, Some(_)) => "the result of a rollback".to_owned(),
+            };
+        let reason = match target {
+            Some(to) if to > current => format!(
+                "{situation}. To undo that, and restore the newer version {to}: coffer {class} rollback --to {to} {quoted_name}"
             ),
-            None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
+            Some(to) => format!(
+                "{situation}. To go further back, to version {to}: coffer {class} rollback --to {to} {quoted_name}"
+            ),
+            None => format!("{situation}, and there is no earlier version to go back to"),
         };
         Err(Refusal::VersionNeeded { kind: class.into(), name, number: current, reason })
+    }
+
+    /// Returns whether a program has opened this version, or has it and needs only delivery.
+    pub(crate) fn is_opened(&self, object: &Secret, version: u32) -> bool {
+        let mut recipients =
+            self.recipients(object).into_values().flat_map(|group| group.recipients);
+        recipients.any(|recipient| {
+            let has_opened = recipient.state == HolderState::Opened
+                || recipient.cause == Some(Cause::DeliveryOnly);
+            // A grant of `standby` gets a pending version without putting it to use.
+            has_opened
+                && recipient.expected == Some(version)
+                && (recipient.is_canary || object.current() == version)
+        })
     }
 }

@@ -280,6 +280,7 @@ impl State {
                 Reverse([
                     holds_canary,
                     self.is_ready(task.node),
+                    consumers.iter().any(|consumer| consumer.failure.is_some()),
                     has_restarts,
                     !consumers.is_empty(),
                 ]),
@@ -454,7 +455,8 @@ impl State {
         let tasks = self.tasks.of_service(service).filter(|task| {
             let has_ended = task.status.state.has_ended();
             let is_unreported = self.may_hold_unreported(task) && task.seen < until;
-            !has_ended && (is_unreported || task.held.contains(&held))
+            !has_ended
+                && (is_unreported || task.held.contains(&held) || task.opened.contains(&held))
         });
         u64::try_from(tasks.count()).unwrap_or(u64::MAX)
     }

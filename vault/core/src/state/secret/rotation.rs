@@ -226,6 +226,7 @@ impl Rotation {
     /// Ends the round. The interval counts from now, so missed rounds are skipped.
     fn end_round(&mut self, now: Timestamp) {
         self.enter(RoundStep::Idle, now);
+        self.is_forced = false;
         self.next_at = add_secs(now, self.schedule.every_secs);
     }
 
@@ -259,7 +260,11 @@ impl Secret {
         if let RoundStep::Testing { since_index, .. } = &mut rotation.step {
             *since_index = index;
         }
-        self.set_rotation(Some(Rotation { paused_index: Some(index), ..rotation }));
+        self.set_rotation(Some(Rotation {
+            paused_index: Some(index),
+            is_forced: false,
+            ..rotation
+        }));
     }
 }
 

@@ -3,21 +3,28 @@
 use std::collections::BTreeSet;
 
 use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::limits::LAG_WARN_SECS;
 use crate::node::NodeStatus;
 use crate::secret::Secret;
 use crate::secret::canary::Failure;
+use crate::secret::rotation::RoundStep;
+use crate::service::holder::{Cause, HolderState};
 use crate::service::task::{HeldVersion, Task, TaskState};
-use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse};
+use crate::service::volume::{HolderKind, VolumeUse};
 use crate::service::{Grant, Service};
-use crate::state::State;
+use crate::state::{Recipient, State};
+use crate::words::quoted;
+
+/// The time that an open may take to be reported.
+const STALE_GRACE_SECS_MIN: u64 = 5;
 
 /// Something that a round must wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::state) struct Blocker {
     /// The service or volume, and a stable reason that says what to do.
     pub(in crate::state) cause: Failure,
-    /// Whether it needs an operator. Other obstacles are reported only after a minute.
-    pub(in crate::state) is_lasting: bool,
+    /// How long the round waits before it reports this as a problem.
+    pub(in crate::state) grace_secs: u64,
 }
 
 /// A search for holders that do not have the expected version.
@@ -43,7 +50,7 @@ impl State {
         let canary = secret.canary_version().map(|version| {
             let reason =
                 format!("a canary is testing version {version}: wait for it, or roll it back");
-            new_blocker("", reason, false)
+            new_blocker("", reason, LAG_WARN_SECS)
         });
         let expected = HeldVersion::new(secret.id, secret.current());
         most_urgent(pins.chain(canary).chain(HolderSearch { state: self, secret, expected }.run()))
@@ -55,6 +62,17 @@ impl State {
         let expected =
             HeldVersion { object: secret.id, version: secret.standby(), is_standby: true };
         HolderSearch { state: self, secret, expected }.run()
+    }
+
+    /// Returns the holder or grant that a running round is waiting for.
+    pub fn round_waits_for(&self, secret: &Secret) -> Option<Failure> {
+        let rotation = secret.rotation().filter(|rotation| rotation.paused_index.is_none())?;
+        let blocker = match rotation.step {
+            RoundStep::Waiting => self.dependent_on_older(secret),
+            RoundStep::Testing { .. } => self.lacking_pending(secret),
+            RoundStep::Idle | RoundStep::Canary { .. } | RoundStep::Halted { .. } => None,
+        };
+        blocker.map(|blocker| blocker.cause)
     }
 
     /// Returns whether a task on a lost node must not be orphaned. It may still be running with a
@@ -73,6 +91,9 @@ impl State {
 
 impl HolderSearch<'_> {
     fn run(&self) -> Option<Blocker> {
+        if self.secret.rotation().is_some_and(|rotation| rotation.is_forced) {
+            return None;
+        }
         let state = self.state;
         let id = self.secret.id;
         let services = state.services_holding(id);
@@ -81,8 +102,13 @@ impl HolderSearch<'_> {
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
         let task_blockers = services.iter().filter_map(|service| self.find_task_blocker(*service));
+        let groups = state.recipients(self.secret);
+        let holders = groups.iter().flat_map(|(name, group)| {
+            group.recipients.iter().filter_map(|recipient| self.holder_blocker(name, recipient))
+        });
         most_urgent(
-            task_blockers
+            holders
+                .chain(task_blockers)
                 .chain(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node))),
         )
     }
@@ -95,6 +121,7 @@ impl HolderSearch<'_> {
         held.iter().any(|held| self.covers(held) && *held != self.expected)
     }
 
+    /// Finds a task that may have a version that its node has not reported.
     fn find_task_blocker(&self, id: ServiceId) -> Option<Blocker> {
         let Self { state, secret, expected } = self;
         let service = state.services.get(id.object());
@@ -111,7 +138,7 @@ impl HolderSearch<'_> {
             // The task was orphaned before the secret had a schedule.
             let is_lost =
                 task.status.state == TaskState::Orphaned && state.is_unreachable(task.node);
-            is_in_transit || is_lost && is_granted || self.is_behind(&task.held)
+            is_in_transit || is_lost && is_granted
         });
         let task = blocking.min_by_key(|task| (!self.is_down(task.node), task.node))?;
         let name = state.holder_name(id);
@@ -125,11 +152,6 @@ impl HolderSearch<'_> {
 
     fn find_volume_blocker(&self, node: NodeId) -> Option<Blocker> {
         let report = self.state.volume_report(node)?;
-        let consumer_blockers = report.volumes.iter().filter_map(|usage| {
-            let outdated = usage.consumers.iter().filter(|consumer| self.is_behind(&consumer.held));
-            let first = outdated.min_by_key(|consumer| !needs_manual_restart(consumer))?;
-            Some(self.consumer_blocker(node, &usage.volume, first))
-        });
         // A container or unit may have started with these versions since the report.
         let stale = report.volumes.iter().find(|usage| self.is_behind(&usage.shown)).map(|usage| {
             self.lagging_holder_blocker(
@@ -152,21 +174,42 @@ impl HolderSearch<'_> {
                 &format!("repair that node ({reason})"),
             )
         });
-        most_urgent(consumer_blockers.chain(stale).chain(blind_spot))
+        most_urgent(stale.into_iter().chain(blind_spot))
     }
 
-    fn consumer_blocker(&self, node: NodeId, volume: &str, consumer: &Consumer) -> Blocker {
-        let is_stuck =
-            needs_manual_restart(consumer) || self.state.restart_failure(volume).is_some();
-        let action = if is_stuck { "restart it" } else { "wait for it" };
-        let advice = format!("{action}, and see 'coffer volume ps {volume}'");
-        let blocker = self.lagging_holder_blocker(
-            volume,
-            &format!("{} {}", consumer.kind, consumer.name),
-            node,
-            &advice,
-        );
-        Blocker { is_lasting: blocker.is_lasting || is_stuck, ..blocker }
+    fn holder_blocker(&self, service: &str, recipient: &Recipient) -> Option<Blocker> {
+        let is_job =
+            || self.state.service_named(service).is_some_and(|service| service.spec.is_job());
+        // A failing holder may need a rollback to the version that the round would disable.
+        let is_failing = recipient.state == HolderState::Failing && !self.expected.is_standby;
+        if !is_failing && !self.is_behind(&recipient.needed) || self.expected.is_standby && is_job()
+        {
+            return None;
+        }
+        let is_stale = recipient.state == HolderState::Stale && !recipient.is_pending();
+        // These texts do not change from one moment to the next, since a change costs a log entry.
+        let advice = match recipient.kind {
+            _ if is_stale => recipient.reason(),
+            _ if recipient.cause == Some(Cause::Stopping) => "wait for it to stop".to_owned(),
+            HolderKind::Task => format!("check 'coffer service ps {service}' and that node's log"),
+            HolderKind::Volume | HolderKind::Container | HolderKind::Unit => {
+                format!("see 'coffer volume ps {service}'")
+            }
+        };
+        let holder = if recipient.kind == HolderKind::Task && !is_stale {
+            format!("a task of {service}")
+        } else {
+            format!("{} {}", recipient.kind, recipient.name)
+        };
+        let mut blocker = self.lagging_holder_blocker(service, &holder, recipient.node, &advice);
+        if is_stale {
+            blocker.grace_secs = self.secret.rotation().map_or(0, |rotation| {
+                (rotation.schedule.every_secs / 10).max(STALE_GRACE_SECS_MIN)
+            });
+        } else if recipient.has_failed() && recipient.kind != HolderKind::Task {
+            blocker.grace_secs = 0;
+        }
+        Some(blocker)
     }
 
     /// Describes a holder that is behind. `advice` applies unless its node is down.
@@ -184,9 +227,15 @@ impl HolderSearch<'_> {
         } else {
             "may still use an old version"
         };
+        let force =
+            format!("coffer secret rotate --generate --force {}", quoted(&self.secret.name));
         let down_advice = format!("the node is down, so start it or run 'coffer node rm {host}'");
         let advice = if is_down { &down_advice } else { advice };
-        new_blocker(service, format!("{holder} on {host} {problem}: {advice}"), is_down)
+        new_blocker(
+            service,
+            format!("{holder} on {host} {problem}: {advice}. To go on without it: {force}"),
+            if is_down { 0 } else { LAG_WARN_SECS },
+        )
     }
 
     fn is_down(&self, node: NodeId) -> bool {
@@ -209,18 +258,14 @@ fn find_pinned_grant(service: &Service, secret: &Secret) -> Option<Blocker> {
     let reason = format!(
         "{kind} {name} is pinned to @{version}: grant it the current version with 'coffer {kind} update {name}', or remove it"
     );
-    Some(new_blocker(name, reason, true))
+    Some(new_blocker(name, reason, 0))
 }
 
-fn needs_manual_restart(consumer: &Consumer) -> bool {
-    consumer.kind == HolderKind::Unit && consumer.on_rotation != OnRotation::Restart
+fn new_blocker(service: &str, reason: String, grace_secs: u64) -> Blocker {
+    Blocker { cause: Failure { service: service.to_owned(), reason }, grace_secs }
 }
 
-fn new_blocker(service: &str, reason: String, is_lasting: bool) -> Blocker {
-    Blocker { cause: Failure { service: service.to_owned(), reason }, is_lasting }
-}
-
-/// Returns the first persistent obstacle, or the first obstacle if none is persistent.
+/// Returns the blocker that becomes a problem first.
 fn most_urgent(blockers: impl Iterator<Item = Blocker>) -> Option<Blocker> {
-    blockers.min_by_key(|blocker| !blocker.is_lasting)
+    blockers.min_by_key(|blocker| blocker.grace_secs)
 }

@@ -72,11 +72,14 @@ impl Tasks {
         self.by_node.insert((task.node, task.id));
         let task = Arc::new(task);
         let before = self.by_id.insert(task.id, Arc::clone(&task));
-        if before.as_ref().map(|before| &before.held) == Some(&task.held) {
+        if before
+            .as_ref()
+            .is_some_and(|before| before.held == task.held && before.opened == task.opened)
+        {
             return;
         }
-        for key in
-            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        for key in HeldVersion::distinct(&task.in_use())
+            .map(|held| (held.object, held.version, task.service))
         {
             let count = self.held.entry(key).or_default();
             *count = count.saturating_add(1);
@@ -88,8 +91,8 @@ impl Tasks {
 
     /// Decrements the holder count of each version that a removed or replaced task held.
     fn release_held(&mut self, task: &Task) {
-        for key in
-            HeldVersion::distinct(&task.held).map(|held| (held.object, held.version, task.service))
+        for key in HeldVersion::distinct(&task.in_use())
+            .map(|held| (held.object, held.version, task.service))
         {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
                 0 => self.held.remove(&key),

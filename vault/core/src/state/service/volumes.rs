@@ -6,14 +6,37 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::id::{NodeId, ObjectId};
+use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
+use crate::limits::HELD_REPORTED_MAX;
 use crate::name::Folded;
 use crate::node::NodeStatus;
-use crate::service::Service;
-use crate::service::task::HeldVersion;
-use crate::service::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
+use crate::service::holder::{HolderReport, certificate_slot};
+use crate::service::task::{HeldVersion, Task};
+use crate::service::volume::{
+    Consumer, ConsumerFailure, OnRotation, Restart, VolumeInUse, VolumeReport, VolumeUse,
+};
+use crate::service::{Service, TaskSpec};
 use crate::state::State;
 use crate::state::command::Outcome;
+use crate::time::Timestamp;
+
+/// How many opened versions are stored for each of a task's grants, on average. A secret has
+/// several if templates that contain it were opened at different times.
+const OPENED_PER_GRANT_MAX: usize = 8;
+
+/// Returns the IDs under which opens of a task's or volume's files are reported.
+fn openable(spec: &TaskSpec) -> impl Iterator<Item = ObjectId> {
+    let certificates = spec.certificates.iter().map(|grant| certificate_slot(&grant.target));
+    spec.grants.iter().map(|grant| grant.object).chain(certificates)
+}
+
+/// Returns a consumer's failure, if it holds back the restarts of others.
+fn blocking_failure(consumer: &Consumer) -> Option<&ConsumerFailure> {
+    consumer
+        .failure
+        .as_ref()
+        .filter(|failure| !failure.is_skipped && consumer.on_rotation != OnRotation::Nothing)
+}
 
 /// The latest volume report from each node. Default (empty) reports are not stored.
 #[derive(Clone, Debug, Default)]
@@ -71,56 +94,195 @@ impl State {
     }
 
     /// Returns the report as it would be stored, or `None` if it changes nothing.
-    ///
+    pub fn filter_holder_report(
+        &self,
+        node: NodeId,
+        report: HolderReport,
+        now: Timestamp,
+    ) -> Option<HolderReport> {
+        match report {
+            HolderReport::Volumes(report) => {
+                self.filter_volume_report(node, report, now).map(HolderReport::Volumes)
+            }
+            HolderReport::Tasks(tasks) => {
+                let mut budget = HELD_REPORTED_MAX;
+                let changed = tasks.into_iter().filter_map(|(task, opened)| {
+                    budget = budget.checked_sub(opened.len().max(1))?;
+                    Some((task, self.filter_opens(node, task, &opened)?))
+                });
+                let changed: Vec<_> = changed.collect();
+                (!changed.is_empty()).then_some(HolderReport::Tasks(changed))
+            }
+        }
+    }
+
+    fn filter_opens(
+        &self,
+        node: NodeId,
+        task: TaskId,
+        opened: &[HeldVersion],
+    ) -> Option<Vec<HeldVersion>> {
+        let task = self
+            .tasks
+            .get(task)
+            .filter(|task| task.node == node && !task.status.state.has_ended())?;
+        let spec = self.task_spec(task)?;
+        let mut opened = self.filter_held(opened, &openable(spec).collect());
+        opened.truncate(openable(spec).count().saturating_mul(OPENED_PER_GRANT_MAX));
+        (opened != task.opened).then_some(opened)
+    }
+
     /// A node may only report the volumes and objects of its own tasks, and those that it has
     /// reported before. Otherwise it could block other users' restarts and `destroy` commands.
-    pub fn filter_volume_report(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
+    fn filter_volume_report(
+        &self,
+        node: NodeId,
+        report: VolumeReport,
+        now: Timestamp,
+    ) -> Option<VolumeReport> {
         self.node(node)?;
         let empty = VolumeReport::default();
         let before = self.volume_report(node).unwrap_or(&empty);
         let tasks = || self.tasks.on_node(node);
         let mut volumes: BTreeSet<_> = tasks().map(|task| self.holder_name(task.service)).collect();
         volumes.extend(before.volumes.iter().map(|usage| usage.volume.clone()));
-        let grants = tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
-        let objects = grants.map(|grant| grant.object).chain(before.held().map(|held| held.object));
+        let grants =
+            tasks().filter_map(|task| self.task_spec(task)).flat_map(|spec| openable(spec));
+        let objects = grants.chain(before.held().map(|held| held.object));
         let certificates = tasks().map(|task| task.service.object());
         let objects: BTreeSet<_> = objects.chain(certificates).collect();
         let mut report = report.bounded();
         report.volumes.retain(|usage| volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
+            usage.shown.sort_unstable();
+            let previous =
+                before.volume(&usage.volume).into_iter().flat_map(|usage| &usage.consumers);
+            let skipped = previous.filter(|consumer| {
+                consumer.failure.as_ref().is_some_and(|failure| failure.is_skipped)
+            });
+            let skipped: BTreeSet<_> = skipped.map(|consumer| &consumer.name).collect();
             for consumer in &mut usage.consumers {
                 consumer.held = self.filter_held(&consumer.held, &objects);
+                consumer.opened = self.filter_held(&consumer.opened, &objects);
+                let is_skipped = skipped.contains(&consumer.name);
+                consumer.failure.iter_mut().for_each(|failure| failure.is_skipped = is_skipped);
             }
-            match usage.restart {
-                Restart::Idle | Restart::Failed(_) => {}
-                _ if self.may_restart(node, usage) => usage.restart = Restart::Granted,
-                Restart::Wanted | Restart::Granted => usage.restart = Restart::Wanted,
-            }
+            usage.restart = match usage.restart {
+                Restart::Idle => Restart::Idle,
+                _ if self.may_restart(node, usage, now) => Restart::Granted,
+                Restart::Wanted | Restart::Granted => Restart::Wanted,
+            };
         }
         (report != *before).then_some(report)
     }
 
-    pub(in crate::state) fn report_volumes(
+    pub(in crate::state) fn report_holders(
         &mut self,
-        node: NodeId,
-        report: VolumeReport,
+        reports: Vec<(NodeId, HolderReport)>,
+        now: Timestamp,
     ) -> Outcome {
-        if let Some(report) = self.filter_volume_report(node, report) {
+        for (node, report) in reports {
+            match self.filter_holder_report(node, report, now) {
+                Some(HolderReport::Volumes(report)) => self.volume_reports.set(node, report),
+                Some(HolderReport::Tasks(tasks)) => self.set_opens(tasks),
+                None => {}
+            }
+        }
+        Outcome::Done
+    }
+
+    fn set_opens(&mut self, tasks: Vec<(TaskId, Vec<HeldVersion>)>) {
+        for (id, opened) in tasks {
+            if let Some(task) = self.tasks.get(id) {
+                self.tasks.insert(Task { opened, ..Task::clone(task) });
+            }
+        }
+    }
+
+    /// Lets a volume's restarts go on without the consumers that are failing now.
+    pub(in crate::state) fn skip_failing(&mut self, volume: ServiceId) -> Outcome {
+        let name = self.holder_name(volume);
+        let nodes: BTreeSet<_> = self.restart_blockers(&name).map(|(node, ..)| node).collect();
+        for node in nodes {
+            let mut report = self.volume_report(node).cloned().unwrap_or_default();
+            let uses = report.volumes.iter_mut().filter(|usage| usage.volume == name);
+            let consumers = uses.flat_map(|usage| &mut usage.consumers);
+            consumers
+                .filter_map(|consumer| consumer.failure.as_mut())
+                .for_each(|failure| failure.is_skipped = true);
             self.volume_reports.set(node, report);
         }
         Outcome::Done
     }
 
-    /// Returns whether a node may now restart the containers and systemd units that use a volume.
-    /// This requires that the node has the newest versions, that no other running node is
-    /// restarting them, and that no restart with these versions has failed on another node.
-    fn may_restart(&self, node: NodeId, usage: &VolumeUse) -> bool {
-        let blocks = |(other, other_usage): (NodeId, &VolumeUse)| match other_usage.restart {
-            Restart::Granted => other != node && self.is_ready(other),
-            Restart::Failed(_) => other != node && self.shows_newest(other_usage),
-            Restart::Idle | Restart::Wanted => false,
+    /// Returns whether a node may now restart one of a volume's healthy consumers. It needs the
+    /// newest versions, no other running node may be restarting, and no consumer may be failing.
+    fn may_restart(&self, node: NodeId, usage: &VolumeUse, now: Timestamp) -> bool {
+        let others = || {
+            self.volume_uses(&usage.volume)
+                .filter(|(other, _)| *other != node && self.is_ready(*other))
+                .map(|(_, other)| other)
         };
-        self.shows_newest(usage) && !self.volume_uses(&usage.volume).any(blocks)
+        if !self.shows_newest(usage) || others().any(|other| other.restart == Restart::Granted) {
+            return false;
+        }
+        let is_blocked = |is_urgent: bool| {
+            others().chain([usage]).any(|other| {
+                other.consumers.iter().any(|consumer| self.holds_back(other, consumer, is_urgent))
+            })
+        };
+        let needs_certificate = || {
+            let volume = self.service_named(&usage.volume).into_iter();
+            let mut certificates = volume.flat_map(|volume| self.task_certificates(volume));
+            certificates.any(|certificate| {
+                certificate.task.node == node
+                    && self.uses_expiring_certificate(&certificate, now.secs())
+            })
+        };
+        !is_blocked(usage.is_rollback) || !is_blocked(true) && needs_certificate()
+    }
+
+    /// Returns whether a consumer holds back a restart. An urgent one stops only for a consumer
+    /// that the same files have just broken, since it would break all the others too.
+    fn holds_back(&self, usage: &VolumeUse, consumer: &Consumer, is_urgent: bool) -> bool {
+        blocking_failure(consumer).is_some_and(|failure| {
+            !is_urgent || !failure.is_repeated && self.has_tried_newest(usage, consumer)
+        })
+    }
+
+    /// Returns whether a consumer's last start or signal was with the newest files.
+    pub(in crate::state) fn has_tried_newest(
+        &self,
+        usage: &VolumeUse,
+        consumer: &Consumer,
+    ) -> bool {
+        consumer.held.iter().all(|held| usage.shown.binary_search(held).is_ok())
+            && self.shows_newest(usage)
+    }
+
+    /// Returns whether a node's restarts wait for a consumer that has failed with the newest files.
+    pub(in crate::state) fn are_restarts_paused(&self, waiting: &VolumeUse) -> bool {
+        self.restart_blockers(&waiting.volume).any(|(_, usage, consumer)| {
+            self.has_tried_newest(usage, consumer)
+                && self.holds_back(usage, consumer, waiting.is_rollback)
+        })
+    }
+
+    fn restart_blockers(
+        &self,
+        volume: &str,
+    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
+        let uses = self.volume_uses(volume).filter(|(node, _)| self.is_ready(*node));
+        let consumers = uses.flat_map(|(node, usage)| {
+            usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+        });
+        consumers.filter(|(.., consumer)| blocking_failure(consumer).is_some())
+    }
+
+    /// Describes a failure that holds back a volume's rolling restart, if there is one.
+    pub fn restart_failure(&self, volume: &str) -> Option<String> {
+        let (node, _, Consumer { kind, name, .. }) = self.restart_blockers(volume).next()?;
+        Some(format!("{kind} {name} on {} is failing", self.node_name(node)))
     }
 
     /// Returns whether a volume on a node contains only the versions that it should have now, and

@@ -498,7 +498,7 @@ fn changing_a_template_requires_rights_to_reachable_secrets() {
             vec![NewVersion { number: 3, ..version }],
         )),
         Action::Secret(SecretAction::Activate(Class::Secret, vec![(id, VersionRef::Number(1))], 0)),
-        Action::Secret(SecretAction::Rollback(Class::Secret, vec![id])),
+        Action::Secret(SecretAction::Rollback(Class::Secret, vec![id], vec![])),
     ] {
         let refused = world.error_for("dev", action.clone());
         assert!(

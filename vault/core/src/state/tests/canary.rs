@@ -46,7 +46,7 @@ fn versions(state: &State) -> Vec<(u8, Option<u32>)> {
 fn rollback(state: &mut State) -> Outcome {
     state.run(
         state.index() + 1,
-        at(120, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))),
+        at(120, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![]))),
     )
 }
 
@@ -78,6 +78,7 @@ fn healthy_canary_rolls_out_to_all_tasks() {
     report(&mut state, 32, TaskState::Running, 2);
     assert_eq!(decide(&state, start), [], "the monitor period starts now");
     assert_eq!(decide(&state, moment(end.nanos() - 1)), []);
+    spread::report_open(&mut state, 30, 2);
     let passed = Decision { class: Class::Secret, targets: vec![(id(5), 2)], failure: None };
     assert_eq!(decide(&state, end), std::slice::from_ref(&passed));
     state.run(20, at(110, Action::Secret(SecretAction::EndCanary(Box::new(passed)))));
@@ -152,5 +153,36 @@ fn a_second_rollback_does_not_roll_forward() {
     let Outcome::Refused(refusal) = rollback(&mut state) else {
         panic!("unexpectedly rolled forward")
     };
-    assert!(refusal.to_string().ends_with("@2"), "{refusal}");
+    assert!(refusal.to_string().ends_with("no earlier version to go back to"), "{refusal}");
+}
+
+#[test]
+fn canary_that_nothing_opened_is_not_promoted() {
+    let mut state = with_canary();
+    report(&mut state, 30, TaskState::Running, 2);
+    let healthy = Decision { class: Class::Secret, targets: vec![(id(5), 2)], failure: None };
+    state.run(20, at(110, Action::Secret(SecretAction::EndCanary(Box::new(healthy)))));
+    assert_eq!(state.canary_outcome(id(5)).unwrap().result, CanaryResult::Untested);
+    assert_eq!(state.secrets().get(id(5)).unwrap().current(), 1);
+}
+
+#[test]
+fn rollbacks_go_further_back_and_skip_rejected_versions() {
+    let state = &mut with_third_version_canary();
+    let to =
+        |number| Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![number]));
+    rollback(state);
+    for number in [4, 5] {
+        standby::run(state, rotate(vec![new_version(5, number)]));
+    }
+    rollback(state);
+    for target in [2, 1] {
+        let Outcome::Refused(refusal) = rollback(state) else { panic!("went back unasked") };
+        assert!(refusal.to_string().ends_with(&format!("rollback --to {target} a")), "{refusal}");
+        for _attempt in 0..2 {
+            standby::run(state, to(target));
+            assert_eq!(state.secrets().get(id(5)).unwrap().current(), target);
+        }
+    }
+    assert!(matches!(state.run(state.index() + 1, at(130, to(4))), Outcome::Refused(_)));
 }

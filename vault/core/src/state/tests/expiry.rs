@@ -69,7 +69,7 @@ fn deadline_follows_the_current_version() {
     let mut state = with_expiry(expires_on_day(200));
     let pending = NewVersion { activate: false, expires: Some(day(300)), ..new_version(5, 3) };
     let activate = SecretAction::Activate(Class::Secret, vec![(id(5), VersionRef::Number(3))], 0);
-    let rollback = || Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]));
+    let rollback = || Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![]));
     for (today, action, expected) in [
         (101, rotate(vec![new_version(5, 2)]), None),
         (102, rollback(), Some(200)),

@@ -286,7 +286,8 @@ fn in_transit_version_is_held_until_nodes_catch_up() {
 fn rolled_back_version_is_held_until_nodes_catch_up() {
     let mut state = with_tasks();
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
-    state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
+    state
+        .run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)], vec![]))));
     assert_eq!(holders_of_2(&state).len(), 2);
     for n in [30, 31, 32] {
         state.run(7, at(30, report_at(6, n, TaskState::Running, Some(vec![held(5, 1)]))));

@@ -6,37 +6,37 @@ use super::standby::run;
 use super::*;
 use crate::node::NodeStatus;
 use crate::service::Follow;
+use crate::service::holder::{Cause, HolderReport, HolderState};
 use crate::service::volume::Restart;
-use crate::state::RecipientStatus::{self, Exempt, Lagging, LoadFailed, Settled, Starting};
 use crate::state::command::{NewTask, NodeAction};
-use crate::state::{Lag, Recipient, RecipientGroup};
+use crate::state::{Recipient, RecipientGroup};
 
-fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
+pub(super) fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
     state.recipients(state.any_value(id(5)).unwrap()).into_values()
 }
 
-fn find(state: &State, name: &str) -> Recipient {
+pub(super) fn find(state: &State, name: &str) -> Recipient {
     groups(state)
         .flat_map(|group| group.recipients)
         .find(|recipient| recipient.name == name)
         .unwrap()
 }
 
-fn recipient_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, RecipientStatus) {
-    let Recipient { held, expected: desired, status, .. } = find(state, name);
-    (held, desired, status)
+fn recipient_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, Option<Cause>) {
+    let Recipient { held, expected: desired, cause, .. } = find(state, name);
+    (held, desired, cause)
 }
 
 #[test]
 fn only_canaries_should_have_the_pending_version() {
     let state = &mut canary::with_canary();
     canary::report(state, 30, TaskState::Preparing, 1);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![], Some(2), Starting));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::Starting)));
     for n in [30, 31] {
         canary::report(state, n, TaskState::Running, 1);
     }
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), LoadFailed));
-    assert_eq!(recipient_summary(state, "web.2"), (vec![1], Some(1), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::LoadFailed)));
+    assert_eq!(recipient_summary(state, "web.2"), (vec![1], Some(1), None));
     assert_eq!(["web.1", "web.2"].map(|name| find(state, name).is_canary), [true, false]);
 }
 
@@ -52,10 +52,10 @@ fn exited_and_unplaced_tasks_count_as_missing() {
 #[test]
 fn lag_reason_depends_on_secret_update_mode() {
     for (follow, version, desired, status) in [
-        (Follow::default(), "current", 2, Lagging(Lag::Delivering)),
-        (Follow::Restart, "current", 2, Lagging(Lag::AwaitsRestart)),
-        (Follow::Pinned, "1", 1, Exempt(VersionRef::Number(1))),
-        (Follow::default(), "1", 1, Exempt(VersionRef::Number(1))),
+        (Follow::default(), "current", 2, Some(Cause::Delivering)),
+        (Follow::Restart, "current", 2, Some(Cause::AwaitsRestart)),
+        (Follow::Pinned, "1", 1, Some(Cause::Exempt(VersionRef::Number(1)))),
+        (Follow::default(), "1", 1, Some(Cause::Exempt(VersionRef::Number(1)))),
     ] {
         let state = &mut with_secret();
         let version = VersionRef::parse(version).unwrap();
@@ -81,11 +81,11 @@ fn lag_reason_depends_on_secret_update_mode() {
 fn holding_the_new_version_as_standby_still_lags() {
     let state = &mut standby::state_with_standby();
     standby::report(state, TaskState::Running, [1, 2]);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(1), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(1), None));
     run(state, standby::activate(2, 0));
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(2), Lagging(Lag::Delivering)));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(2), Some(Cause::Delivering)));
     standby::report(state, TaskState::Running, [2, 1]);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![2, 1], Some(2), Settled));
+    assert_eq!(recipient_summary(state, "web.1"), (vec![2, 1], Some(2), None));
 }
 
 #[test]
@@ -94,10 +94,39 @@ fn units_wait_for_restarts_and_down_nodes() {
     volumes::report(state, 3, 2, Restart::Wanted);
     assert_eq!(
         recipient_summary(state, "shop.service"),
-        (vec![1], Some(2), Lagging(Lag::AwaitsRestart))
+        (vec![1], Some(2), Some(Cause::AwaitsRestart))
     );
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
     let recipients = groups(state).flat_map(|group| group.recipients);
-    let down = recipients.filter(|recipient| recipient.status == Lagging(Lag::NodeDown));
+    let down = recipients.filter(|recipient| recipient.cause == Some(Cause::NodeDown));
     assert_eq!(down.map(|recipient| recipient.name).collect::<Vec<_>>(), ["shop", "shop.service"]);
+}
+
+pub(super) fn report_open(state: &mut State, n: u8, version: u32) {
+    let report = HolderReport::Tasks(vec![(task(n), vec![held::held(5, version)])]);
+    let action = Action::Service(ServiceAction::ReportHolders(vec![(node(), report)]));
+    state.run(state.index() + 1, at(101, action));
+}
+
+#[test]
+fn task_passes_through_every_state() {
+    let state = &mut with_tasks();
+    let summary = |state: &State| (find(state, "web.1").state, find(state, "web.1").held);
+    canary::report(state, 30, TaskState::Running, 1);
+    assert_eq!(summary(state), (HolderState::Delivered, vec![1]));
+    report_open(state, 30, 1);
+    run(state, rotate(vec![new_version(5, 2)]));
+    assert_eq!(summary(state), (HolderState::Behind, vec![1]));
+    canary::report(state, 30, TaskState::Running, 2);
+    assert_eq!(summary(state), (HolderState::Stale, vec![1]));
+    report_open(state, 30, 2);
+    assert_eq!(summary(state), (HolderState::Opened, vec![2]));
+    canary::report(state, 30, TaskState::Failed, 2);
+    assert_eq!(summary(state), (HolderState::Failing, vec![]));
+}
+
+#[test]
+fn node_cannot_report_the_opens_of_another_node() {
+    let report = HolderReport::Tasks(vec![(task(30), vec![held::held(5, 1)])]);
+    assert_eq!(with_tasks().filter_holder_report(node_id(9), report, Timestamp::default()), None);
 }

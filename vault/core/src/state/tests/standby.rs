@@ -1,6 +1,7 @@
 //! Tests for the `standby` label, and for the holders that a scheduled rotation waits for.
 
 use super::held::{held, node, service, task};
+use super::volumes::report_volumes;
 use super::*;
 use crate::node::Engine;
 use crate::schedule::plan;
@@ -98,7 +99,7 @@ fn standby_is_pending_then_previous_then_current() {
         report(state, TaskState::Running, expected);
     }
     assert_eq!(state.holders(id(5)).map(|holder| holder.tasks).sum::<u64>(), 1);
-    assert_eq!(state.holdings(secret(state)).len(), 1);
+    assert_eq!(spread::find(state, "web.1").held.len(), 1);
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn task_that_missed_the_swap_blocks_and_lags() {
     for (versions, text) in [([1, 2], "coffer service ps web"), ([2, 1], "")] {
         report(state, TaskState::Running, versions);
         assert_waits(state, text);
-        assert_eq!(state.holdings(secret(state))[0].lag.is_none(), text.is_empty());
+        assert_eq!(spread::find(state, "web.1").cause.is_none(), text.is_empty());
     }
 }
 
@@ -172,20 +173,23 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
     run(state, activate(2, 0));
     report(state, TaskState::Running, [2, 1]);
     for (mounted, loaded, blind_spot, text) in [
-        ([2, 1], [1, 2], "", "restart it"),
+        ([2, 1], [1, 2], "", "systemctl restart u"),
         ([1, 2], [2, 1], "", "volume web on host"),
         ([2, 1], [2, 1], "timed out", "timed out"),
         ([2, 1], [2, 1], "", ""),
     ] {
         let kind = HolderKind::Unit;
         let on_rotation = OnRotation::Nothing;
-        let consumers = vec![Consumer { kind, name: "u".into(), held: pair(loaded), on_rotation }];
+        let consumers = vec![Consumer {
+            opened: pair(loaded),
+            ..Consumer::new(kind, "u", pair(loaded), on_rotation)
+        }];
         let volume = "web".into();
         let shown = pair(mounted);
         let volumes = vec![VolumeUse { volume, shown, consumers, ..VolumeUse::default() }];
         let report =
             VolumeReport { volumes, blind_spot: blind_spot.into(), ..VolumeReport::default() };
-        run(state, Action::Service(ServiceAction::ReportVolumes(node(), Box::new(report))));
+        run(state, report_volumes(node(), report));
         assert_waits(state, text);
     }
 }
@@ -268,7 +272,33 @@ fn truncated_report_blocks_only_the_truncated_volume() {
         (vec![usage("web", huge)], "more containers and units"),
     ] {
         let report = VolumeReport { volumes, ..VolumeReport::default() };
-        run(state, Action::Service(ServiceAction::ReportVolumes(node(), Box::new(report))));
+        run(state, report_volumes(node(), report));
         assert_waits(state, text);
     }
+}
+
+#[test]
+fn stale_task_blocks_a_round_until_forced_or_reopened() {
+    let state = &mut state_with_standby();
+    let change = |change| {
+        Action::Secret(SecretAction::Rotation(Box::new(RotationAction::Change(id(5), change))))
+    };
+    spread::report_open(state, 30, 1);
+    run(state, activate(2, 0));
+    report(state, TaskState::Running, [2, 1]);
+    run(state, change(RotationChange::Set(Schedule::every(3_600))));
+    run(state, change(RotationChange::Start));
+    assert_waits(state, "coffer service update --force web");
+    let is_reported = |secs: u64| {
+        state.due_step(secret(state), state.clock().plus(secs * 1_000_000_000)).is_some()
+    };
+    assert_eq!([359, 360].map(is_reported), [false, true]);
+
+    let forced = &mut state.clone();
+    run(forced, change(RotationChange::Force));
+    assert_waits(forced, "");
+    run(forced, change(RotationChange::Cancel));
+    assert_waits(forced, "task web.1");
+    spread::report_open(state, 30, 2);
+    assert_waits(state, "");
 }

@@ -6,8 +6,10 @@ use super::*;
 use crate::cluster::restore::{ClaimError, RestoreChange};
 use crate::node::{NodeStatus, Role};
 use crate::service::Mode;
-use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse};
-use crate::state::Lag;
+use crate::service::holder::{Cause, HolderReport};
+use crate::service::volume::{
+    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+};
 use crate::state::command::{NewTask, NodeAction, ServiceAction, UpdateService};
 
 fn run(state: &mut State, action: Action) -> Outcome {
@@ -39,19 +41,44 @@ pub(super) fn state_after_rotation() -> State {
 pub(super) fn report(state: &mut State, node: u8, mounted_version: u32, restart: Restart) -> bool {
     let kind = HolderKind::Unit;
     let on_rotation = OnRotation::Restart;
-    let unit = Consumer { kind, name: "shop.service".into(), held: vec![held(5, 1)], on_rotation };
+    let unit = Consumer::new(kind, "shop.service", vec![held(5, 1)], on_rotation);
     let volume = "shop".to_owned();
     let shown = vec![held(5, mounted_version)];
     let volumes =
-        vec![VolumeUse { volume, shown, consumers: vec![unit], restart, is_truncated: false }];
+        vec![VolumeUse { volume, shown, consumers: vec![unit], restart, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
-    run(state, Action::Service(ServiceAction::ReportVolumes(node_id(node), Box::new(report))));
+    run(state, report_volumes(node_id(node), report));
     state.restart_turns(node_id(node)) == ["shop"]
 }
 
-fn lags(state: &State) -> Vec<Option<Lag>> {
-    let holdings = state.consumer_holdings(state.any_value(id(5)).unwrap());
-    holdings.into_iter().map(|holding| holding.lag).collect()
+pub(super) fn report_volumes(node: NodeId, report: VolumeReport) -> Action {
+    Action::Service(ServiceAction::ReportHolders(vec![(node, HolderReport::Volumes(report))]))
+}
+
+fn lags(state: &State) -> Vec<Option<Cause>> {
+    let recipients = spread::groups(state).flat_map(|group| group.recipients);
+    recipients
+        .filter(|recipient| recipient.kind == HolderKind::Unit)
+        .map(|unit| unit.cause)
+        .collect()
+}
+
+/// Reports that the unit on node 2 has failed with version 2.
+fn report_failure(state: &mut State, is_repeated: bool) {
+    let failure =
+        Some(ConsumerFailure { reason: "it exited".into(), is_repeated, is_skipped: true });
+    let shown = vec![held(5, 2)];
+    let unit = Consumer {
+        failure,
+        ..Consumer::new(HolderKind::Unit, "shop.service", shown.clone(), OnRotation::Restart)
+    };
+    let volumes = vec![VolumeUse {
+        volume: "shop".into(),
+        shown,
+        consumers: vec![unit],
+        ..VolumeUse::default()
+    }];
+    run(state, report_volumes(node_id(2), VolumeReport { volumes, ..VolumeReport::default() }));
 }
 
 #[test]
@@ -69,24 +96,52 @@ fn down_node_holds_versions_but_does_not_block_restarts() {
     let state = &mut state_after_rotation();
     assert!(report(state, 3, 2, Restart::Wanted));
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
-    assert_eq!(lags(state), [Some(Lag::NodeDown)]);
+    assert_eq!(lags(state), [Some(Cause::NodeDown)]);
     assert!(report(state, 2, 2, Restart::Wanted));
 }
 
 #[test]
-fn a_failure_stops_restarts_until_the_next_version() {
+fn failure_stops_restarts_even_after_the_next_version() {
     let state = &mut state_after_rotation();
-    report(state, 2, 2, Restart::Failed("it exited".into()));
+    report_failure(state, false);
     assert!(!report(state, 3, 2, Restart::Wanted));
-    assert!(matches!(lags(state)[..], [Some(Lag::RestartFailed(_)), Some(Lag::RestartFailed(_))]));
+    assert_eq!(lags(state), [Some(Cause::Failed("it exited".into())), Some(Cause::RestartsPaused)]);
     run(state, rotate(vec![new_version(5, 3)]));
-    assert!(report(state, 3, 3, Restart::Wanted));
+    assert!(!report(state, 3, 3, Restart::Wanted));
+    assert_eq!(lags(state), [Some(Cause::Recovering), Some(Cause::AwaitsRestart)]);
+}
+
+#[test]
+fn skipped_or_unreachable_failure_stops_no_restart() {
+    for action in [
+        Action::Service(ServiceAction::SkipFailing(service(20))),
+        Action::Node(NodeAction::Report(vec![(node_id(2), NodeStatus::Down)])),
+    ] {
+        let state = &mut state_after_rotation();
+        report_failure(state, false);
+        run(state, action);
+        report_failure(state, true);
+        assert!(report(state, 3, 2, Restart::Wanted));
+    }
+}
+
+#[test]
+fn rollback_stops_only_for_a_failure_that_it_caused() {
+    for is_repeated in [true, false] {
+        let state = &mut state_after_rotation();
+        report_failure(state, is_repeated);
+        report(state, 3, 2, Restart::Wanted);
+        let mut report = state.volume_report(node_id(3)).unwrap().clone();
+        report.volumes[0].is_rollback = true;
+        run(state, report_volumes(node_id(3), report));
+        assert_eq!(state.restart_turns(node_id(3)) == ["shop"], is_repeated);
+    }
 }
 
 #[test]
 fn node_cannot_report_a_volume_it_never_had() {
     let state = &mut state_after_rotation();
-    report(state, 4, 2, Restart::Failed("forged".into()));
+    report(state, 4, 2, Restart::Granted);
     assert_eq!(lags(state), []);
     assert!(report(state, 2, 2, Restart::Wanted));
 }
@@ -113,13 +168,13 @@ fn volume_counts_as_outdated_until_node_reports_containers() {
     let running =
         TaskReport { task: task(2), status, held: Some(vec![held(5, 2)]), seen: state.index() };
     run(state, Action::Service(ServiceAction::ReportTasks(node_id(2), vec![running])));
-    for (mounted_version, lag) in [(1, Some(Lag::Unconfirmed)), (2, None)] {
+    for (mounted_version, lag) in [(1, Some(Cause::Unconfirmed)), (2, None)] {
         let volume = "shop".to_owned();
         let shown = vec![held(5, mounted_version)];
         let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
         let report = VolumeReport { volumes, ..VolumeReport::default() };
-        run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
-        assert_eq!(state.holdings(state.any_value(id(5)).unwrap())[0].lag, lag);
+        run(state, report_volumes(node_id(2), report));
+        assert_eq!(spread::find(state, "shop").cause, lag);
     }
 }
 
@@ -130,7 +185,7 @@ fn unresponsive_engine_affects_only_its_mounted_volumes() {
     let shown = vec![held(5, 2)];
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, blind_spot: "silent".into(), ..VolumeReport::default() };
-    run(state, Action::Service(ServiceAction::ReportVolumes(node_id(2), Box::new(report))));
+    run(state, report_volumes(node_id(2), report));
     let blind_spots = |n| state.holder_blind_spots([node_id(2)].into(), |usage| usage.has(id(n)));
     assert_eq!([blind_spots(5).len(), blind_spots(6).len()], [1, 0]);
 }

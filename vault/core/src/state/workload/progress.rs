@@ -8,6 +8,7 @@ use super::TaskCertificateState;
 use crate::access::{AccessRefusal, Kind, RefusalKind, Rights, Verb};
 use crate::acme::KeyBlock;
 use crate::id::ObjectId;
+use crate::service::holder::HolderState;
 use crate::service::task::{Task, TaskState};
 use crate::service::volume::ROOTS_FILE;
 use crate::state::State;
@@ -69,7 +70,7 @@ pub struct Blocker {
 pub struct CertificateProblems {
     /// The services with a failed or overdue renewal, or a failed notification.
     pub failing: Vec<String>,
-    /// The services whose programs were not notified, and whose old certificate expires or is
+    /// The services whose programs still use an old certificate that expires soon or is
     /// revoked.
     pub unloaded: Vec<String>,
     /// The services with an expired certificate on a node that is down, each with that node.
@@ -280,14 +281,7 @@ impl State {
                 || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
         };
         let is_unloaded = |certificate: TaskCertificateState<'_>| {
-            let holding =
-                certificate.holding.filter(|holding| holding.loaded != holding.report.serial);
-            holding.and_then(|holding| self.workload.certificate(holding.loaded?)).is_some_and(
-                |old| {
-                    (old.is_overdue(now_secs) || old.revoked.is_some())
-                        && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
-                },
-            )
+            self.uses_expiring_certificate(&certificate, now_secs)
         };
         let services = |predicate: &dyn Fn(TaskCertificateState<'_>) -> bool| {
             let matching = self
@@ -314,6 +308,44 @@ impl State {
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
                 && now_secs.saturating_sub(authority.changed_secs) > DISTRIBUTION_WARN_SECS,
         }
+    }
+
+    /// Returns whether a program may still use a replaced certificate that is revoked, or in the
+    /// last quarter of its life.
+    pub(in crate::state) fn uses_expiring_certificate(
+        &self,
+        certificate: &TaskCertificateState<'_>,
+        now_secs: u64,
+    ) -> bool {
+        let is_expiring = |old: &Arc<Record>| old.is_overdue(now_secs) || old.revoked.is_some();
+        // Without an open to go by, a program has the certificate that it was last notified of.
+        let holding = certificate.holding.filter(|holding| holding.loaded != holding.report.serial);
+        let is_unnotified = holding
+            .and_then(|holding| self.workload.certificate(holding.loaded?))
+            .is_some_and(|old| {
+                is_expiring(old) && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
+            });
+        let is_opened_expiring = |start: &u32| {
+            let service = Some(certificate.service.id);
+            let digits = format!("{start:08x}");
+            let record = self
+                .workload
+                .records
+                .with_prefix(&digits)
+                .find(|record| record.request.holder.service() == service);
+            // A record is dropped some time after its certificate has expired.
+            record.is_none_or(is_expiring)
+        };
+        let recipients = self.certificate_recipients(certificate, now_secs);
+        recipients.iter().filter(|recipient| recipient.is_counted()).any(
+            |recipient| match recipient.state {
+                HolderState::Stale => recipient.held.iter().any(is_opened_expiring),
+                HolderState::Opened => false,
+                HolderState::Delivered | HolderState::Behind | HolderState::Failing => {
+                    is_unnotified
+                }
+            },
+        )
     }
 
     /// Finds the expired certificates of tasks that were replaced or given up because their node is

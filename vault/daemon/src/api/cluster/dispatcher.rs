@@ -18,7 +18,7 @@ use coffer_manager::node_sessions::{NewSession, NodeSessionInfo, SessionError};
 use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
 use coffer_proto::swarmkit::{self, node_spec};
-use coffer_service_spec::volume_report::decode_volume_report;
+use coffer_service_spec::volume_report::holder_report_from_bytes;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, WatchStream};
@@ -206,15 +206,15 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
         manager.sessions().record_heartbeat(id, session).map_err(|error| session_status(&error))?;
-        if let Some(bytes) = request.coffer_volumes {
-            let report = decode_volume_report(&bytes);
-            let report = report.map_err(|_| Status::invalid_argument("invalid volume report"))?;
-            let changes = manager.volume_report_action(id, report).await?;
+        if let Some(bytes) = request.coffer_holders {
+            let report = holder_report_from_bytes(&bytes);
+            let report = report.map_err(|_| Status::invalid_argument("invalid holder report"))?;
+            let changes = manager.filter_holder_report(id, report).await?;
             if changes.is_some() {
                 let permission = manager.sessions().wait_for_write_permit(id, session).await;
                 permission.map_err(|error| session_status(&error))?;
             }
-            let coffer_restart_turns = manager.claim_volume_restarts(id, changes).await?;
+            let coffer_restart_turns = manager.store_holder_report(id, changes).await?;
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
         }
         if request.updates.is_empty() {

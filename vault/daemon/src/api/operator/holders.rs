@@ -1,18 +1,20 @@
 //! Describes the holders of each version, limited to what the caller may see.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::{Class, Secret};
 use coffer_core::service::Service;
+use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
-use coffer_core::state::{Holding, Lag, State};
+use coffer_core::state::{Recipient, State};
 use coffer_proto::v1;
 
-use crate::api::convert::{HIDDEN, nanos};
+use crate::api::convert::{merge_holders, nanos};
 
 /// The maximum number of containers and units in one response.
 const CONSUMERS_SHOWN_MAX: usize = 10_000;
@@ -29,58 +31,77 @@ pub(super) fn add_holder_details(
     object: &Secret,
     value: &mut v1::Secret,
 ) {
-    let holdings = state.holdings(object);
-    let can_see = |service: &str| rights.may(Verb::See, Kind::Service, service);
-    let mut holders: BTreeMap<(u32, &str), v1::Holder> = BTreeMap::new();
-    for Holding { version, kind, service, .. } in &holdings {
-        let service = if can_see(service) { service.as_str() } else { HIDDEN };
-        let new_holder = || v1::Holder {
+    let groups = state.recipients(object);
+    let recipients = || {
+        groups.iter().flat_map(|(service, group)| {
+            group.recipients.iter().map(move |recipient| (service, recipient))
+        })
+    };
+    let holders = recipients().flat_map(|(service, recipient)| {
+        recipient.held.iter().map(|version| v1::Holder {
             version: *version,
-            service: service.to_owned(),
-            ..v1::Holder::default()
-        };
-        let holder = holders.entry((*version, service)).or_insert_with(new_holder);
-        holder.is_volume |= *kind == HolderKind::Volume && service != HIDDEN;
-        *match kind {
-            HolderKind::Task | HolderKind::Volume => &mut holder.tasks,
-            HolderKind::Container => &mut holder.containers,
-            HolderKind::Unit => &mut holder.units,
-        } += 1;
-    }
-    let lagging = holdings
-        .iter()
-        .filter_map(|holding| lagging_holder(state, holding, can_see(&holding.service)));
-    let failed = state.readers_of(object.id).filter_map(|service| {
-        let name = service.spec.name.as_str();
-        let reason = state.restart_failure(name)?;
-        let (name, reason) =
-            if can_see(name) { (name, reason) } else { (HIDDEN, HIDDEN.to_owned()) };
-        let holder = format!("volume {name}");
-        let reason = Lag::RestartFailed(reason).to_string();
-        Some(v1::LaggingHolder { version: 0, holder, reason, has_failed: true })
+            service: service.clone(),
+            tasks: (recipient.kind <= HolderKind::Volume).into(),
+            containers: (recipient.kind == HolderKind::Container).into(),
+            units: (recipient.kind == HolderKind::Unit).into(),
+            is_volume: recipient.kind == HolderKind::Volume,
+            states: recipient
+                .is_counted()
+                .then(|| (recipient.state.as_str().to_owned(), 1))
+                .into_iter()
+                .collect(),
+        })
     });
-    value.lagging = failed.chain(lagging).take(HOLDERS_SHOWN_MAX).collect();
+    let holders = merge_holders(rights, holders);
+    for (_, recipient) in recipients().filter(|(_, recipient)| recipient.is_counted()) {
+        let is_exempt = matches!(recipient.cause, Some(Cause::Exempt(_)));
+        let state = if is_exempt { "pinned" } else { recipient.state.as_str() };
+        let unobserved = (recipient.cause == Some(Cause::Unobserved)).then_some("unobserved");
+        for key in unobserved.into_iter().chain([state]) {
+            *value.holder_states.entry(key.to_owned()).or_default() += 1;
+        }
+    }
+    let mut lagging: Vec<_> = recipients()
+        .filter(|(_, recipient)| recipient.is_pending() || recipient.state == HolderState::Stale)
+        .collect();
+    lagging.sort_by_key(|(_, recipient)| {
+        Reverse((recipient.has_failed(), recipient.is_pending(), recipient.state))
+    });
+    let describe = |(service, recipient): (&String, _)| {
+        lagging_holder(state, recipient, rights.may(Verb::See, Kind::Service, service))
+    };
+    value.lagging = lagging.into_iter().take(HOLDERS_SHOWN_MAX).map(describe).collect();
+    if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
+        rights.visible_reason(&cause).clone_into(&mut rotation.waits_for);
+    }
     let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
-    let nodes = holdings.iter().map(|holding| holding.node).chain(readers).collect();
+    let nodes = recipients().map(|(_, recipient)| recipient.node).chain(readers).collect();
     value.blind_spots = state.holder_blind_spots(nodes, |usage| {
         usage.has(object.id) || state.may_omit(usage, object.id)
     });
     if holders.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
-    value.holders = holders.into_values().take(HOLDERS_SHOWN_MAX).collect();
+    value.holders = holders.take(HOLDERS_SHOWN_MAX).collect();
     value.canary = canary(state, rights, object);
 }
 
-fn lagging_holder(state: &State, holding: &Holding, is_visible: bool) -> Option<v1::LaggingHolder> {
-    let Holding { version, kind, name, node, lag, .. } = holding;
-    let (holder, reason) = match lag.as_ref()? {
-        lag if is_visible => {
-            (format!("{kind} {name} on {}", state.node_name(*node)), lag.to_string())
-        }
-        _ => (format!("a {kind}"), "it belongs to a service that you may not see".to_owned()),
+fn lagging_holder(state: &State, recipient: &Recipient, is_visible: bool) -> v1::LaggingHolder {
+    let Recipient { kind, name, node, .. } = recipient;
+    let (holder, reason) = if is_visible {
+        (format!("{kind} {name} on {}", state.node_name(*node)), recipient.reason())
+    } else {
+        (format!("a {kind}"), "it belongs to a service that you may not see".to_owned())
     };
-    Some(v1::LaggingHolder { version: *version, holder, reason, has_failed: false })
+    v1::LaggingHolder {
+        version: recipient.held.first().copied().unwrap_or(0),
+        holder,
+        reason,
+        state: recipient.state.as_str().to_owned(),
+        has_failed: recipient.has_failed(),
+        is_pending: recipient.is_pending(),
+        is_signaled: recipient.cause == Some(Cause::IgnoredSignal),
+    }
 }
 
 fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary> {
@@ -98,6 +119,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
             failure.reason.clone()
         }
         CanaryResult::Failed(_) => "it failed in a service that you may not read".to_owned(),
+        CanaryResult::Untested => "no program was seen to open it".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
     let state = outcome.result.display_name().to_owned();
@@ -134,7 +156,15 @@ pub(super) fn add_consumers(
     let nodes = state.volume_uses(name).map(|(node, _)| node).chain(state.nodes_running(service));
     status.blind_spots = state.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
+    let recipients = state.volume_recipients(service, state.clock().secs());
     let mut versions = 0;
+    let certified = state
+        .task_certificates(service)
+        .flat_map(|certificate| state.certificate_recipients(&certificate, state.clock().secs()));
+    let stale_certificates: BTreeSet<_> = certified
+        .filter(|recipient| recipient.state == HolderState::Stale)
+        .map(|recipient| (recipient.node, recipient.name))
+        .collect();
     let uses = state.volume_uses(name);
     for (node, published, consumer) in uses.flat_map(|(node, usage)| {
         usage.consumers.iter().map(move |consumer| (node, &usage.shown, consumer))
@@ -147,11 +177,14 @@ pub(super) fn add_consumers(
             break;
         }
         let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
-            consumer.held.iter().partition(|held| held.object == service.id.object());
+            HeldVersion::in_use(&consumer.held, &consumer.opened)
+                .iter()
+                .partition(|held| held.object == service.id.object());
+        let recipient = recipients.get(&(node, consumer.name.clone()));
         let certificates = match certificates.iter().all(|held| published.contains(held)) {
             _ if certificates.is_empty() => "",
-            true => "current",
-            false => "outdated",
+            true if !stale_certificates.contains(&(node, consumer.name.clone())) => "current",
+            _ => "outdated",
         };
         let is_outdated = |held: &&HeldVersion| {
             !state.any_value(held.object).is_some_and(|object| service.expects(object, held))
@@ -160,6 +193,8 @@ pub(super) fn add_consumers(
             held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
         status.consumers.push(v1::VolumeConsumer {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
+            state: recipient.map_or("", |recipient| recipient.state.as_str()).to_owned(),
+            reason: recipient.map(Recipient::reason).unwrap_or_default(),
             node_hostname: state.node_name(node),
             kind: consumer.kind.to_string(),
             name: consumer.name.clone(),

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::secret::{Class, Secret};
-use coffer_core::state::{Recipient, RecipientGroup, RecipientStatus, State};
+use coffer_core::service::holder::{Cause, HolderState};
+use coffer_core::state::{Recipient, RecipientGroup, State};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
-use coffer_proto::v1::{self, InspectSecretRequest, RecipientState};
+use coffer_proto::v1::{self, InspectSecretRequest};
 use tonic::{Request, Response, Status};
 
 use super::holders;
@@ -124,27 +125,21 @@ fn tally<'a>(
         sum.total += group.missing;
         for recipient in &group.recipients {
             let has_target = recipient.held.first() == Some(&target);
-            let state = state_of(recipient);
             sum.total += 1;
-            sum.reached += u64::from(has_target);
-            sum.lagging += u64::from(state >= RecipientState::Delayed);
-            sum.exempt += u64::from(state == RecipientState::Exempt && !has_target);
+            sum.reached += u64::from(has_target && recipient.state < HolderState::Stale);
+            sum.lagging += u64::from(recipient.is_pending());
+            sum.exempt += u64::from(is_exempt(recipient) && !has_target);
         }
     }
     sum
 }
 
-fn state_of(recipient: &Recipient) -> RecipientState {
-    match &recipient.status {
-        RecipientStatus::Settled => RecipientState::Settled,
-        RecipientStatus::Exempt(_) => RecipientState::Exempt,
-        lag if lag.is_blocked() => RecipientState::Blocked,
-        _lag => RecipientState::Delayed,
-    }
+fn is_exempt(recipient: &Recipient) -> bool {
+    matches!(recipient.cause, Some(Cause::Exempt(_)))
 }
 
-fn urgency(recipient: &Recipient) -> (bool, bool, RecipientState) {
-    (recipient.status.is_blocked(), recipient.is_canary, state_of(recipient))
+fn urgency(recipient: &Recipient) -> (bool, bool, HolderState) {
+    (recipient.needs_operator(), recipient.is_canary, recipient.state)
 }
 
 /// Shortens a list without changing its order.
@@ -172,9 +167,8 @@ fn per_group_limit(mut sizes: Vec<usize>) -> usize {
 }
 
 fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::RolloutRecipient {
-    let names = is_visible.then(|| {
-        (recipient.name.clone(), state.node_name(recipient.node), recipient.status.to_string())
-    });
+    let names = is_visible
+        .then(|| (recipient.name.clone(), state.node_name(recipient.node), recipient.reason()));
     let (name, node_hostname, reason) = names.unwrap_or_default();
     v1::RolloutRecipient {
         kind: recipient.kind.to_string(),
@@ -185,7 +179,9 @@ fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::Roll
         desired: recipient.expected.unwrap_or(0),
         also_held: recipient.held.iter().skip(1).copied().collect(),
         is_canary: recipient.is_canary,
-        state: state_of(recipient).into(),
+        state: recipient.state.as_str().to_owned(),
+        is_exempt: is_exempt(recipient),
+        needs_operator: recipient.needs_operator(),
     }
 }
 

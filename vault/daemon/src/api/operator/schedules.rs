@@ -96,6 +96,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
         next_at: nanos(rotation.next_at),
         failures: rotation.failures,
         retry_at: rotation.retry_at.map_or(0, nanos),
+        waits_for: String::new(),
         problem: problem.unwrap_or_default().to_owned(),
     }
 }

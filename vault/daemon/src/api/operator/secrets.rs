@@ -381,11 +381,17 @@ pub(in crate::api) async fn rollback_secrets(
     request: Request<v1::RollbackSecretsRequest>,
 ) -> Result<Response<v1::RollbackSecretsResponse>, Status> {
     let context = request_context(&request, &[]);
-    let references = check_batch_size(request.into_inner().references);
+    let v1::RollbackSecretsRequest { references, to } = request.into_inner();
+    if !to.is_empty() && to.len() != references.len() {
+        return Err(Status::invalid_argument(format!(
+            "pass --to once for each {class}, in the same order"
+        )));
+    }
+    let references = check_batch_size(references);
     let (context, references) = context.and_then(|context| Ok((context, references?)))?;
     let manager = daemon.manager()?;
     let Changed { index, objects, rolled_back, .. } =
-        manager.rollback_secrets(context, class, &references).await?;
+        manager.rollback_secrets(context, class, &references, to).await?;
     let to_step =
         |RolledBack { from, to, was_canary, .. }| v1::RollbackStep { from, to, was_canary };
     let steps = rolled_back.into_iter().map(to_step).collect();
@@ -537,7 +543,8 @@ serve! {
     }
 
     async fn start_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {
-        schedules::change(self, RotationChange::Start, request).await
+        let change = if request.get_ref().force { RotationChange::Force } else { RotationChange::Start };
+schedules::change(self, change, request).await
     }
 
     async fn cancel_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {

@@ -107,6 +107,10 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         last: facts.last_index,
         snapshot: raft_status.snapshot_index,
         warnings: warnings.collect(),
+        notes: coffer_core::health::notes(&facts.delivery)
+            .into_iter()
+            .map(|(text, hint)| v1::Warning { text, hint, ..v1::Warning::default() })
+            .collect(),
         disk_free: facts.disk_free,
         disk_reserve: facts.disk_reserve,
         disk_stalled_ms: disk_stalled_ms(manager),

@@ -47,9 +47,12 @@ impl Volumes for Daemon {
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
-        let v1::UpdateVolumeRequest { spec, expected, force } = request.into_inner();
+        let v1::UpdateVolumeRequest { spec, expected, force, skip_failing } = request.into_inner();
         let spec = spec.unwrap_or_default();
         let volume = rights.find_volume(&view.state, &spec.name).or_status()?;
+        if skip_failing {
+            return change_response(manager.skip_failing(context, volume.id).await);
+        }
         let spec = prepare_spec(&manager, &view.state, &rights, spec, &volume.spec.placement.nodes)
             .await?;
         change_response(

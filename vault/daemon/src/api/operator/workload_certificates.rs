@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, RequiredRight, Verb};
 use coffer_core::name::ServiceName;
+use coffer_core::state::State;
 use coffer_core::state::command::Action;
 use coffer_core::state::{CertificateStatus, TaskCertificateState};
 use coffer_core::workload::{CertAction, DEFAULT_PROFILE, Profile, ProfileSpec, Record};
@@ -163,11 +164,34 @@ impl Certs for Daemon {
             is_loaded: cert.is_loaded(),
             error: cert.holding.map_or_else(String::new, |holding| holding.report.error.clone()),
             reported_at: cert.holding.map_or(0, |holding| holding.at_secs),
+            ..worst_holder(state, cert, now_secs)
         };
         Ok(Response::new(v1::TaskCertsResponse {
             certs: certs.iter().take(TASK_CERTS_MAX).map(to_message).collect(),
             omitted: u64::try_from(omitted).unwrap_or(u64::MAX),
         }))
+    }
+}
+
+/// Returns the state of a task, or the most serious one among a volume's consumers, and its reason.
+fn worst_holder(state: &State, cert: &TaskCertificateState<'_>, now_secs: u64) -> v1::TaskCert {
+    let recipients = state.certificate_recipients(cert, now_secs);
+    let Some(worst) = recipients.iter().max_by_key(|recipient| recipient.state) else {
+        return v1::TaskCert::default();
+    };
+    let reason = worst.cause.as_ref().map(|_| {
+        format!(
+            "{} {} on {}: {}",
+            worst.kind,
+            worst.name,
+            state.node_name(worst.node),
+            worst.reason()
+        )
+    });
+    v1::TaskCert {
+        state: worst.state.as_str().to_owned(),
+        reason: reason.unwrap_or_default(),
+        ..v1::TaskCert::default()
     }
 }
 

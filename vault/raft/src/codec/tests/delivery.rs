@@ -2,8 +2,9 @@
 
 use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::secret::canary::{Decision, Failure};
+use coffer_core::service::holder::HolderReport;
 use coffer_core::service::volume::{
-    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
 };
 use coffer_core::state::command::{SecretAction, ServiceAction};
 
@@ -15,6 +16,10 @@ fn report() -> VolumeReport {
         name: "web".into(),
         held: held_versions(),
         on_rotation,
+        opened: held_versions(),
+        is_unobserved: true,
+        is_delivery_only: true,
+        failure: Some(ConsumerFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
     };
     let kinds = [
         (HolderKind::Unit, OnRotation::Restart),
@@ -23,12 +28,13 @@ fn report() -> VolumeReport {
     ];
     let volume = |restart| VolumeUse {
         is_truncated: true,
+        is_rollback: true,
         volume: "shop".into(),
         shown: held_versions(),
         consumers: kinds.map(consumer).into(),
         restart,
     };
-    let restarts = [Restart::Idle, Restart::Wanted, Restart::Granted, Restart::Failed("x".into())];
+    let restarts = [Restart::Idle, Restart::Wanted, Restart::Granted];
     VolumeReport {
         needs_driver: true,
         newer_files: vec!["shop/pw".into()],
@@ -58,6 +64,13 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
         ("confirm-restored-nodes", RestoreChange::ConfirmNodes.into()),
         ("accept-restored-versions", RestoreChange::AcceptVersions.into()),
         ("report-second-claim", RestoreChange::ReportSecondClaim(node).into()),
-        ("report-volumes", Action::Service(ServiceAction::ReportVolumes(node, Box::new(report())))),
+        (
+            "report-volumes",
+            Action::Service(ServiceAction::ReportHolders(vec![
+                (node, HolderReport::Volumes(report())),
+                (node, HolderReport::Tasks(vec![(node.object().into(), held_versions())])),
+            ])),
+        ),
+        ("skip-failing", Action::Service(ServiceAction::SkipFailing(node.object().into()))),
     ]
 }

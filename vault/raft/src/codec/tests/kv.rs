@@ -76,6 +76,7 @@ fn mounts_and_deleted_versions_are_restored() {
     let mut secret = Secret::first(key().id, meta, key().name, sealed(1), Form::default());
     secret.versions.retain(|_| false);
     secret.versions.set_lifecycle(Lifecycle {
+        rolled_back: [2].into(),
         rotation: None,
         key: KeyAttributes::default(),
         rules,

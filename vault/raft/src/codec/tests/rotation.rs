@@ -47,6 +47,7 @@ fn every_step_of_a_round_is_restored() {
     ];
     let encoded = steps.into_iter().flat_map(|step| {
         let rotation = Rotation {
+            is_forced: true,
             set_by: SubjectName::parse("pat").ok(),
             schedule: schedule(),
             author: SubjectName::parse("dev").ok(),

@@ -289,6 +289,7 @@ fn largest_valid_service_round_trips() {
 #[test]
 fn task_seen_index_is_restored() {
     let task = |seen| Task {
+        opened: held_versions(),
         id: TaskId::from_entropy([7; 17]),
         service: ServiceId::from_entropy([5; 17]),
         created_index: 9,

@@ -186,7 +186,10 @@ impl<'a> Round<'a> {
                 "an earlier run of job {name} on {node} has not exited. Wait for it, or restart it: coffer service update --force {name}"
             )
         };
-        Some(Blocker { cause: Failure { service: name, reason }, is_lasting })
+        Some(Blocker {
+            cause: Failure { service: name, reason },
+            grace_secs: if is_lasting { 0 } else { LAG_WARN_SECS },
+        })
     }
 
     fn next_testing_step(
@@ -278,11 +281,11 @@ impl<'a> Round<'a> {
 
     /// Returns `step` if there is no obstacle, and otherwise reports one that needs attention.
     fn step_unless_blocked(&self, blocker: Option<Blocker>, step: DueStep) -> Option<DueStep> {
-        let Some(Blocker { cause, is_lasting }) = blocker else {
+        let Some(Blocker { cause, grace_secs }) = blocker else {
             return self.step_if_retry_due(step);
         };
-        let is_late = self.now >= add_secs(self.rotation.step_at, LAG_WARN_SECS);
-        self.report((is_lasting || is_late).then_some(cause))
+        let is_late = self.now >= add_secs(self.rotation.step_at, grace_secs);
+        self.report(is_late.then_some(cause))
     }
 
     fn step_if_retry_due(&self, step: DueStep) -> Option<DueStep> {

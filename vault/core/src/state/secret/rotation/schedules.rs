@@ -8,6 +8,7 @@ use crate::secret::rotation::{
     Schedule, TENANT_INTERVAL_SECS_MIN, USERNAME_FIELD,
 };
 use crate::secret::{Class, Secret, version_bytes};
+use crate::service::holder::HolderState;
 use crate::service::{Follow, Grant, Mode, Service};
 use crate::state::command::{Action, Refusal, SecretAction};
 use crate::state::{Stamp, State};
@@ -34,6 +35,14 @@ impl State {
             ),
             RotationChange::Start => {
                 ("requested".to_owned(), Some(start_round(existing?, stamp.at)?))
+            }
+            RotationChange::Force => {
+                let recipients =
+                    self.recipients(&secret).into_values().flat_map(|group| group.recipients);
+                let count =
+                    recipients.filter(|recipient| recipient.state >= HolderState::Stale).count();
+                let rotation = Rotation { is_forced: true, ..start_round(existing?, stamp.at)? };
+                (format!("forced; holders that may break: {count}"), Some(rotation))
             }
             RotationChange::Remove => {
                 self.cancel_round(stamp, &mut secret, &mut existing?)?;
@@ -91,6 +100,7 @@ impl State {
                 paused_index: None,
                 trusted_version: secret.current(),
                 canceled_run: None,
+                is_forced: false,
                 rounds: 0,
                 last_at: None,
                 step: RoundStep::Idle,
@@ -223,7 +233,11 @@ impl State {
         let Some(secret) = self.secrets().get(*id) else { return Vec::new() };
         match change {
             RotationChange::Set(schedule) => self.required_rights_for_schedule(secret, schedule),
-            RotationChange::Start => self.required_rights_for_round(
+            // The schedule's author has already allowed everything that a running round does.
+            RotationChange::Force if self.round_waits_for(secret).is_some() => {
+                self.needs_to_update(Class::Secret, secret.id, false)
+            }
+            RotationChange::Start | RotationChange::Force => self.required_rights_for_round(
                 secret,
                 secret.rotation().map(|rotation| &rotation.schedule),
             ),
@@ -330,6 +344,7 @@ fn start_round(rotation: Rotation, now: Timestamp) -> Result<Rotation, Refusal> 
         RoundStep::Idle | RoundStep::Halted { .. } => {
             rotation.enter(RoundStep::Waiting, now);
             rotation.next_at = now;
+            rotation.is_forced = false;
         }
         RoundStep::Waiting | RoundStep::Testing { .. } => {
             rotation.retry_at = rotation.retry_at.map(|_| now);

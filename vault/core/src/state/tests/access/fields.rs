@@ -53,7 +53,7 @@ fn breaking_changes_are_rejected_and_name_visible_services() {
     world.apply_as_root(["shop-web", "bank-web"].map(|name| create(reader(name, "a", "current"))));
     let activate_first =
         SecretAction::Activate(Class::Secret, vec![(id_of(DB), VersionRef::Number(1))], 0);
-    let rollback = SecretAction::Rollback(Class::Secret, vec![id_of(DB)]);
+    let rollback = SecretAction::Rollback(Class::Secret, vec![id_of(DB)], vec![]);
     for (action, reason) in [
         (write(3, B), "version 3 has no field \"a\""),
         (canary(3, B), "version 3 has no field \"a\""),

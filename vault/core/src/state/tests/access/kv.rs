@@ -27,7 +27,7 @@ fn max_versions_rule(versions: u32) -> RulesChange {
 }
 
 fn roll_back() -> Action {
-    Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of(DB)]))
+    Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of(DB)], vec![]))
 }
 
 fn web() -> Action {

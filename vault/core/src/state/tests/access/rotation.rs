@@ -161,7 +161,8 @@ fn canceled_run_that_starts_late_delays_nothing() {
 
 #[test]
 fn version_from_an_outdated_view_is_ignored() {
-    let rollback = Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")]));
+    let rollback =
+        Action::Secret(SecretAction::Rollback(Class::Secret, vec![id_of("shop-db")], vec![]));
     for change in [
         rollback,
         create(spec_following_version("shop-old", "1")),
@@ -387,6 +388,7 @@ fn wrong_manual_value_can_still_be_rolled_back() {
     world.apply_as_root([Action::Secret(SecretAction::Rollback(
         Class::Secret,
         vec![world.db().id],
+        vec![],
     ))]);
     world.now = world.later(1);
     assert_eq!(world.take_steps()[0], "created v3 and destroyed v2");
@@ -406,4 +408,15 @@ fn canary_without_services_is_skipped() {
     world.apply_as_root([Action::Service(ServiceAction::Remove(id_of("shop-web").into()))]);
     assert!(world.take_steps()[2].ends_with("no service could take part in a canary"));
     assert_eq!(world.state.canary_outcome(world.db().id), None);
+}
+
+#[test]
+fn round_warns_about_an_untested_canary_and_continues() {
+    let mut world = world_with_due_round(Schedule { canary: 1, ..daily("") });
+    world.take_steps();
+    let decision =
+        Decision { class: Class::Secret, targets: vec![(world.db().id, 2)], failure: None };
+    world.apply_as_root([Action::Secret(SecretAction::EndCanary(Box::new(decision)))]);
+    assert_eq!(world.take_steps(), ["completed: v2 is current"]);
+    assert_eq!(world.state.delivery_problems(world.now).untested_canaries.len(), 1);
 }

@@ -1,52 +1,19 @@
-//! Lists every task, container and systemd unit that holds a version of a secret or config, and
-//! finds the ones whose version is outdated.
+//! Finds the delivery problems that `coffer status` reports, and the gaps in what nodes can see.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use crate::id::{NodeId, ObjectId};
 use crate::limits::LAG_WARN_SECS;
+use crate::name::SecretName;
 use crate::node::{NodeStatus, Role};
-use crate::secret::canary::CanaryResult;
+use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
-use crate::service::task::{HeldVersion, Task};
-use crate::service::volume::{Consumer, CopyState, HolderKind, OnRotation, Restart, VolumeUse};
-use crate::service::{Delivery, Follow, Grant, Service};
+use crate::service::holder::HolderState;
+use crate::service::task::{HeldVersion, TaskState};
+use crate::service::volume::{Consumer, CopyState, HolderKind, Restart, VolumeUse};
+use crate::service::{Delivery, Grant, Service};
 use crate::state::State;
 use crate::time::Timestamp;
-
-/// A task, container or systemd unit that holds a version of a secret or config.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holding {
-    pub version: u32,
-    pub kind: HolderKind,
-    /// The name of the service or volume.
-    pub service: String,
-    /// The name of the task (`web.1`), container or unit.
-    pub name: String,
-    pub node: NodeId,
-    /// The reason that the holder's version is outdated, or `None` if it is up to date.
-    pub lag: Option<Lag>,
-}
-
-/// The reason why a holder does not have the version that it should.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lag {
-    Delivering,
-    /// A volume has the new version, but a container may have started with the old one.
-    Unconfirmed,
-    NodeDown,
-    /// The cluster has lost the write that created the version.
-    Lost,
-    /// The service opted out of updates.
-    Pinned,
-    /// The node cannot render the volume, or the placement no longer includes the node.
-    VolumeFrozen,
-    /// The systemd unit did not opt in to automatic restarts, so it must be restarted manually.
-    NeedsRestart,
-    AwaitsRestart,
-    RestartFailed(String),
-}
 
 /// The problems with nodes and secret rotations that `coffer status` warns about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +23,15 @@ pub struct DeliveryProblems {
     /// version.
     pub lagging: Vec<(Class, String)>,
     pub failed_canaries: Vec<(Class, String)>,
+    pub untested_canaries: Vec<(Class, String)>,
+    /// The secrets and configs that have a stale holder.
+    pub stale: Vec<(Class, String)>,
+    /// The secrets and configs that have a failing task.
+    pub failing_tasks: Vec<(Class, String)>,
+    /// The rounds that wait for a holder, but are not late yet.
+    pub waiting_rounds: Vec<(SecretName, Failure)>,
+    /// The failing containers and units, each after the name of its volume.
+    pub failing_consumers: Vec<(String, String)>,
     /// The volumes whose rolling restart stopped because of a failure.
     pub failed_restarts: Vec<String>,
     /// The services with tasks that are taking a long time to stop. A removed service is listed by
@@ -73,26 +49,6 @@ pub struct DeliveryProblems {
     pub claimed_twice: Vec<String>,
     /// The files that the cluster has lost, each with its volume's name.
     pub newer_files: Vec<(String, String)>,
-}
-
-impl fmt::Display for Lag {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Delivering => f.write_str("the new version has not reached it yet"),
-            Self::Unconfirmed => {
-                f.write_str("its node has not reported its containers since the version changed")
-            }
-            Self::NodeDown => f.write_str("its node is down"),
-            Self::Lost => {
-                f.write_str("the cluster has lost its version; the next rotation replaces it")
-            }
-            Self::VolumeFrozen => f.write_str("it gets no new files; see: coffer volume ls"),
-            Self::Pinned => f.write_str("it is pinned until its service is updated"),
-            Self::NeedsRestart => f.write_str("it keeps this version until you restart it"),
-            Self::AwaitsRestart => f.write_str("it is waiting for its restart"),
-            Self::RestartFailed(reason) => write!(f, "restarts have stopped: {reason}"),
-        }
-    }
 }
 
 impl Service {
@@ -115,88 +71,14 @@ fn is_latest(object: &Secret, held: &HeldVersion) -> bool {
     held.version == if held.is_standby { object.standby() } else { object.current() }
 }
 
-/// Returns whether a holder's version is outdated. `service` is `None` if the holder's service was
-/// removed.
-fn is_outdated(service: Option<&Service>, object: &Secret, held: &[HeldVersion]) -> bool {
-    held.iter().any(|held| {
-        !is_latest(object, held) && !service.is_some_and(|service| service.expects(object, held))
-    })
-}
-
-/// Returns each held version of an object, with its entries in `held`.
-fn versions_of(
-    held: &[HeldVersion],
-    object: ObjectId,
-) -> impl Iterator<Item = (u32, &[HeldVersion])> {
-    HeldVersion::grouped(held).filter_map(move |group| {
-        Some((group.first().filter(|held| held.object == object)?.version, group))
-    })
-}
-
 impl State {
     /// Returns the secret or config with this ID.
     pub fn any_value(&self, id: ObjectId) -> Option<&Secret> {
         self.secrets().get(id).or_else(|| self.configs().get(id)).map(AsRef::as_ref)
     }
 
-    /// Returns every task, container and systemd unit that holds a version of an object, according
-    /// to the latest node reports.
-    pub fn holdings(&self, object: &Secret) -> Vec<Holding> {
-        let services = self.services_holding(object.id).into_iter();
-        let tasks = services.flat_map(|service| self.tasks.of_service(service));
-        let task_holdings = tasks.flat_map(|task| {
-            versions_of(&task.held, object.id)
-                .map(|(version, held)| self.task_holding(task, object, version, held))
-        });
-        task_holdings.chain(self.consumer_holdings(object)).collect()
-    }
-
-    fn task_holding(
-        &self,
-        task: &Task,
-        object: &Secret,
-        version: u32,
-        held: &[HeldVersion],
-    ) -> Holding {
-        let service = self.services.get(task.service.object()).map(AsRef::as_ref);
-        let is_pinned = self.task_spec(task).is_some_and(|spec| spec.follow == Follow::Pinned);
-        let lag = is_outdated(service, object, held).then(|| match self.is_ready(task.node) {
-            false => Lag::NodeDown,
-            true if is_pinned => Lag::Pinned,
-            true if self.is_displaced(task) || !task.status.error.is_empty() => Lag::VolumeFrozen,
-            true if version == HeldVersion::LOST => Lag::Lost,
-            true => Lag::Delivering,
-        });
-        let is_volume = service.is_some_and(|service| service.spec.is_volume());
-        let kind = if is_volume { HolderKind::Volume } else { HolderKind::Task };
-        let service = self.holder_name(task.service);
-        let reported = self.volume_report(task.node).and_then(|report| report.volume(&service));
-        let is_stale = reported.is_some_and(|usage| held.iter().any(|held| usage.predates(*held)));
-        let lag = lag.or_else(|| is_stale.then_some(Lag::Unconfirmed));
-        Holding { version, kind, name: task.name(&service), service, node: task.node, lag }
-    }
-
-    /// Returns the containers and units that hold a version of an object.
-    pub fn consumer_holdings(&self, object: &Secret) -> Vec<Holding> {
-        let mut holdings = Vec::new();
-        for (node, usage, consumer) in self.consumers_holding(object.id) {
-            let service = self.service_named(&usage.volume);
-            holdings.extend(versions_of(&consumer.held, object.id).map(|(version, held)| {
-                Holding {
-                    version,
-                    kind: consumer.kind,
-                    service: usage.volume.clone(),
-                    name: consumer.name.clone(),
-                    node,
-                    lag: is_outdated(service, object, held)
-                        .then(|| self.lag(node, usage, consumer)),
-                }
-            }));
-        }
-        holdings
-    }
-
-    pub(in crate::state) fn consumers_holding(
+    /// Returns the consumers on the nodes where one of them holds a version of an object.
+    pub fn consumers_holding(
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
@@ -213,35 +95,8 @@ impl State {
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = &HeldVersion> {
-        let held = self.consumers_holding(object).flat_map(|(.., consumer)| &consumer.held);
+        let held = self.consumers_holding(object).flat_map(|(.., consumer)| consumer.versions());
         held.filter(move |held| held.object == object)
-    }
-
-    pub(in crate::state) fn lag(
-        &self,
-        node: NodeId,
-        usage: &VolumeUse,
-        consumer: &Consumer,
-    ) -> Lag {
-        match (consumer.kind, consumer.on_rotation) {
-            _ if !self.is_ready(node) => Lag::NodeDown,
-            (_, OnRotation::Restart) => {
-                self.restart_failure(&usage.volume).map_or(Lag::AwaitsRestart, Lag::RestartFailed)
-            }
-            (HolderKind::Unit, _) => Lag::NeedsRestart,
-            _ => Lag::Delivering,
-        }
-    }
-
-    /// Returns a description of the failure that stopped a volume's rolling restart, if there was
-    /// one.
-    pub fn restart_failure(&self, volume: &str) -> Option<String> {
-        self.volume_uses(volume).find_map(|(node, usage)| match &usage.restart {
-            Restart::Failed(reason) if self.shows_newest(usage) => {
-                Some(format!("on {}, {reason}", self.node_name(node)))
-            }
-            Restart::Failed(_) | Restart::Idle | Restart::Wanted | Restart::Granted => None,
-        })
     }
 
     /// Returns the services that have been granted a secret or config.
@@ -308,28 +163,22 @@ impl State {
         let down = self
             .nodes()
             .filter(|node| node.role == Role::Worker && node.status == NodeStatus::Down);
-        let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
-        let failed = uses.filter(|usage| matches!(usage.restart, Restart::Failed(_)));
-        let failed: BTreeSet<&String> = failed.map(|usage| &usage.volume).collect();
-        let failed = failed.into_iter().filter(|name| self.restart_failure(name).is_some());
         let mut problems = DeliveryProblems {
             down_workers: down.map(|node| node.hostname.clone()).collect(),
-            failed_restarts: failed.cloned().collect(),
             slow_to_stop: self.slow_to_stop(now),
             ..DeliveryProblems::default()
         };
         self.add_volume_problems(&mut problems);
-        let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
-        let held = self.tasks.iter().flat_map(|task| &task.held).chain(consumed);
-        let old = held.filter(|held| {
-            self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
-        });
-        for (class, object) in self.values_of(old.map(|held| held.object).collect()) {
-            if self.has_persistent_lag(object, now) {
-                problems.lagging.push((class, object.name.to_string()));
-            }
-        }
+        self.add_holder_problems(&mut problems, now);
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
+            if self.canary_outcome(object.id).is_some_and(|outcome| {
+                outcome.result == CanaryResult::Untested
+                    && outcome.version == object.current()
+                    && object.rotation().is_some()
+            }) && !self.is_opened(object, object.current())
+            {
+                problems.untested_canaries.push((class, object.name.to_string()));
+            }
             let outcome = self
                 .reverted_canary(object)
                 .filter(|outcome| object.version(outcome.version).is_some());
@@ -338,6 +187,64 @@ impl State {
             }
         }
         problems
+    }
+
+    fn add_holder_problems(&self, problems: &mut DeliveryProblems, now: Timestamp) {
+        let consumed = self.volume_reports().flat_map(|(_, report)| report.held());
+        let held = self.tasks.iter().flat_map(|task| task.held.iter().chain(&task.opened));
+        let old = held.chain(consumed).filter(|held| {
+            self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
+        });
+        let old: BTreeSet<_> = old.map(|held| held.object).collect();
+        let failed = self
+            .tasks
+            .iter()
+            .filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state));
+        let grants = failed.filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
+        let suspects = grants.map(|grant| grant.object).chain(old.iter().copied());
+        for (class, object) in self.values_of(suspects.collect()) {
+            let groups = self.recipients(object);
+            let recipients = || groups.values().flat_map(|group| &group.recipients);
+            let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
+            let is_lagging = old.contains(&object.id)
+                && recipients().any(|recipient| {
+                    recipient.needed.iter().any(|held| !is_latest(object, held))
+                        && (recipient.needs_operator() || is_late && recipient.is_pending())
+                });
+            let entry = || (class, object.name.to_string());
+            if is_lagging {
+                problems.lagging.push(entry());
+            } else if recipients().any(|recipient| recipient.state == HolderState::Stale) {
+                problems.stale.push(entry());
+            }
+            if recipients().any(|recipient| {
+                recipient.state == HolderState::Failing && recipient.kind == HolderKind::Task
+            }) {
+                problems.failing_tasks.push(entry());
+            }
+        }
+        let mut waiting = BTreeSet::new();
+        let reports = self.volume_reports().filter(|(node, _)| self.is_ready(*node));
+        for (node, usage) in
+            reports.flat_map(|(node, report)| report.volumes.iter().map(move |usage| (node, usage)))
+        {
+            let failing = usage.consumers.iter().filter(|consumer| consumer.failure.is_some());
+            let describe = |consumer: &Consumer| {
+                format!("{} {} on {}", consumer.kind, consumer.name, self.node_name(node))
+            };
+            problems
+                .failing_consumers
+                .extend(failing.map(|consumer| (usage.volume.clone(), describe(consumer))));
+            waiting.extend((usage.restart == Restart::Wanted).then_some(&usage.volume));
+        }
+        waiting.retain(|volume| self.restart_failure(volume).is_some());
+        problems.failed_restarts = waiting.into_iter().cloned().collect();
+        let on_time = self
+            .scheduled_secrets()
+            .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
+        problems.waiting_rounds = on_time
+            .filter_map(|secret| Some((secret.name.clone(), self.round_waits_for(secret)?)))
+            .collect();
     }
 
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
@@ -365,19 +272,6 @@ impl State {
         ids.into_iter().filter_map(|id| {
             let lookup = |class| Some((class, self.of_class(class).get(id)?.as_ref()));
             lookup(Class::Secret).or_else(|| lookup(Class::Config))
-        })
-    }
-
-    fn has_persistent_lag(&self, object: &Secret, now: Timestamp) -> bool {
-        let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
-        self.holdings(object).into_iter().filter_map(|holding| holding.lag).any(|lag| match lag {
-            Lag::NodeDown
-            | Lag::VolumeFrozen
-            | Lag::Lost
-            | Lag::NeedsRestart
-            | Lag::RestartFailed(_) => true,
-            Lag::Delivering | Lag::Unconfirmed | Lag::AwaitsRestart => is_late,
-            Lag::Pinned => false,
         })
     }
 }

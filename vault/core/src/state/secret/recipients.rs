@@ -1,0 +1,525 @@
+//! Decides where each holder stands. Every screen, `--wait`, canaries and schedules rely on this.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::schedule::desired_tasks;
+use crate::secret::{Secret, VersionLabel, VersionRef};
+use crate::service::holder::{Cause, HolderState, certificate_slot};
+use crate::service::task::{HeldVersion, Task, TaskState};
+use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse};
+use crate::service::{Delivery, Follow, Grant, Progress, RestartCondition, Service};
+use crate::state::workload::TaskCertificateState;
+use crate::state::{CanaryOrders, State};
+use crate::words::quoted;
+
+/// The recipients of a secret or config in one service or volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecipientGroup {
+    pub recipients: Vec<Recipient>,
+    /// The number of tasks that should run, and are neither running nor listed as failing.
+    pub missing: u64,
+}
+
+/// A task, volume, container or systemd unit that holds a version, or should.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recipient {
+    pub kind: HolderKind,
+    pub name: String,
+    pub node: NodeId,
+    /// The versions that it uses, starting with that of its main grant.
+    pub held: Vec<u32>,
+    /// The version that its main grant should deliver. A grant of `current` is the main one.
+    pub expected: Option<u32>,
+    pub is_canary: bool,
+    pub state: HolderState,
+    pub cause: Option<Cause>,
+    /// The versions that must stay valid for it.
+    pub(crate) needed: Vec<HeldVersion>,
+}
+
+/// What the grants of one object should deliver to a holder.
+#[derive(Clone, Default)]
+struct Desired {
+    /// The version of the main grant is first.
+    versions: Vec<HeldVersion>,
+    /// What the main grant follows, unless that is `current`.
+    exempt: Option<VersionRef>,
+    is_canary: bool,
+    is_delivery_only: bool,
+}
+
+/// What each copy of a volume should have, and why it does not.
+type Copies = BTreeMap<(ServiceId, NodeId), (Desired, Option<Cause>)>;
+
+/// What a node has reported about one holder and one object.
+struct Evidence<'a> {
+    kind: HolderKind,
+    name: String,
+    node: NodeId,
+    /// The versions that it was given, and those that its program last opened.
+    given: &'a [HeldVersion],
+    opened: &'a [HeldVersion],
+    /// Why it is not running properly.
+    failure: Option<Cause>,
+    /// Why its files are not the desired ones.
+    delay: Option<Cause>,
+    /// The restart or signal that is still outstanding.
+    action: Option<Cause>,
+    is_notified: bool,
+    is_observed: bool,
+    is_delivery_only: bool,
+}
+
+impl Evidence<'_> {
+    fn assess(self, desired: &Desired) -> Recipient {
+        let is_delivery_only = self.is_delivery_only || desired.is_delivery_only;
+        let has_opened_other = !desired.covers(self.opened);
+        let exempt = desired.exempt.clone().map(Cause::Exempt);
+        let (state, cause) = if self.failure.is_some() {
+            (HolderState::Failing, self.failure)
+        } else if self.delay.is_some() {
+            (HolderState::Behind, self.delay)
+        } else if has_opened_other && !is_delivery_only {
+            let cause = match (self.is_observed, self.is_notified) {
+                (false, _) => Cause::Assumed,
+                (true, true) => Cause::IgnoredSignal,
+                (true, false) => Cause::NotNotified,
+            };
+            (HolderState::Stale, self.action.or(Some(cause)))
+        } else if !has_opened_other && !self.opened.is_empty() {
+            (HolderState::Opened, self.action.or(exempt))
+        } else {
+            let unobserved = (!self.is_observed).then_some(Cause::Unobserved);
+            let remark = if is_delivery_only { Some(Cause::DeliveryOnly) } else { unobserved };
+            (HolderState::Delivered, self.action.or(exempt).or(remark))
+        };
+        let is_waived = is_delivery_only && !cause.as_ref().is_some_and(Cause::is_pending);
+        let needed = if is_waived { Vec::new() } else { [self.given, self.opened].concat() };
+        // A failing holder is listed under the versions that it failed with.
+        let opened = if state == HolderState::Failing { &[] } else { self.opened };
+        let mut in_use = HeldVersion::in_use(self.given, opened);
+        let main = desired.versions.first();
+        in_use.sort_by_key(|held| {
+            (held.is_standby, desired.versions.contains(held), Some(held) != main)
+        });
+        let mut listed = BTreeSet::new();
+        Recipient {
+            kind: self.kind,
+            name: self.name,
+            node: self.node,
+            held: in_use
+                .iter()
+                .map(|held| held.version)
+                .filter(|number| listed.insert(*number))
+                .collect(),
+            expected: main.map(|main| main.version),
+            is_canary: desired.is_canary,
+            state,
+            cause,
+            needed,
+        }
+    }
+}
+
+impl Desired {
+    /// `canary` returns the version that a grant delivers to this holder during a canary.
+    fn new(
+        object: &Secret,
+        grants: &[&Grant],
+        mut canary: impl FnMut(&Grant) -> Option<u32>,
+    ) -> Self {
+        let Some(main) = grants.first() else {
+            // A holder whose grant or service was removed is fine until the next rotation.
+            let current = HeldVersion::new(object.id, object.current());
+            let standby = HeldVersion { version: object.standby(), is_standby: true, ..current };
+            return Self { versions: vec![current, standby], ..Self::default() };
+        };
+        let is_canary = is_current(main) && canary(main).is_some();
+        let versions = grants.iter().filter_map(|grant| {
+            let resolved = object.resolve(&grant.version)?.number;
+            Some(grant.held(canary(grant).unwrap_or(resolved)))
+        });
+        Self {
+            versions: versions.collect(),
+            exempt: (!is_current(main)).then(|| main.version.clone()),
+            is_canary,
+            is_delivery_only: grants.iter().all(|grant| grant.is_delivery_only),
+        }
+    }
+
+    fn covers(&self, versions: &[HeldVersion]) -> bool {
+        versions.iter().all(|held| self.versions.contains(held))
+    }
+}
+
+impl Recipient {
+    pub fn is_pending(&self) -> bool {
+        self.cause.as_ref().is_some_and(Cause::is_pending)
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.cause.as_ref().is_some_and(Cause::has_failed)
+    }
+
+    pub fn needs_operator(&self) -> bool {
+        self.cause.as_ref().is_some_and(Cause::needs_operator)
+    }
+
+    /// Returns whether it counts in a summary. A volume's own files do only while they are behind.
+    pub fn is_counted(&self) -> bool {
+        self.kind != HolderKind::Volume || self.state == HolderState::Behind
+    }
+
+    /// Returns the reason for its state and, if it is stale, what to do about it.
+    pub fn reason(&self) -> String {
+        let Some(cause) = &self.cause else { return String::new() };
+        if self.state != HolderState::Stale || cause.is_pending() {
+            return cause.to_string();
+        }
+        let name = quoted(&self.name);
+        let (command, setting) = match self.kind {
+            HolderKind::Container => {
+                (format!("docker restart {name}"), "add the label coffer.on-rotation=restart")
+            }
+            HolderKind::Unit => {
+                (format!("systemctl restart {name}"), "set Environment=COFFER_ON_ROTATION=restart")
+            }
+            HolderKind::Task | HolderKind::Volume => {
+                let service = self.name.split('.').next().unwrap_or_default();
+                return format!(
+                    "{cause}; restart it with 'coffer service update --force {service}'"
+                );
+            }
+        };
+        format!("{cause}; restart it with '{command}', or {setting}")
+    }
+}
+
+impl State {
+    /// Returns the recipients of an object, by the name of their service or volume.
+    pub fn recipients(&self, object: &Secret) -> BTreeMap<String, RecipientGroup> {
+        let mut groups = BTreeMap::new();
+        let mut by_copy = BTreeMap::new();
+        for id in self.services_holding(object.id) {
+            groups.extend(self.task_recipients(id, object, &mut by_copy));
+        }
+        let mut paused = BTreeMap::new();
+        for (node, usage, consumer) in self.consumers_holding(object.id) {
+            let given = HeldVersion::of_object(&consumer.held, object.id);
+            if given.is_empty() {
+                continue;
+            }
+            let volume = self.service_named(&usage.volume);
+            let copy = volume.and_then(|volume| by_copy.get(&(volume.id, node))).cloned();
+            let (desired, delay) = copy.unwrap_or_else(|| {
+                (Desired::new(object, &grants_of(volume, object.id), |_| None), None)
+            });
+            let is_paused = *paused
+                .entry((&usage.volume, usage.is_rollback))
+                .or_insert_with(|| self.are_restarts_paused(usage));
+            let is_outdated = !desired.covers(given);
+            let mut evidence =
+                self.consumer_evidence(node, usage, consumer, is_outdated, is_paused);
+            evidence.given = given;
+            evidence.opened = HeldVersion::of_object(&consumer.opened, object.id);
+            if !desired.covers(HeldVersion::of_object(&usage.shown, object.id)) {
+                evidence.delay = evidence.delay.or(delay).or(Some(Cause::Delivering));
+            }
+            groups
+                .entry(usage.volume.clone())
+                .or_default()
+                .recipients
+                .push(evidence.assess(&desired));
+        }
+        groups
+    }
+
+    /// Returns the tasks of a service, or the copies of a volume, and adds them to `by_copy`.
+    fn task_recipients(
+        &self,
+        id: ServiceId,
+        object: &Secret,
+        by_copy: &mut Copies,
+    ) -> Option<(String, RecipientGroup)> {
+        let mut orders = CanaryOrders::default();
+        let service = self.services.get(id.object()).map(AsRef::as_ref);
+        let name = self.holder_name(id);
+        let grants = grants_of(service, object.id);
+        let long_running = service.filter(|service| !grants.is_empty() && !service.spec.is_job());
+        let mut recipients = Vec::new();
+        for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
+            let desired = Desired::new(object, &grants, |grant| {
+                self.canary_version_for(task, grant, &mut orders)
+                    .filter(|_| self.gets_live_updates(task))
+            });
+            let mut evidence = self.task_evidence(task, &name, object.id);
+            if evidence.given.is_empty() && grants.is_empty() {
+                continue;
+            }
+            let is_complete = grants.is_empty()
+                || desired.versions.iter().all(|held| evidence.given.contains(held));
+            evidence.delay = if is_complete && desired.covers(evidence.given) {
+                self.doubt_about(task, &name, evidence.given)
+            } else {
+                Some(self.task_delay(service, task, object))
+            };
+            let delay = evidence.delay.clone();
+            recipients.push(evidence.assess(&desired));
+            by_copy.insert((id, task.node), (desired, delay));
+        }
+        let mut missing = 0;
+        if let Some(service) = long_running {
+            let desired = Desired::new(object, &grants, |_| None);
+            let failed = self.failed_tasks(service, object).into_iter();
+            recipients.extend(failed.map(|evidence| evidence.assess(&desired)));
+            let listed = recipients.len().try_into().unwrap_or(u64::MAX);
+            missing = desired_tasks(self, service).saturating_sub(listed);
+        }
+        let is_relevant = !grants.is_empty() || !recipients.is_empty();
+        is_relevant.then_some((name, RecipientGroup { recipients, missing }))
+    }
+
+    /// Returns the recipients of a task's certificate: the task, or a volume and its consumers.
+    pub fn certificate_recipients(
+        &self,
+        certificate: &TaskCertificateState<'_>,
+        now_secs: u64,
+    ) -> Vec<Recipient> {
+        let TaskCertificateState { service, task, grant, record, .. } = certificate;
+        let slot = certificate_slot(&grant.target);
+        let current =
+            record.map(|record| HeldVersion::of_certificate(&grant.target, record.serial));
+        let desired = Desired { versions: Vec::from_iter(current), ..Desired::default() };
+        let delay = if self.is_ready(task.node) { Cause::Delivering } else { Cause::NodeDown };
+        let delay = Some(delay).filter(|_| !certificate.is_current(self, now_secs));
+        let error = certificate.holding.map(|holding| holding.report.error.clone());
+        let files = Evidence {
+            failure: error.filter(|error| !error.is_empty() && delay.is_none()).map(Cause::Failed),
+            is_notified: grant.signal.is_some() || grant.exec.is_some(),
+            ..self.task_evidence(task, service.spec.name.as_str(), slot)
+        };
+        let mut holders = vec![files];
+        if let Some(usage) = self
+            .volume_report(task.node)
+            .and_then(|report| report.volume(service.spec.name.as_str()))
+        {
+            for consumer in &usage.consumers {
+                let given = HeldVersion::of_object(&consumer.held, service.id.object());
+                let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
+                holders.extend((!given.is_empty()).then(|| Evidence {
+                    opened: HeldVersion::of_object(&consumer.opened, slot),
+                    ..self.consumer_evidence(task.node, usage, consumer, is_outdated, false)
+                }));
+            }
+        }
+        let assess = |evidence: Evidence<'_>| {
+            Evidence { given: &desired.versions, delay: delay.clone(), ..evidence }.assess(&desired)
+        };
+        holders.into_iter().map(assess).collect()
+    }
+
+    /// Returns each consumer of a volume by node and name, in its most serious state for any file.
+    pub fn volume_recipients(
+        &self,
+        volume: &Service,
+        now_secs: u64,
+    ) -> BTreeMap<(NodeId, String), Recipient> {
+        let name = volume.spec.name.as_str();
+        let objects: BTreeSet<_> =
+            volume.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let groups =
+            objects.into_iter().filter_map(|id| self.recipients(self.any_value(id)?).remove(name));
+        let certified = self
+            .task_certificates(volume)
+            .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
+        let mut worst = BTreeMap::new();
+        for (node, usage) in self.volume_uses(name) {
+            worst.extend(usage.consumers.iter().map(|consumer| {
+                let evidence = self.consumer_evidence(node, usage, consumer, false, false);
+                ((node, consumer.name.clone()), evidence.assess(&Desired::default()))
+            }));
+        }
+        for recipient in groups.flat_map(|group| group.recipients).chain(certified) {
+            if let Some(existing) = worst.get_mut(&(recipient.node, recipient.name.clone()))
+                && existing.kind == recipient.kind
+                && (existing.state, existing.is_pending())
+                    < (recipient.state, recipient.is_pending())
+            {
+                *existing = recipient;
+            }
+        }
+        worst
+    }
+
+    /// Counts the holders in each state. A program counts once for each object and certificate.
+    pub fn count_holders(&self, now_secs: u64) -> BTreeMap<HolderState, u64> {
+        let objects: BTreeSet<_> = self.granted.iter().map(|(object, _)| *object).collect();
+        let objects = objects.into_iter().filter_map(|id| self.any_value(id));
+        let groups = objects.flat_map(|object| self.recipients(object).into_values());
+        let certificates = self.services.iter().flat_map(|service| self.task_certificates(service));
+        let certified = certificates
+            .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
+        let mut counts = BTreeMap::<_, u64>::new();
+        for recipient in groups.flat_map(|group| group.recipients).chain(certified) {
+            let count = counts.entry(recipient.state).or_default();
+            *count = count.saturating_add(recipient.is_counted().into());
+        }
+        counts
+    }
+
+    fn task_evidence<'a>(&self, task: &'a Task, service: &str, object: ObjectId) -> Evidence<'a> {
+        let spec = self.task_spec(task);
+        let is_volume = self.volume_of(task).is_some();
+        let is_unobserved = self.is_on_engine(task)
+            || spec.is_some_and(|spec| spec.delivery == Delivery::Memory)
+            || self.volume_report(task.node).is_some_and(|report| report.tasks_unaudited);
+        Evidence {
+            kind: if is_volume { HolderKind::Volume } else { HolderKind::Task },
+            name: task.name(service),
+            node: task.node,
+            given: HeldVersion::of_object(&task.held, object),
+            opened: HeldVersion::of_object(&task.opened, object),
+            failure: None,
+            delay: None,
+            action: None,
+            is_notified: spec.is_some_and(|spec| matches!(spec.follow, Follow::Live(Some(_)))),
+            is_observed: is_volume || !is_unobserved,
+            is_delivery_only: false,
+        }
+    }
+
+    /// Describes a consumer, without any versions. It `is_outdated` if it was last started or
+    /// signaled with others than it should have.
+    fn consumer_evidence(
+        &self,
+        node: NodeId,
+        usage: &VolumeUse,
+        consumer: &Consumer,
+        is_outdated: bool,
+        is_paused: bool,
+    ) -> Evidence<'static> {
+        let is_ready = self.is_ready(node);
+        let failure = consumer.failure.as_ref().filter(|_| is_ready).map(|failure| {
+            if is_outdated || !self.has_tried_newest(usage, consumer) {
+                Cause::Recovering
+            } else {
+                Cause::Failed(failure.reason.clone())
+            }
+        });
+        let action = match consumer.on_rotation {
+            OnRotation::Restart if is_paused => Some(Cause::RestartsPaused),
+            OnRotation::Restart => Some(Cause::AwaitsRestart),
+            OnRotation::Signal => Some(Cause::Settling),
+            OnRotation::Nothing => None,
+        };
+        Evidence {
+            kind: consumer.kind,
+            name: consumer.name.clone(),
+            node,
+            given: &[],
+            opened: &[],
+            failure,
+            delay: (!is_ready).then_some(Cause::NodeDown),
+            action: action.filter(|_| is_outdated),
+            is_notified: consumer.on_rotation == OnRotation::Signal,
+            is_observed: !consumer.is_unobserved,
+            is_delivery_only: consumer.is_delivery_only,
+        }
+    }
+
+    /// Finds the tasks that failed after a rotation, and have not been replaced yet.
+    fn failed_tasks(&self, service: &Service, object: &Secret) -> Vec<Evidence<'_>> {
+        let spec = &service.spec;
+        if spec.is_volume() || object.current() == 1 && object.next == 2 {
+            return Vec::new();
+        }
+        let mut tasks: Vec<_> = self.tasks.of_service(service.id).collect();
+        tasks.sort_by_key(|task| task.created_index);
+        let slot = |task: &Task| (task.slot, spec.is_global().then_some(task.node));
+        let newest: BTreeMap<_, _> = tasks.into_iter().map(|task| (slot(task), task)).collect();
+        let will_restart =
+            spec.restart.condition != RestartCondition::Never && spec.restart.attempts_max == 0;
+        let failed = newest.into_values().filter(|task| {
+            [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
+                && task.desired < TaskState::Remove
+                && task.slot <= spec.replicas
+        });
+        let failed = failed.filter_map(|task| {
+            // The task's own error is left out, because it can quote a health check's output.
+            let failure = if task.status.at >= object.meta.updated_at {
+                Cause::Failed(format!("it failed; see: coffer service ps {}", spec.name))
+            } else {
+                will_restart.then_some(Cause::Recovering)?
+            };
+            Some(Evidence {
+                failure: Some(failure),
+                ..self.task_evidence(task, spec.name.as_str(), object.id)
+            })
+        });
+        failed.collect()
+    }
+
+    fn gets_live_updates(&self, task: &Task) -> bool {
+        task.desired == TaskState::Running
+            && !self.is_on_engine(task)
+            && self.task_spec(task).is_some_and(|spec| matches!(spec.follow, Follow::Live(_)))
+    }
+
+    /// Returns why a task that is recorded with the desired versions cannot be relied on yet.
+    fn doubt_about(&self, task: &Task, service: &str, given: &[HeldVersion]) -> Option<Cause> {
+        if !self.is_ready(task.node) {
+            return Some(Cause::NodeDown);
+        }
+        if task.desired == TaskState::Running && task.status.state < TaskState::Running {
+            return Some(Cause::Starting);
+        }
+        let usage = self.volume_report(task.node)?.volume(service)?;
+        given.iter().any(|held| usage.predates(*held)).then_some(Cause::Unconfirmed)
+    }
+
+    /// Explains why a task does not have the desired versions.
+    fn task_delay(&self, service: Option<&Service>, task: &Task, object: &Secret) -> Cause {
+        if !self.is_ready(task.node) {
+            return Cause::NodeDown;
+        }
+        if self.is_displaced(task)
+            || self.volume_of(task).is_some() && !task.status.error.is_empty()
+        {
+            return Cause::VolumeFrozen;
+        }
+        let Some(service) = service.filter(|_| task.desired == TaskState::Running) else {
+            return Cause::Stopping;
+        };
+        let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
+        if task.status.state < TaskState::Running {
+            Cause::Starting
+        } else if task.held.contains(&HeldVersion::new(object.id, HeldVersion::LOST)) {
+            Cause::Lost
+        } else if is_live && task.seen >= object.meta.version_index && !service.spec.is_volume() {
+            Cause::LoadFailed
+        } else if is_live {
+            Cause::Delivering
+        } else if service.spec.is_job() {
+            Cause::JobRunning
+        } else if service.update.as_ref().is_some_and(|update| update.progress == Progress::Paused)
+        {
+            Cause::UpdatePaused
+        } else {
+            Cause::AwaitsRestart
+        }
+    }
+}
+
+/// Returns the grants that deliver an object as a file, starting with the main one.
+fn grants_of(service: Option<&Service>, object: ObjectId) -> Vec<&Grant> {
+    let grants = service.into_iter().flat_map(|service| &service.spec.task.grants);
+    let mut grants: Vec<_> =
+        grants.filter(|grant| grant.object == object && grant.is_file()).collect();
+    grants.sort_by_key(|grant| (!is_current(grant), grant.is_standby()));
+    grants
+}
+
+fn is_current(grant: &Grant) -> bool {
+    grant.version == VersionRef::Label(VersionLabel::current())
+}
