@@ -17,6 +17,7 @@ mod end_to_end;
 mod engine;
 mod faults;
 mod golden;
+mod holders;
 mod hostile;
 mod kernels;
 mod lock;
