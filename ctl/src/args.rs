@@ -158,7 +158,7 @@ pub(crate) enum Command {
     Webhook(webhook::WebhookCommand),
     /// Show cluster health and how to fix any problems
     #[command(
-        after_help = "Exits with 0 if the cluster is healthy, and with 2 otherwise.\n\nExample:\n  coffer status"
+        after_help = "Exits with 2 if a problem is urgent (marked !!), and with 0 otherwise.\n\nExample:\n  coffer status"
     )]
     Status {
         /// Show the background controllers and their errors

@@ -121,8 +121,7 @@ pub(crate) enum CertCommand {
     },
     /// List the certificates that a service's tasks hold
     #[command(
-        after_help = "The status is 'pending' until the newest files are in place, then 'delivered', and\n\
-        'loaded' once the program has started with them or has been notified.\n\nExample:\n  coffer cert ps web"
+        after_help = "The status is 'behind' until the newest files are in place, then 'delivered', and 'opened' once the program has opened them. It is 'stale' while the program has an older certificate, and 'failing' after an error.\n\nExample:\n  coffer cert ps web"
     )]
     #[command(mut_arg("quiet", |arg| arg.help("Only display serial numbers")))]
     #[command(mut_arg("format", |arg| arg.help(format_help("{{.Task}}: {{.Status}}"))))]

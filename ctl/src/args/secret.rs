@@ -130,7 +130,7 @@ pub(crate) enum SharedCommand {
     Rollback {
         /// The version to go back to, once for each secret. Without a terminal, a rollback that
         /// follows a rollback needs this
-        #[arg(long, value_name = "VERSION")]
+        #[arg(long, value_name = "VERSION", value_parser = |text: &str| text.trim_start_matches('v').parse::<u32>())]
         to: Vec<u32>,
         /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
         /// if one is failing

@@ -518,6 +518,8 @@ pub struct Consumer {
     pub is_delivery_only: bool,
     #[prost(message, optional, tag = "8")]
     pub failure: ::core::option::Option<ConsumerFailure>,
+    #[prost(bool, tag = "9")]
+    pub is_settling: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerFailure {

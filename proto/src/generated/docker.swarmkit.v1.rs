@@ -637,6 +637,9 @@ pub struct UpdateTaskStatusResponse {
     /// Coffer extension: the volumes whose containers and units the node may restart now.
     #[prost(string, repeated, tag = "1000")]
     pub coffer_restart_turns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Coffer extension: the report on holders was not stored, and must be sent again in a second.
+    #[prost(bool, tag = "1001")]
+    pub coffer_is_deferred: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskCertificateRequest {

@@ -7,7 +7,7 @@ use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
 use coffer_core::service::assignment::{Assignment, TaskMetadata, ValueKey, VolumeAssignment};
-use coffer_core::service::holder::HolderReport;
+use coffer_core::service::holder::{HolderReport, Receipt};
 use coffer_core::service::task::TaskState;
 use coffer_core::state::command::TaskReport;
 use coffer_core::time::Timestamp;
@@ -168,18 +168,20 @@ impl Reporter {
         self.client.update_task_status(request).await.map(drop)
     }
 
-    /// Sends a report on holders. Returns the volumes whose containers and systemd units this
-    /// node may restart now.
     pub(crate) async fn report_holders(
         &mut self,
         report: &HolderReport,
-    ) -> Result<Vec<String>, Status> {
+    ) -> Result<Receipt, Status> {
         let request = swarmkit::UpdateTaskStatusRequest {
             session_id: self.session_id.clone(),
             updates: Vec::new(),
             coffer_holders: Some(holder_report_to_bytes(report)),
         };
-        Ok(self.client.update_task_status(request).await?.into_inner().coffer_restart_turns)
+        let response = self.client.update_task_status(request).await?.into_inner();
+        Ok(Receipt {
+            restart_turns: response.coffer_restart_turns,
+            is_deferred: response.coffer_is_deferred,
+        })
     }
 }
 

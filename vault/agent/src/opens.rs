@@ -13,6 +13,9 @@ use coffer_memory::Guarded;
 use coffer_pki::workload::Summary;
 use serde::{Deserialize, Serialize};
 
+/// How many files a program is remembered to have opened after they were removed.
+const REMOVED_MAX: usize = 64;
+
 /// The object and name of each file that a template includes, by the template's [`file_key`].
 pub(crate) type TemplateInputs = BTreeMap<String, Vec<(String, String)>>;
 
@@ -36,6 +39,8 @@ pub(crate) struct TrackedFile {
     pub versions: Vec<HeldVersion>,
     modified_ns: i64,
     content: Weak<Guarded>,
+    /// Whether the content was read back from the kernel, and so may be newer than `versions`.
+    pub is_recovered: bool,
 }
 
 /// The effect of new files on what programs have opened. It has an entry for each remaining file,
@@ -55,6 +60,8 @@ struct OpenedFile {
     possible: Vec<HeldVersion>,
     /// Whether the open was not seen, but may have happened during a gap in observation.
     is_assumed: bool,
+    /// Whether the file is gone. The program still has what it read.
+    is_removed: bool,
 }
 
 impl FileSet<'_> {
@@ -87,6 +94,7 @@ impl FileSet<'_> {
             versions: Vec::from_iter(versions),
             modified_ns: file.modified_ns,
             content: Arc::downgrade(&file.content),
+            is_recovered: false,
         })
     }
 
@@ -111,7 +119,8 @@ impl Switch {
             })?;
             // A program need not reopen a field that a rotation left as it was.
             if old.content.upgrade()?.expose() == new.content.upgrade()?.expose() {
-                return Some([old.versions.clone(), new.versions.clone()]);
+                let is_certain = !old.is_recovered || old.modified_ns == new.modified_ns;
+                return is_certain.then(|| [old.versions.clone(), new.versions.clone()]);
             }
             // After the cluster has lost writes, a number can return with another value.
             let lost =
@@ -128,8 +137,21 @@ impl Opened {
         self.0.get(&file.key).is_some_and(|opened| opened.versions == file.versions)
     }
 
-    /// Records an open by the program itself.
+    /// Returns whether the program's last open of a file was of another revision.
+    pub(crate) fn has_other(&self, file: &TrackedFile) -> bool {
+        self.0.contains_key(&file.key) && !self.has(file)
+    }
+
+    /// Records an open by the program itself. It replaces a removed file of the same object or name.
     pub(crate) fn record(&mut self, file: &TrackedFile) {
+        self.0.retain(|key, opened| {
+            let mut parts = key.splitn(2, '/').zip(file.key.splitn(2, '/'));
+            !opened.is_removed || parts.all(|(old, new)| old != new)
+        });
+        self.insert(file);
+    }
+
+    fn insert(&mut self, file: &TrackedFile) {
         self.0.insert(
             file.key.clone(),
             OpenedFile { versions: file.versions.clone(), ..OpenedFile::default() },
@@ -143,18 +165,20 @@ impl Opened {
                 opened.possible.clone_from(&file.versions);
             }
             Some(opened) => opened.is_assumed = false,
-            None => self.record(file),
+            None => self.insert(file),
         }
     }
 
-    /// Assumes that a program which has not been seen to open anything has opened all these files.
-    pub(crate) fn assume_if_empty(&mut self, files: &[TrackedFile]) {
-        if self.0.is_empty() {
-            for file in files {
-                self.record(file);
+    /// Accounts for a gap in observation. A program may have reopened its files, and one that has
+    /// not been seen to open any is assumed to have opened all.
+    pub(crate) fn assume(&mut self, files: &[TrackedFile]) {
+        let was_empty = self.0.is_empty();
+        for file in files {
+            if was_empty || self.has_other(file) {
+                self.record_unidentified(file);
             }
-            self.0.values_mut().for_each(|opened| opened.is_assumed = true);
         }
+        self.0.values_mut().for_each(|opened| opened.is_assumed |= was_empty);
     }
 
     pub(crate) fn has_assumptions(&self) -> bool {
@@ -162,13 +186,16 @@ impl Opened {
     }
 
     pub(crate) fn follow(&mut self, switch: &Switch) {
+        let mut removed = 0;
         self.0.retain(|key, opened| {
             if let Some(Some([old, new])) = switch.0.get(key)
                 && opened.versions == *old
             {
                 opened.versions.clone_from(new);
             }
-            switch.0.contains_key(key)
+            opened.is_removed = !switch.0.contains_key(key);
+            removed += usize::from(opened.is_removed);
+            !opened.is_removed || removed <= REMOVED_MAX
         });
     }
 
@@ -223,10 +250,11 @@ mod tests {
 
     fn file(version: u32, content: &Arc<Guarded>) -> TrackedFile {
         TrackedFile {
-            key: "pw".into(),
+            key: "secret/pw".into(),
             versions: vec![HeldVersion::new(ObjectId::MIN, version)],
             modified_ns: content.expose()[0].into(),
             content: Arc::downgrade(content),
+            is_recovered: false,
         }
     }
 
@@ -241,7 +269,7 @@ mod tests {
         let mut opened = Opened::default();
         opened.record_unidentified(&old);
         opened.record_unidentified(&new);
-        opened.assume_if_empty(std::slice::from_ref(&new));
+        opened.assume(std::slice::from_ref(&new));
         assert_eq!(numbers(&opened, &new), [1, 2]);
         opened.record(&new);
         assert_eq!(numbers(&opened, &new), [2]);
@@ -251,8 +279,38 @@ mod tests {
     fn assumed_version_is_reported_once_it_is_old() {
         let [old, new] = [1, 2].map(|version| file(version, &content(0)));
         let mut opened = Opened::default();
-        opened.assume_if_empty(std::slice::from_ref(&old));
+        opened.assume(std::slice::from_ref(&old));
         assert_eq!([numbers(&opened, &old), numbers(&opened, &new)], [vec![], vec![1]]);
+    }
+
+    #[test]
+    fn restart_of_the_daemon_clears_nothing() {
+        let [before, after] = [0, 1].map(content);
+        let new = file(2, &after);
+        let mut opened = Opened::default();
+        opened.record(&file(1, &before));
+        // The last daemon replaced the file, but could not record that.
+        let recovered = TrackedFile { is_recovered: true, modified_ns: 0, ..file(1, &after) };
+        opened.follow(&Switch::new([&recovered], [&new]));
+        opened.assume(std::slice::from_ref(&new));
+        assert_eq!(numbers(&opened, &new), [1, 2]);
+    }
+
+    #[test]
+    fn removed_file_is_held_until_its_successor_is_opened() {
+        for (key, expected) in
+            [("secret/moved", &[2][..]), ("other/pw", &[2]), ("other/key", &[1, 2])]
+        {
+            let old = file(1, &content(0));
+            let new = TrackedFile { key: key.into(), ..file(2, &content(1)) };
+            let mut opened = Opened::default();
+            opened.record(&old);
+            opened.follow(&Switch::new([&old], [&new]));
+            opened.record_unidentified(&new);
+            assert_eq!(numbers(&opened, &new), [1, 2]);
+            opened.record(&new);
+            assert_eq!(numbers(&opened, &new), expected, "{key}");
+        }
     }
 
     #[test]

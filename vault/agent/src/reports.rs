@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX, WORKER_CALL_MAX};
-use coffer_core::service::holder::HolderReport;
+use coffer_core::service::holder::{HolderReport, Receipt};
 use coffer_core::service::task::{ContainerStatus, HeldVersion, TaskState, TaskStatus};
 use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_manager::{CallError, Manager};
@@ -99,7 +99,7 @@ impl RoleHandle {
     }
 
     /// Makes one attempt to report what this node's programs hold.
-    async fn report_holders(&self, report: HolderReport) -> Result<Vec<String>, String> {
+    async fn report_holders(&self, report: HolderReport) -> Result<Receipt, String> {
         match self {
             Self::Manager(manager) => {
                 let node = manager.node_id();
@@ -131,12 +131,11 @@ impl RoleHandle {
     }
 }
 
-/// Reports what this node's programs hold. Returns the volumes whose consumers this node may restart
-/// now, or `None` if the report must be repeated.
+/// Reports what this node's programs hold. Returns `None` if the call failed.
 pub(super) async fn report_holders(
     roles: &mut RoleReceiver,
     report: HolderReport,
-) -> Option<Vec<String>> {
+) -> Option<Receipt> {
     let role = roles.borrow_and_update().clone()?;
     let response = tokio::select! {
         result = tokio::time::timeout(WORKER_CALL_MAX, role.report_holders(report)) => result.ok()?,
@@ -255,7 +254,7 @@ async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<
             }
         }
         while let Some(opens) = &awaited_opens
-            && !opens.flush(&mut roles).await
+            && opens.flush(&mut roles).await.is_none()
             && !receiver.is_closed()
         {
             sleep(RETRY).await;

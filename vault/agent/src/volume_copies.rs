@@ -258,6 +258,7 @@ impl Updater {
                 inputs,
                 standby_files: task_files::standby_files(&spec),
                 previous_certificates: Vec::new(),
+                is_recovered: false,
                 restore: RestoreState::new(&volume),
                 last_change: (self.versions.seen, self.versions.changed_at),
             })

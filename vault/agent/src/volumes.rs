@@ -398,8 +398,11 @@ impl Volumes {
             volume.is_empty = false;
         }
         if inner.ledger.shown.contains_key(name) {
-            let before =
+            let mut before =
                 previous.map(|previous| previous.file_set().track_all()).unwrap_or_default();
+            for file in &mut before {
+                file.is_recovered = previous.is_some_and(|previous| previous.is_recovered);
+            }
             let switch = Switch::new(&before, &source.file_set().track_all());
             let containers = inner.ledger.containers.iter_mut().filter(|(key, _)| key.1 == name);
             containers.for_each(|(_, record)| record.opened.follow(&switch));

@@ -60,6 +60,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         opened: encode_held(&consumer.opened),
         is_unobserved: consumer.is_unobserved,
         is_delivery_only: consumer.is_delivery_only,
+        is_settling: consumer.is_settling,
         failure: consumer.failure.clone().map(
             |ConsumerFailure { reason, is_repeated, is_skipped }| stored::ConsumerFailure {
                 reason,
@@ -148,6 +149,7 @@ fn decode_consumer(consumer: stored::Consumer) -> Result<Consumer, MessageError>
         opened: decode_held(consumer.opened)?,
         is_unobserved: consumer.is_unobserved,
         is_delivery_only: consumer.is_delivery_only,
+        is_settling: consumer.is_settling,
         failure: consumer.failure.map(
             |stored::ConsumerFailure { reason, is_repeated, is_skipped }| ConsumerFailure {
                 reason,

@@ -14,6 +14,7 @@ use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::limits::POLL_EVERY;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::page::{Page, Tone};
 use crate::progress::ProgressLine;
 use crate::{natural_order, out};
 
@@ -56,9 +57,13 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
     let explained = certs
         .iter()
         .filter(|cert| format == Format::Table && !cert.reason.is_empty() && cert.error.is_empty());
-    let reasons: BTreeSet<_> = explained.map(|cert| out::printable(&cert.reason)).collect();
+    let reasons: BTreeSet<_> = explained.map(|cert| cert.reason.clone()).collect();
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)?;
-    Ok(reasons.iter().take(REASONS_SHOWN).try_for_each(out::line)?)
+    let mut page = Page::for_stdout();
+    for reason in reasons.iter().take(REASONS_SHOWN) {
+        page.entry(Tone::Plain, "- ", reason);
+    }
+    Ok(page.print()?)
 }
 
 pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<(), Failure> {

@@ -45,9 +45,9 @@ pub(super) enum WaitError {
     #[error("{name}: v{version} is current, but not every holder has it:\n  {}", .lagging.join("\n  "))]
     Lagging { name: String, version: u32, lagging: Vec<String> },
     #[error(
-        "{name}: v{version} is current, but a holder is failing:\n  {}\nTo go back, run: coffer {class} rollback --wait {}", .lagging.join("\n  "), quoted(.name)
+        "{name}: v{version} is current, but a holder is failing:\n  {}{advice}", .lagging.join("\n  ")
     )]
-    Failing { class: Class, name: String, version: u32, lagging: Vec<String> },
+    Failing { name: String, version: u32, lagging: Vec<String>, advice: String },
     #[error(
         "{name}: the canary tested nothing, because no program was seen to open v{version}. Have the programs restarted or signaled on a rotation, or skip the test: coffer {class} activate {}@{version}", quoted(.name)
     )]
@@ -212,7 +212,16 @@ fn check_progress(
     };
     let lines = holders::lagging_lines(&secret.lagging);
     if secret.lagging.iter().any(|holder| holder.has_failed) {
-        return Err(WaitError::Failing { class, name, version, lagging: lines });
+        let target = secret.rollback_target;
+        let advice = if (1..current).contains(&target) {
+            format!(
+                "\nTo go back, run: coffer {class} rollback --wait --to {target} {}",
+                quoted(&name)
+            )
+        } else {
+            String::new()
+        };
+        return Err(WaitError::Failing { name, version, lagging: lines, advice });
     }
     let awaited: Vec<_> = secret
         .lagging

@@ -14,6 +14,7 @@ use crate::host::Host;
 use crate::human::rfc3339_seconds;
 use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
+use crate::page::{Page, Tone};
 use crate::{natural_order, out};
 
 const COLUMNS: &[Column] = &[
@@ -206,9 +207,11 @@ pub(super) async fn list_consumers(
         .filter(|consumer| format == Format::Table && !consumer.reason.is_empty())
         .collect();
     explained.sort_by_key(|consumer| (consumer.state != "failing", consumer.state == "delivered"));
+    let mut page = Page::for_stdout();
     for VolumeConsumer { name, node_hostname, reason, .. } in explained.iter().take(REASONS_SHOWN) {
-        out::line(out::printable(&format!("{name} on {node_hostname}: {reason}")))?;
+        page.entry(Tone::Plain, "- ", &format!("{name} on {node_hostname}: {reason}"));
     }
+    page.print()?;
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
         out::notice("warning: ", &text);
     }

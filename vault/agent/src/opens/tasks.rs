@@ -20,6 +20,7 @@ use crate::task_files::{Files, standby_files};
 
 /// Opens within this time are reported together.
 const REPORT_DELAY: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The files of one revision, by key, version and hash of their inputs.
 type Revision = BTreeMap<(String, u64, u64), TrackedFile>;
@@ -152,33 +153,40 @@ impl NodeOpens {
         loop {
             self.changed.notified().await;
             sleep(REPORT_DELAY).await;
-            if !self.flush(&mut roles).await {
-                self.check_soon();
+            while self.flush(&mut roles).await != Some(true) {
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    /// Reports all changes so far. Returns whether the managers accepted them.
-    pub(crate) async fn flush(&self, roles: &mut RoleReceiver) -> bool {
+    /// Reports all changes so far. Returns whether the managers stored all of them, or `None` if a
+    /// call failed. A first open is never deferred.
+    pub(crate) async fn flush(&self, roles: &mut RoleReceiver) -> Option<bool> {
         let _turn = self.sending.lock().await;
         let tasks: BTreeMap<_, _> = self.tasks.lock().values().cloned().collect();
         let changes: Vec<_> =
             tasks.iter().filter_map(|(id, opens)| Some((*id, opens.unreported()?))).collect();
         let longest = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
+        let mut is_complete = true;
         for batch in changes.chunks((HELD_REPORTED_MAX / longest).max(1)) {
-            if report_holders(roles, HolderReport::Tasks(batch.to_vec())).await.is_none() {
+            let Some(receipt) = report_holders(roles, HolderReport::Tasks(batch.to_vec())).await
+            else {
                 // It is now unknown what the managers have.
                 batch
                     .iter()
                     .map(|(id, _)| &tasks[id])
                     .for_each(|opens| opens.state.lock().reported.clear());
-                return false;
+                return None;
+            };
+            if receipt.is_deferred {
+                is_complete = false;
+                continue;
             }
             for (id, opened) in batch {
                 tasks[id].state.lock().reported.clone_from(opened);
             }
         }
-        true
+        Some(is_complete)
     }
 }
 

@@ -11,7 +11,7 @@ use coffer_runner::{ContainerState, Engine, InspectedContainer, VolumeUser};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::time::{Instant, sleep};
 
-use super::trial::Condition;
+use super::trial::{Condition, logs_command};
 use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 
 const CONTAINER_ID_BYTES: usize = 64;
@@ -82,14 +82,21 @@ pub(super) fn parse_container_id(groups: &str) -> Option<&str> {
 /// Signals a container's init process.
 ///
 /// Going through the engine is a last resort: after sending any signal, the engine treats the
-/// container as manually stopped and no longer starts it after a reboot.
-pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<(), String> {
+/// container as manually stopped and no longer starts it after a crash or a reboot. It is needed
+/// only if this daemon cannot see the engine's processes.
+pub(super) async fn signal(
+    engine: &Engine,
+    id: &str,
+    signal: Signal,
+    sees_processes: bool,
+) -> Result<(), String> {
     let details = engine.inspect(id).await.map_err(|error| chain(&error))?;
     let number = signal.number().into();
     match open_init_pidfd(&details) {
         Some(process) => {
             sys::signal_process(process.as_fd(), number).map_err(|error| error.to_string())
         }
+        None if sees_processes => Err("it has just exited".to_owned()),
         None => engine.signal(id, number).await.map_err(|error| chain(&error)),
     }
 }
@@ -111,7 +118,7 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
         let current = inspect().await?;
         if current.state.status != "running" || current.state.started_at != initial.state.started_at
         {
-            return Err(format!("it exited; see: docker logs {}", user.name));
+            return Err(format!("it exited; see: {}", logs_command(&user.name)));
         }
         match current.health() {
             "unhealthy" => return Err("it is unhealthy".to_owned()),

@@ -26,7 +26,7 @@ pub(super) struct Ledger {
     /// The running containers, keyed by container ID and volume name.
     #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
-    /// The consumers that are failing, or were just restarted or signaled, keyed by volume name and
+    /// The consumers that are failing, or have just got new versions, keyed by volume name and
     /// by their kind and name.
     #[serde(with = "pairs")]
     pub trials: BTreeMap<(String, String), Trial>,

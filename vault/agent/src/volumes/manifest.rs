@@ -71,6 +71,7 @@ impl Manifest {
             files: self.files.iter().filter_map(|entry| entry.read(root)).collect(),
             standby_files: standby.collect(),
             previous_certificates: Vec::new(),
+            is_recovered: true,
             restore: self.restore.clone(),
             inputs: self.inputs.clone(),
             last_change: (index, Timestamp::from_nanos(nanos)),

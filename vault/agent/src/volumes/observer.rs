@@ -18,6 +18,7 @@ use coffer_os::clock;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::setpriority_process;
 use tokio::time::{sleep, timeout};
 
 use super::Volumes;
@@ -31,6 +32,8 @@ const PENDING_MAX: usize = 4_096;
 /// because a short-lived reader can be identified only at once.
 const EVENTS_PER_PAUSE: usize = 16;
 const PAUSE: Duration = Duration::from_millis(5);
+/// The thread must get a CPU before a reader such as `cat` has exited, also on a busy host.
+const NICENESS: i32 = -20;
 /// The maximum number of batches that are read before a survey. A busy reader never lets up.
 const CATCH_UP_BATCHES_MAX: usize = 10;
 /// The minimum interval between container name lookups.
@@ -92,6 +95,7 @@ impl Observer {
     }
 
     fn listen(&self, volumes: &Weak<Volumes>) {
+        setpriority_process(None, NICENESS).ok();
         let mut handled = 0;
         loop {
             poll(&mut [PollFd::new(&self.group, PollFlags::IN)], None).ok();

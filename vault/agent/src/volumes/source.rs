@@ -38,6 +38,8 @@ pub(crate) struct Source {
     /// The log index and the time of the latest change that the files reflect.
     pub last_change: (u64, Timestamp),
     pub restore: RestoreState,
+    /// Whether the files were read back from the kernel, as an earlier daemon left them.
+    pub is_recovered: bool,
 }
 
 /// The in-memory files that containers mount, and that outlive the daemon.

@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coffer_core::id::TaskId;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::task::HeldVersion;
-use coffer_core::service::volume::{Consumer, HolderKind, OnRotation};
+use coffer_core::service::volume::{Consumer, HolderKind, OnRotation, swarm_slot};
 use coffer_os::error_chain::chain;
 use coffer_runner::{InspectedContainer, VolumeUser};
 use tokio::time::timeout;
@@ -28,6 +27,8 @@ pub(super) struct Survey {
     pub inspected: BTreeMap<String, InspectedContainer>,
     /// The init process of each running container that this daemon can see.
     inits: BTreeMap<String, u32>,
+    /// Whether this daemon has ever seen one, and so shares the engine's PID namespace.
+    pub sees_processes: bool,
     /// The number of mounts before the last survey of the containers.
     mounts: u64,
     pub units: BTreeMap<String, Unit>,
@@ -52,6 +53,9 @@ pub(super) struct TrackedConsumer {
     pub restarts: u64,
     /// The versions that the current run started with, if they are known.
     pub started_with: Vec<HeldVersion>,
+    /// When its latest health check started, and whether it passed.
+    pub probe: Option<(String, bool)>,
+    pub is_removed_on_exit: bool,
 }
 
 impl TrackedConsumer {
@@ -65,6 +69,8 @@ impl TrackedConsumer {
             condition: Condition::Stopped,
             restarts: 0,
             started_with: Vec::new(),
+            probe: None,
+            is_removed_on_exit: false,
         }
     }
 
@@ -74,10 +80,8 @@ impl TrackedConsumer {
     }
 }
 
-/// Names a consumer without the task ID that Docker Swarm appends, which changes on replacement.
 fn identity(kind: HolderKind, name: &str) -> String {
-    let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
-    format!("{kind} {}", parts.map_or(name, |(slot, _)| slot))
+    format!("{kind} {}", swarm_slot(name).unwrap_or(name))
 }
 
 /// Returns whether a container is running, or its restart policy is about to run it again.
@@ -103,6 +107,7 @@ impl Survey {
             observer.catch_up(volumes);
         }
         let reads = volumes.reads.lock().waiting();
+        self.note_reloads(&mut volumes.inner.lock(), &reads);
         let mounts = volumes.inner.lock().mounts;
         let on_trial: BTreeSet<_> =
             volumes.inner.lock().ledger.trials.keys().map(|(_, name)| name.clone()).collect();
@@ -131,10 +136,29 @@ impl Survey {
             .iter()
             .filter_map(|(id, details)| Some((id.clone(), containers::init_pid(details)?)))
             .collect();
+        self.sees_processes |= !self.inits.is_empty();
         self.inspected = inspected;
         self.update_ledger(volumes, &reads);
         volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
         Ok(())
+    }
+
+    /// Puts the containers that have reopened a changed file on trial. This uses the previous
+    /// survey, because the new version may have crashed them already.
+    fn note_reloads(&self, inner: &mut Inner, reads: &[Read]) {
+        let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
+        for read in reads {
+            if let Reader::Lineage(pids) = &read.reader
+                && let Some(&id) = pids.iter().find_map(|pid| by_init.get(pid))
+                && let Some(record) =
+                    inner.ledger.containers.get(&(id.clone(), read.volume.clone()))
+                && record.opened.has_other(&read.file)
+            {
+                let tracked = self.container(id, &read.volume, record, inner);
+                let versions = inner.visible_versions(&read.volume);
+                inner.ledger.trials.entry(tracked.key()).or_default().reload(&tracked, versions);
+            }
+        }
     }
 
     fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
@@ -156,7 +180,7 @@ impl Survey {
             if let Some((_, files)) =
                 gaps.get(volume).filter(|(end_secs, _)| started_secs <= *end_secs)
             {
-                record.opened.assume_if_empty(files);
+                record.opened.assume(files);
             }
             (key, record)
         });
@@ -286,6 +310,8 @@ impl Survey {
         let held = if record.has_opted_in { record.held.clone() } else { current.to_vec() };
         let is_running = user.is_some_and(|user| user.state == "running");
         let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
+        // A paused container gets its signal when it resumes.
+        let is_signal_queued = on_rotation == OnRotation::Signal && self.inits.contains_key(id);
         let has_assumptions = record.opened.has_assumptions();
         let source = inner.source(volume).filter(|_| has_assumptions).into_iter();
         let openable =
@@ -296,11 +322,13 @@ impl Survey {
         TrackedConsumer {
             volume: volume.to_owned(),
             id: id.to_owned(),
-            is_outdated: is_running && !current.is_empty() && held != current,
+            is_outdated: (is_running || is_signal_queued) && !current.is_empty() && held != current,
             run: details.map(|details| details.state.started_at.clone()).unwrap_or_default(),
             condition: user.zip(details).map_or(Condition::Changing, |(user, details)| {
                 containers::condition(user, details)
             }),
+            probe: details.filter(|_| is_running).and_then(InspectedContainer::last_probe),
+            is_removed_on_exit: details.is_some_and(InspectedContainer::is_removed_on_exit),
             restarts: details.map_or(0, |details| details.restart_count),
             started_with: details
                 .map(|details| versions_at_start(&inner.ledger, volume, details))

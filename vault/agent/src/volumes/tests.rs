@@ -18,6 +18,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         inputs: BTreeMap::new(),
         standby_files: BTreeSet::new(),
         previous_certificates: Vec::new(),
+        is_recovered: false,
         last_change: Default::default(),
         restore: RestoreState::default(),
     }

@@ -36,8 +36,6 @@ const PAUSE_MAX_WITH_UNITS: Duration = Duration::from_secs(4);
 /// volume.
 const RECOVERY_WINDOW: Duration = Duration::from_mins(2);
 
-/// How long a signaled container must stay up before it counts as having the new versions.
-const SIGNAL_SETTLE: Duration = Duration::from_secs(2);
 /// The maximum number of versions per volume that are remembered as safe to roll back to.
 const PROVEN_MAX: usize = 1_000;
 
@@ -56,10 +54,6 @@ struct Watcher {
     /// For each volume, the consumer that is being restarted, and the versions that it will get.
     restarting: BTreeMap<String, (TrackedConsumer, Vec<HeldVersion>)>,
     restarts: JoinSet<(String, RestartResult)>,
-    /// The run and condition of each consumer on trial, and since when it has had them.
-    steady: BTreeMap<(String, String), ((String, Condition), Instant)>,
-    /// The containers that were just signaled, with their previous versions.
-    settling: BTreeMap<(String, String), (Vec<HeldVersion>, Instant)>,
     recover_until: Instant,
     /// The last report that the managers accepted.
     sent: Option<(VolumeReport, Instant)>,
@@ -86,8 +80,6 @@ pub(crate) async fn watch(
         survey: Survey::default(),
         restarting: BTreeMap::new(),
         restarts: JoinSet::new(),
-        steady: BTreeMap::new(),
-        settling: BTreeMap::new(),
         recover_until: Instant::now() + RECOVERY_WINDOW,
         sent: None,
     };
@@ -149,10 +141,7 @@ impl Watcher {
         }
         self.volumes.save_ledger();
         let ledger = &self.volumes.inner.lock().ledger;
-        if is_busy
-            || !self.settling.is_empty()
-            || ledger.trials.values().any(|trial| trial.failure.is_some())
-        {
+        if is_busy || ledger.trials.values().any(|trial| trial.settles_after.is_some()) {
             PAUSE_FIRST
         } else if has_retained || !ledger.loads.is_empty() || !ledger.trials.is_empty() {
             PAUSE_MAX_WITH_UNITS
@@ -230,12 +219,16 @@ impl Watcher {
         }
         self.sent = None;
         self.volumes.inner.lock().reported.retain(|name| report.volume(name).is_some());
-        let turns = report_holders(&mut self.roles, HolderReport::Volumes(report.clone())).await?;
+        let receipt =
+            report_holders(&mut self.roles, HolderReport::Volumes(report.clone())).await?;
         self.volumes.inner.lock().reported =
             report.volumes.iter().map(|usage| usage.volume.clone()).collect();
         self.volumes.published.notify_waiters();
+        if receipt.is_deferred {
+            return None;
+        }
         self.sent = Some((report, Instant::now()));
-        Some(turns)
+        Some(receipt.restart_turns)
     }
 
     /// Restarts a consumer, unless another of its volume's is being restarted.
@@ -254,7 +247,7 @@ impl Watcher {
             inner
                 .ledger
                 .trials
-                .insert(tracked.key(), Trial { held: next.clone(), ..Trial::default() });
+                .insert(tracked.key(), Trial::before_restart(&tracked, next.clone()));
             let proven = &mut inner.ledger.proven.entry(volume.clone()).or_default().0;
             proven.retain(|version| !held.contains(version));
             proven.extend(held);
@@ -277,8 +270,10 @@ impl Watcher {
     fn finish_restart(&mut self, volume: &str, outcome: RestartResult) {
         let Some((tracked, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
-        let Consumer { kind, name, failure, .. } = &tracked.consumer;
-        let mut trial = Trial { held: held.clone(), ..Trial::default() };
+        let Consumer { kind, name, .. } = &tracked.consumer;
+        let failure = outcome.as_ref().err().map(|reason| format!("after its restart, {reason}"));
+        let trial = ledger.trials.entry(tracked.key()).or_default();
+        *trial = std::mem::take(trial).after_restart(held.clone(), failure);
         match outcome {
             Ok(Some((id, started_at))) => {
                 let record = ledger.containers.entry((id, volume.to_owned())).or_default();
@@ -290,22 +285,15 @@ impl Watcher {
             Ok(None) => {}
             Err(reason) => {
                 tracing::error!(volume, %kind, name, reason, "a restart failed; pausing further restarts");
-                trial.failure = Some(format!("after its restart, {reason}"));
-                trial.is_repeated = failure.is_some();
             }
         }
-        ledger.trials.insert(tracked.key(), trial);
     }
 
     /// Updates the trials. Returns all consumers, and the failing ones that have new files to try.
     fn judge_consumers(&mut self) -> (Vec<TrackedConsumer>, Vec<TrackedConsumer>) {
         let inner = &mut *self.volumes.inner.lock();
         let mut consumers = self.survey.consumers(inner);
-        self.settling.retain(|_, (_, since)| since.elapsed() < SIGNAL_SETTLE);
-        for tracked in &mut consumers {
-            if let Some((previous, _)) = self.settling.get(&tracked.key()) {
-                tracked.consumer.held.clone_from(previous);
-            }
+        for tracked in &consumers {
             if tracked.condition == Condition::Looping {
                 let trial = || Trial {
                     held: tracked.started_with.clone(),
@@ -316,7 +304,6 @@ impl Watcher {
             }
         }
         let mut retries = Vec::new();
-        let mut steady = std::mem::take(&mut self.steady);
         for (key, mut trial) in std::mem::take(&mut inner.ledger.trials) {
             let running = consumers.iter().position(|tracked| tracked.key() == key);
             let mut tracked = running
@@ -331,14 +318,14 @@ impl Watcher {
                 error.is_none() && self.restarting.values().all(|(other, _)| other.key() != key);
             let phase = (tracked.run.clone(), tracked.condition);
             let unchanged =
-                steady.remove(&key).filter(|(previous, _)| is_certain && *previous == phase);
+                trial.steady.take().filter(|(previous, _)| is_certain && *previous == phase);
             let since = unchanged.map_or_else(Instant::now, |(_, since)| since);
             if inner.is_absent(&tracked.volume)
                 || is_certain && !trial.observe(&tracked, &visible, since.elapsed())
             {
                 continue;
             }
-            self.steady.insert(key.clone(), (phase, since));
+            trial.steady = Some((phase, since));
             if let Some(failure) = trial.reported_failure() {
                 // The details of each run are left out, or a crash loop would fill the log.
                 tracked.consumer = Consumer {
@@ -354,6 +341,8 @@ impl Watcher {
                 );
                 consumers.retain(|other| other.key() != key);
                 consumers.push(tracked);
+            } else if let Some(index) = running {
+                consumers[index].consumer.is_settling = trial.settles_after.is_some();
             }
             inner.ledger.trials.insert(key, trial);
         }
@@ -367,19 +356,20 @@ impl Watcher {
             let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
             let versions = self.volumes.inner.lock().visible_versions(&tracked.volume);
             let container = &tracked.consumer.name;
-            if let Err(error) = containers::signal(&self.volumes.engine, &tracked.id, signal).await
+            if let Err(error) = containers::signal(
+                &self.volumes.engine,
+                &tracked.id,
+                signal,
+                self.survey.sees_processes,
+            )
+            .await
             {
                 tracing::warn!(container, error, "cannot signal a container");
                 continue;
             }
             tracing::info!(container, "signaled a container after a rotation");
             let ledger = &mut self.volumes.inner.lock().ledger;
-            let trial = ledger.trials.entry(tracked.key()).or_default();
-            if trial.failure.is_none() {
-                trial.held.clone_from(&versions);
-            }
-            self.steady.remove(&tracked.key());
-            self.settling.insert(tracked.key(), (tracked.consumer.held, Instant::now()));
+            ledger.trials.entry(tracked.key()).or_default().reload(&tracked, versions.clone());
             if let Some(record) = ledger.containers.get_mut(&(tracked.id, tracked.volume)) {
                 record.held = versions;
             }

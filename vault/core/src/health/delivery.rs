@@ -59,7 +59,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             false,
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
-                "they resume when it has recovered. To go on without it: coffer volume update --skip-failing {first}"
+                "they resume when it has recovered. If the new version is not the cause, go on without it: coffer volume update --skip-failing {first}"
             ),
             Topic::for_objects("restarts-paused", &problems.failed_restarts),
         ));

@@ -6,7 +6,8 @@ use super::Slot;
 use crate::id::TaskId;
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::{
-    Cause, FailureAction, PERMILLE, Progress, RestartCondition, Service, Update, UpdateRules,
+    Cause, FailureAction, Follow, PERMILLE, Progress, RestartCondition, Service, Update,
+    UpdateRules,
 };
 use crate::state::command::UpdateTransition;
 use crate::time::Timestamp;
@@ -63,7 +64,10 @@ impl<'a> Rollout<'a> {
             Self { service, reasons, rules, capacity: 0, transition: None, wake_at: None };
         let summary = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
         match update {
-            Some(update) if update.is_in_progress() => rollout.advance(update, &summary, now),
+            Some(update) if update.is_in_progress() => {
+                rollout.advance(update, &summary, now);
+                rollout.wait_for_first_task(update, slots, now);
+            }
             Some(update)
                 if update.progress == Progress::Paused && !rollout.has_new_values(update) => {}
             _ => rollout.transition = (summary.old > 0).then_some(UpdateTransition::Begin),
@@ -116,6 +120,37 @@ impl<'a> Rollout<'a> {
             0 => u64::MAX,
             max => max.saturating_sub(summary.changing),
         };
+    }
+
+    /// Spares the healthy tasks until new values have run in one slot for the monitoring period. A
+    /// slot whose task has failed goes first, since it is restarted with them anyway.
+    fn wait_for_first_task(&mut self, update: &Update, slots: &[Slot<'_>], now: Timestamp) {
+        let spec = &self.service.spec;
+        if update.cause != Cause::Values
+            || spec.task.follow != Follow::Restart
+            || self.rules.on_failure == FailureAction::Continue
+        {
+            return;
+        }
+        let newest = || slots.iter().filter_map(|slot| slot.tasks.last());
+        let running =
+            newest().filter(|task| task.status.state == TaskState::Running && !self.is_old(task));
+        let will_restart =
+            spec.restart.condition != RestartCondition::Never && spec.restart.attempts_max == 0;
+        let proven_at = running
+            .filter_map(|task| task.started)
+            .min()
+            .map(|started| started.plus(self.rules.monitor_ns));
+        match proven_at {
+            Some(time) if time > now => {
+                self.capacity = 0;
+                self.schedule_wakeup(time);
+            }
+            None if will_restart && newest().any(|task| task.status.state == TaskState::Failed) => {
+                self.capacity = 0;
+            }
+            _ => {}
+        }
     }
 
     fn schedule_wakeup(&mut self, time: Timestamp) {

@@ -35,7 +35,7 @@ pub enum Cause {
     Stopping,
     JobRunning,
     AwaitsRestart,
-    /// It was just signaled, and may yet fail.
+    /// It has just been restarted or signaled, or has reopened a file, and may yet fail.
     Settling,
     /// It failed with another version, and has yet to stay up with this one.
     Recovering,
@@ -65,6 +65,15 @@ pub enum HolderReport {
     Volumes(VolumeReport),
     /// All the versions that each of these tasks has opened. Other tasks have not changed.
     Tasks(Vec<(TaskId, Vec<HeldVersion>)>),
+}
+
+/// The managers' response to a [`HolderReport`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Receipt {
+    /// The volumes whose consumers the node may restart now.
+    pub restart_turns: Vec<String>,
+    /// Whether the report was not stored, and must be sent again in a second.
+    pub is_deferred: bool,
 }
 
 impl HolderState {
@@ -119,17 +128,13 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Delivering => "the new version has not reached it yet",
-            Self::Unconfirmed => {
-                "its node has not reported its containers since the version changed"
-            }
+            Self::Unconfirmed => "its node has not yet reported which version its containers use",
             Self::Starting => "it is starting",
             Self::Stopping => "it is stopping",
             Self::JobRunning => "it keeps this version until its job finishes",
             Self::AwaitsRestart => "it is waiting for its restart",
-            Self::Settling => "Coffer is checking that it survives its signal",
-            Self::Recovering => {
-                "it failed earlier, and has yet to stay up with the current version"
-            }
+            Self::Settling => "Coffer is checking that it runs with the new version",
+            Self::Recovering => "it failed earlier, and has not recovered yet",
             Self::NodeDown => "its node is down",
             Self::Lost => "the cluster has lost its version; the next rotation replaces it",
             Self::VolumeFrozen => "it gets no new files; see: coffer volume ls",

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use crate::id::ObjectId;
+use crate::id::{ObjectId, TaskId};
 use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
 use crate::name::ServiceName;
 use crate::service::task::HeldVersion;
@@ -101,6 +101,8 @@ pub struct Consumer {
     pub is_unobserved: bool,
     /// Whether it has declared that delivery is enough.
     pub is_delivery_only: bool,
+    /// Whether it has just got new versions, and has not yet shown that it runs with them.
+    pub is_settling: bool,
     pub failure: Option<ConsumerFailure>,
 }
 
@@ -130,7 +132,17 @@ impl Consumer {
             on_rotation,
             is_unobserved: false,
             is_delivery_only: false,
+            is_settling: false,
             failure: None,
+        }
+    }
+
+    /// Returns the versions of an object that it was given. If the volume no longer has the object,
+    /// these are the versions that its program has opened.
+    pub fn given(&self, object: ObjectId) -> &[HeldVersion] {
+        match HeldVersion::of_object(&self.held, object) {
+            [] => HeldVersion::of_object(&self.opened, object),
+            held => held,
         }
     }
 
@@ -327,6 +339,13 @@ impl VolumeReport {
         }
         self
     }
+}
+
+/// Returns the name of a Docker Swarm container without its task ID, which changes on replacement.
+pub fn swarm_slot(name: &str) -> Option<&str> {
+    let (slot, task) = name.rsplit_once('.')?;
+    // A global service's slot is `SERVICE.NODE`, and a node's ID looks like a task's.
+    (slot.contains('.') && TaskId::parse(task).is_ok()).then_some(slot)
 }
 
 fn sanitize(text: &mut String) {

@@ -204,10 +204,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
         ..v1::Holder::default()
     };
     let consumers = state.consumers_holding(object.id).flat_map(|(_, usage, consumer)| {
-        let mut in_use = HeldVersion::in_use(
-            HeldVersion::of_object(&consumer.held, object.id),
-            &consumer.opened,
-        );
+        let mut in_use = HeldVersion::in_use(consumer.given(object.id), &consumer.opened);
         in_use.dedup_by_key(|held| held.version);
         in_use.into_iter().map(|held| v1::Holder {
             version: held.version,

@@ -70,12 +70,21 @@ pub struct ContainerState {
 #[serde(default, rename_all = "PascalCase")]
 struct Health {
     status: String,
+    log: Option<Vec<Probe>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Probe {
+    start: String,
+    exit_code: i64,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct HostConfig {
     restart_policy: Named,
+    auto_remove: bool,
 }
 
 impl InspectedContainer {
@@ -87,6 +96,16 @@ impl InspectedContainer {
     /// `healthy`.
     pub fn health(&self) -> &str {
         self.state.health.as_ref().map_or("healthy", |health| &health.status)
+    }
+
+    /// Returns when its latest health check started, and whether it passed.
+    pub fn last_probe(&self) -> Option<(String, bool)> {
+        let probe = self.state.health.as_ref()?.log.as_ref()?.last()?;
+        Some((probe.start.clone(), probe.exit_code == 0))
+    }
+
+    pub fn is_removed_on_exit(&self) -> bool {
+        self.host_config.auto_remove
     }
 
     pub fn always_restarts(&self) -> bool {

@@ -346,7 +346,9 @@ fn new_secret_version_resumes_a_paused_update() {
     assert_eq!((bench.progress().0, versions(&bench)), (Progress::Paused, vec![1, 2]));
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
     bench.converge(21 * SECOND);
+    assert_eq!(versions(&bench), [1, 3], "the slot that failed goes first, and alone");
     bench.converge(30 * SECOND);
+    bench.converge(40 * SECOND);
     assert_eq!((bench.progress().0, versions(&bench)), (Progress::Done, vec![3, 3]));
 }
 

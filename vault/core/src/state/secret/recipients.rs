@@ -7,8 +7,10 @@ use crate::schedule::desired_tasks;
 use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
-use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse};
-use crate::service::{Delivery, Follow, Grant, Progress, RestartCondition, Service};
+use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse, swarm_slot};
+use crate::service::{
+    Cause as UpdateCause, Delivery, Follow, Grant, Progress, RestartCondition, Service,
+};
 use crate::state::workload::TaskCertificateState;
 use crate::state::{CanaryOrders, State};
 use crate::words::quoted;
@@ -166,6 +168,11 @@ impl Recipient {
         self.cause.as_ref().is_some_and(Cause::needs_operator)
     }
 
+    /// Returns the versions that it uses besides the expected one, even if its node is down.
+    pub(crate) fn other_versions(&self) -> impl Iterator<Item = u32> {
+        self.needed.iter().map(|held| held.version).filter(|number| Some(*number) != self.expected)
+    }
+
     /// Returns whether it counts in a summary. A volume's own files do only while they are behind.
     pub fn is_counted(&self) -> bool {
         self.kind != HolderKind::Volume || self.state == HolderState::Behind
@@ -179,6 +186,13 @@ impl Recipient {
         }
         let name = quoted(&self.name);
         let (command, setting) = match self.kind {
+            HolderKind::Container if swarm_slot(&self.name).is_some() => {
+                let service = quoted(self.name.split('.').next().unwrap_or_default());
+                (
+                    format!("docker service update --force {service}"),
+                    "add the container label coffer.on-rotation=restart",
+                )
+            }
             HolderKind::Container => {
                 (format!("docker restart {name}"), "add the label coffer.on-rotation=restart")
             }
@@ -206,7 +220,7 @@ impl State {
         }
         let mut paused = BTreeMap::new();
         for (node, usage, consumer) in self.consumers_holding(object.id) {
-            let given = HeldVersion::of_object(&consumer.held, object.id);
+            let given = consumer.given(object.id);
             if given.is_empty() {
                 continue;
             }
@@ -218,7 +232,7 @@ impl State {
             let is_paused = *paused
                 .entry((&usage.volume, usage.is_rollback))
                 .or_insert_with(|| self.are_restarts_paused(usage));
-            let is_outdated = !desired.covers(given);
+            let is_outdated = !desired.covers(HeldVersion::of_object(&consumer.held, object.id));
             let mut evidence =
                 self.consumer_evidence(node, usage, consumer, is_outdated, is_paused);
             evidence.given = given;
@@ -264,6 +278,8 @@ impl State {
             } else {
                 Some(self.task_delay(service, task, object))
             };
+            let is_settling = service.is_some_and(|service| is_monitored(service, task));
+            evidence.action = is_settling.then_some(Cause::Settling);
             let delay = evidence.delay.clone();
             recipients.push(evidence.assess(&desired));
             by_copy.insert((id, task.node), (desired, delay));
@@ -291,8 +307,11 @@ impl State {
         let current =
             record.map(|record| HeldVersion::of_certificate(&grant.target, record.serial));
         let desired = Desired { versions: Vec::from_iter(current), ..Desired::default() };
-        let delay = if self.is_ready(task.node) { Cause::Delivering } else { Cause::NodeDown };
-        let delay = Some(delay).filter(|_| !certificate.is_current(self, now_secs));
+        let delay = if self.is_ready(task.node) {
+            (!certificate.is_current(self, now_secs)).then_some(Cause::Delivering)
+        } else {
+            Some(Cause::NodeDown)
+        };
         let error = certificate.holding.map(|holding| holding.report.error.clone());
         let files = Evidence {
             failure: error.filter(|error| !error.is_empty() && delay.is_none()).map(Cause::Failed),
@@ -326,8 +345,10 @@ impl State {
         now_secs: u64,
     ) -> BTreeMap<(NodeId, String), Recipient> {
         let name = volume.spec.name.as_str();
-        let objects: BTreeSet<_> =
-            volume.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let consumers = self.volume_uses(name).flat_map(|(_, usage)| &usage.consumers);
+        let opened = consumers.flat_map(|consumer| &consumer.opened).map(|held| held.object);
+        let mut objects = BTreeSet::new();
+        objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object).chain(opened));
         let groups =
             objects.into_iter().filter_map(|id| self.recipients(self.any_value(id)?).remove(name));
         let certified = self
@@ -421,7 +442,9 @@ impl State {
             opened: &[],
             failure,
             delay: (!is_ready).then_some(Cause::NodeDown),
-            action: action.filter(|_| is_outdated),
+            action: action
+                .filter(|_| is_outdated)
+                .or_else(|| consumer.is_settling.then_some(Cause::Settling)),
             is_notified: consumer.on_rotation == OnRotation::Signal,
             is_observed: !consumer.is_unobserved,
             is_delivery_only: consumer.is_delivery_only,
@@ -509,6 +532,16 @@ impl State {
             Cause::AwaitsRestart
         }
     }
+}
+
+/// Returns whether a task was started for new versions, by an update that may still fail.
+fn is_monitored(service: &Service, task: &Task) -> bool {
+    service.spec.task.follow == Follow::Restart
+        && service.update.as_ref().is_some_and(|update| {
+            update.cause == UpdateCause::Values
+                && update.is_in_progress()
+                && task.created_index > update.since
+        })
 }
 
 /// Returns the grants that deliver an object as a file, starting with the main one.

@@ -181,8 +181,11 @@ impl HolderSearch<'_> {
         let is_job =
             || self.state.service_named(service).is_some_and(|service| service.spec.is_job());
         // A failing holder may need a rollback to the version that the round would disable.
-        let is_failing = recipient.state == HolderState::Failing && !self.expected.is_standby;
-        if !is_failing && !self.is_behind(&recipient.needed) || self.expected.is_standby && is_job()
+        let may_fail =
+            recipient.state == HolderState::Failing || recipient.cause == Some(Cause::Settling);
+        let needs_previous = may_fail && !self.expected.is_standby;
+        if !needs_previous && !self.is_behind(&recipient.needed)
+            || self.expected.is_standby && is_job()
         {
             return None;
         }

@@ -38,6 +38,27 @@ fn blocking_failure(consumer: &Consumer) -> Option<&ConsumerFailure> {
         .filter(|failure| !failure.is_skipped && consumer.on_rotation != OnRotation::Nothing)
 }
 
+/// Pairs the consumers that differ between two reports. Returns `None` if anything has happened
+/// besides their reopening files and settling, or if restarts depend on the report.
+fn reloaded_consumers<'a>(
+    stored: &'a VolumeReport,
+    report: &'a VolumeReport,
+) -> Option<Vec<(&'a Consumer, &'a Consumer)>> {
+    let consumers =
+        |report: &'a VolumeReport| report.volumes.iter().flat_map(|usage| &usage.consumers);
+    let mut updated = stored.clone();
+    let before = updated.volumes.iter_mut().flat_map(|usage| &mut usage.consumers);
+    for (old, new) in before.zip(consumers(report)) {
+        if old.on_rotation != OnRotation::Restart && (old.is_settling || old.opened != new.opened) {
+            old.is_settling = new.is_settling;
+        }
+        old.opened.clone_from(&new.opened);
+    }
+    let is_idle = report.volumes.iter().all(|usage| usage.restart == Restart::Idle);
+    let changed = consumers(stored).zip(consumers(report)).filter(|(old, new)| old != new);
+    (is_idle && updated == *report).then(|| changed.collect())
+}
+
 /// The latest volume report from each node. Default (empty) reports are not stored.
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct VolumeReports {
@@ -114,6 +135,34 @@ impl State {
                 (!changed.is_empty()).then_some(HolderReport::Tasks(changed))
             }
         }
+    }
+
+    /// Checks whether a filtered report says only that programs have caught up. Such a report can
+    /// wait, because they merely stay stale or settling. Returns the index of their latest rotation.
+    pub fn caught_up_with(&self, node: NodeId, report: &HolderReport) -> Option<u64> {
+        let mut changes = Vec::new();
+        match report {
+            HolderReport::Tasks(tasks) => {
+                for (id, opened) in tasks {
+                    changes.push((&self.tasks.get(*id)?.opened, opened));
+                }
+            }
+            HolderReport::Volumes(report) => {
+                let reloads = reloaded_consumers(self.volume_report(node)?, report)?;
+                changes.extend(reloads.into_iter().map(|(old, new)| (&old.opened, &new.opened)));
+            }
+        }
+        let newest = |held: &HeldVersion| {
+            let object = self.any_value(held.object)?;
+            let version = if held.is_standby { object.standby() } else { object.current() };
+            Some(HeldVersion { version, ..*held })
+        };
+        let is_caught_up = |(old, new)| old == new || newest(old).as_ref() == Some(new);
+        let can_wait = changes.iter().all(|(before, after)| {
+            before.len() == after.len() && before.iter().zip(*after).all(is_caught_up)
+        });
+        let opened = changes.into_iter().flat_map(|(_, after)| after).filter(|_| can_wait);
+        opened.filter_map(|held| Some(self.any_value(held.object)?.meta.version_index)).max()
     }
 
     fn filter_opens(
@@ -245,7 +294,8 @@ impl State {
     /// Returns whether a consumer holds back a restart. An urgent one stops only for a consumer
     /// that the same files have just broken, since it would break all the others too.
     fn holds_back(&self, usage: &VolumeUse, consumer: &Consumer, is_urgent: bool) -> bool {
-        blocking_failure(consumer).is_some_and(|failure| {
+        let is_unproven = consumer.is_settling && consumer.on_rotation == OnRotation::Restart;
+        blocking_failure(consumer).map_or(is_unproven && !is_urgent, |failure| {
             !is_urgent || !failure.is_repeated && self.has_tried_newest(usage, consumer)
         })
     }

@@ -139,6 +139,33 @@ fn rollback_stops_only_for_a_failure_that_it_caused() {
 }
 
 #[test]
+fn only_a_report_that_clears_stale_holders_can_wait() {
+    let report_of = |opened: &[u32], name| {
+        let opened = opened.iter().map(|version| held(5, *version)).collect();
+        let idle =
+            Consumer::new(HolderKind::Container, name, vec![held(5, 2)], OnRotation::Nothing);
+        let consumers = vec![Consumer { opened, ..idle }];
+        let volumes = vec![VolumeUse { volume: "shop".into(), consumers, ..VolumeUse::default() }];
+        VolumeReport { volumes, ..VolumeReport::default() }
+    };
+    for (before, after, name, can_wait) in [
+        (&[1][..], 2, "web", true),
+        (&[1], 2, "other", false),
+        (&[2], 1, "web", false),
+        (&[], 2, "web", false),
+    ] {
+        let state = &mut state_after_rotation();
+        run(state, report_volumes(node_id(2), report_of(before, "web")));
+        let report = HolderReport::Volumes(report_of(&[after], name));
+        assert_eq!(
+            state.caught_up_with(node_id(2), &report).is_some(),
+            can_wait,
+            "{before:?} {name}"
+        );
+    }
+}
+
+#[test]
 fn node_cannot_report_a_volume_it_never_had() {
     let state = &mut state_after_rotation();
     report(state, 4, 2, Restart::Granted);

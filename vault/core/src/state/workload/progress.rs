@@ -262,10 +262,19 @@ impl State {
                 Some((report, _)) if report.loaded_revision < required_revision && !is_notified => {
                     (true, format!("{task} has no signal or command, and was not restarted"))
                 }
-                Some((report, at_secs)) => {
-                    let is_done = report.loaded_revision >= required_revision
-                        && now_secs.abs_diff(at_secs) >= RELOAD_SECS;
-                    (false, (!is_done).then(|| format!("{task} is reloading"))?)
+                Some((report, at_secs))
+                    if report.loaded_revision < required_revision
+                        || now_secs.abs_diff(at_secs) < RELOAD_SECS =>
+                {
+                    (false, format!("{task} is reloading"))
+                }
+                Some(_) if phase != Phase::Reissuing => return None,
+                Some(_) => {
+                    let recipients = self.certificate_recipients(certificate, now_secs);
+                    let stale = recipients
+                        .iter()
+                        .find(|holder| holder.other_versions().next().is_some())?;
+                    (false, format!("{task} still uses an old certificate: {}", stale.reason()))
                 }
             };
         Some(Blocker { needs_operator, scope, text })
@@ -325,7 +334,7 @@ impl State {
             .is_some_and(|old| {
                 is_expiring(old) && now_secs.saturating_sub(old.expiry_secs) < UNLOADED_WARN_SECS
             });
-        let is_opened_expiring = |start: &u32| {
+        let is_opened_expiring = |start: u32| {
             let service = Some(certificate.service.id);
             let digits = format!("{start:08x}");
             let record = self
@@ -337,15 +346,10 @@ impl State {
             record.is_none_or(is_expiring)
         };
         let recipients = self.certificate_recipients(certificate, now_secs);
-        recipients.iter().filter(|recipient| recipient.is_counted()).any(
-            |recipient| match recipient.state {
-                HolderState::Stale => recipient.held.iter().any(is_opened_expiring),
-                HolderState::Opened => false,
-                HolderState::Delivered | HolderState::Behind | HolderState::Failing => {
-                    is_unnotified
-                }
-            },
-        )
+        recipients.iter().filter(|recipient| recipient.is_counted()).any(|recipient| {
+            let has_opened = [HolderState::Stale, HolderState::Opened].contains(&recipient.state);
+            recipient.other_versions().any(is_opened_expiring) || !has_opened && is_unnotified
+        })
     }
 
     /// Finds the expired certificates of tasks that were replaced or given up because their node is

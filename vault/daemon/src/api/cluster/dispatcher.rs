@@ -214,8 +214,11 @@ impl Dispatcher for Daemon {
                 let permission = manager.sessions().wait_for_write_permit(id, session).await;
                 permission.map_err(|error| session_status(&error))?;
             }
-            let coffer_restart_turns = manager.store_holder_report(id, changes).await?;
-            return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
+            let receipt = manager.store_holder_report(id, changes).await?;
+            return Ok(Response::new(swarmkit::UpdateTaskStatusResponse {
+                coffer_restart_turns: receipt.restart_turns,
+                coffer_is_deferred: receipt.is_deferred,
+            }));
         }
         if request.updates.is_empty() {
             // A worker's `status` sends an empty update to check whether the managers have a

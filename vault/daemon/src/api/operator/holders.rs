@@ -176,10 +176,11 @@ pub(super) fn add_consumers(
                 .push(format!("only {} consumers are listed", status.consumers.len()));
             break;
         }
+        let mut in_use = BTreeSet::from_iter(HeldVersion::in_use(&consumer.held, &consumer.opened));
+        // A program keeps what it read from a file that the volume no longer has.
+        in_use.extend(consumer.opened.iter().filter(|held| state.any_value(held.object).is_some()));
         let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
-            HeldVersion::in_use(&consumer.held, &consumer.opened)
-                .iter()
-                .partition(|held| held.object == service.id.object());
+            in_use.iter().partition(|held| held.object == service.id.object());
         let recipient = recipients.get(&(node, consumer.name.clone()));
         let certificates = match certificates.iter().all(|held| published.contains(held)) {
             _ if certificates.is_empty() => "",

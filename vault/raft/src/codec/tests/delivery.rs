@@ -19,6 +19,7 @@ fn report() -> VolumeReport {
         opened: held_versions(),
         is_unobserved: true,
         is_delivery_only: true,
+        is_settling: true,
         failure: Some(ConsumerFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
     };
     let kinds = [

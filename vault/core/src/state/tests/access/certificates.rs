@@ -5,6 +5,8 @@ use coffer_pki::workload::{Name, Reason, Serial};
 use super::*;
 use crate::cluster::hold::TimeChange;
 use crate::health::capacity::full_limits;
+use crate::service::holder::HolderReport;
+use crate::service::task::HeldVersion;
 use crate::service::{CertificateAddress, CertificateGrant, Per};
 use crate::state::command::NewTask;
 use crate::state::tests::nodes::{admit, node_id};
@@ -48,6 +50,7 @@ fn manual_request(profile: &str, service: Option<&str>, name: &str) -> Certifica
 fn serial(number: u64) -> Serial {
     let mut bytes = [0x40; 20];
     bytes[12..].copy_from_slice(&number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    bytes.copy_within(12..15, 1);
     Serial::from_random(bytes)
 }
 
@@ -308,11 +311,37 @@ fn root_rotation_waits_until_programs_have_reloaded() {
     let new = Some(world.deliver());
     world.report(new, true);
     assert_blocker(&world, 60, "user root has 1 certificate from the old root (shop-tls)");
+    for (serial, blocker) in [(old, "still uses an old certificate"), (new, "user root has")] {
+        let opened = vec![HeldVersion::of_certificate("tls", serial.unwrap())];
+        let report = HolderReport::Tasks(vec![(id_of("task").into(), opened)]);
+        world.apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(
+            node_id(3),
+            report,
+        )]))]);
+        assert_blocker(&world, 60, blocker);
+    }
     assert_blocker(&world, WEEK + 1, "");
     world.advance();
     let workload = world.state.workload();
     assert_eq!(workload.authority.as_ref().unwrap().bundle(), "second");
     assert!(!workload.keys.contains_key(&id_of("first")));
+}
+
+#[test]
+fn stale_certificate_is_a_warning_in_its_last_quarter() {
+    let mut world = World::with_ca().with_running_task(grant_from_profile("default"));
+    let opened = vec![HeldVersion::of_certificate("tls", world.deliver())];
+    let report = HolderReport::Tasks(vec![(id_of("task").into(), opened)]);
+    world
+        .apply_as_root([Action::Service(ServiceAction::ReportHolders(vec![(node_id(3), report)]))]);
+    world.now = world.later(WEEK * 2 / 3);
+    let request = world.due_request(None, WEEK * 2 / 3).unwrap();
+    let renewed =
+        Record { issued_secs: WEEK * 2 / 3, expiry_secs: WEEK * 5 / 3, ..world.sign(request) };
+    world.apply_as_root([issue(renewed.clone())]);
+    world.report(Some(renewed.serial), true);
+    assert_eq!(world.state.certificate_problems(WEEK * 7 / 10).unloaded, [""; 0]);
+    assert_eq!(world.state.certificate_problems(WEEK * 8 / 10).unloaded, ["shop-api"]);
 }
 
 #[test]

@@ -420,3 +420,23 @@ fn round_warns_about_an_untested_canary_and_continues() {
     assert_eq!(world.take_steps(), ["completed: v2 is current"]);
     assert_eq!(world.state.delivery_problems(world.now).untested_canaries.len(), 1);
 }
+
+#[test]
+fn whoever_may_rotate_can_force_only_a_waiting_round() {
+    let mut world = shop();
+    world.apply_as_root([
+        write(2),
+        create(spec_following_version("shop-old", "1")),
+        create(ServiceSpec {
+            mode: Mode::ReplicatedJob,
+            ..spec_following_version("bank-job", "standby")
+        }),
+        change_rotation(RotationChange::Set(daily("bank-job"))),
+    ]);
+    let force = || change_rotation(RotationChange::Force);
+    assert!(world.error_for("dev", force()).contains("bank-job"));
+    world.apply_as_root([change_rotation(RotationChange::Start)]);
+    world.take_steps();
+    assert!(world.error_for("ci", force()).contains("shop-db"));
+    world.apply_as("dev", force()).unwrap();
+}
