@@ -1,5 +1,6 @@
 //! Tests that Coffer reports what programs really have.
 
+mod containers;
 mod servers;
 mod wrong_values;
 
@@ -103,6 +104,9 @@ fn all_screens_agree_in_every_state() {
         "Old version in use",
         "stale programs still use an old version: secret pw",
     );
+    wait_until("the overview has the note", || {
+        console.get("overview").text().contains("stale programs")
+    });
     let list = type_in_terminal(manager, "NO_COLOR=1", "secret ls", b"");
     assert!(list.lines().count() == 2 && list.contains("shop (v2, v1)"), "{list}");
 
@@ -162,6 +166,31 @@ fn stale_task_holds_up_a_round_until_it_is_forced() {
     assert_eq!(as_root(node, "secret versions -q pw"), "3\n2");
     wait_for_output(node, "audit", "forced; holders that may break: 1");
     daemon.stop();
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn opens_that_trickle_in_share_log_entries() {
+    needs::root();
+    needs::fuse();
+    let node = &Node::for_test();
+    let _daemon = node.start_cluster();
+    node.create_secret("pw", b"one");
+    let create = words(
+        "service create --name web --replicas 70 -e SLOT={{.Task.Slot}} --secret pw --secret-signal SIGHUP -- sh -c",
+    );
+    let script = "trap 'sleep $((SLOT * 6))e-1' HUP; while :; do : </run/secrets/pw; sleep 1000 & wait; done";
+    node.coffer(&[&create[..], &[script]].concat()).assert_success();
+    wait_for_output(node, "secret versions pw", "70 opened");
+    let last_index = || {
+        let status: serde_json::Value = as_root(node, "status --format json").parse().unwrap();
+        status["LastIndex"].as_u64().unwrap()
+    };
+    rotate(node, "--wait", "two").assert_success();
+    let before = last_index();
+    wait_for_output(node, "secret versions pw", "70 opened");
+    let entries = last_index() - before;
+    assert!(entries <= 55, "{entries}");
 }
 
 #[test]

@@ -246,11 +246,9 @@ fn open_version_stays_readable_across_daemon_restarts() {
     node.create_service("web", &["pw", "beside"], &script);
     node.wait_for_logs("web", "begun");
     for (name, value) in [("pw", "two"), ("beside", "2")] {
-        node.coffer_with_input(&["secret", "rotate", name, "-"], value.as_bytes()).assert_ok();
-        wait_until("the task has the new version", || {
-            let versions = node.coffer(&["secret", "versions", name]).assert_ok();
-            versions.lines().any(|line| line.contains("web") && line.contains("current"))
-        });
+        let run =
+            node.coffer_with_input(&["secret", "rotate", "--wait", name, "-"], value.as_bytes());
+        assert!(run.stdout.contains("v2 delivered to 1"), "{run:?}");
     }
     // The second daemon must pass the versions that it restored on to the third.
     kill_daemon(&node);

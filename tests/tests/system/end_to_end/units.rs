@@ -38,7 +38,12 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     machine.run("coffer volume create shop --secret pw");
     start(&machine, "restarted", OPT_IN, "grep -qv bad %d/pw && exec sleep infinity");
     start(&machine, "plain", "", "exec sleep infinity");
-    start(&machine, "job", &format!("{OPT_IN}\nType=oneshot\nRemainAfterExit=yes"), "true");
+    start(
+        &machine,
+        "job",
+        &format!("{OPT_IN} COFFER_WAIT_FOR=delivery\nType=oneshot\nRemainAfterExit=yes"),
+        "true",
+    );
 
     // The node port, the volume driver and the list of units that hold the secret all survive a
     // daemon restart.
@@ -60,6 +65,7 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
         machine.try_run("printf 2 | coffer secret rotate --wait=opened --timeout 1s pw -");
     assert_eq!(rotation.code, Some(1), "{rotation:?}");
     assert!(rotation.stderr.contains("unit shop@plain.service on "), "{rotation:?}");
+    assert!(!rotation.stderr.contains("shop@job"), "{rotation:?}");
 
     machine.run("systemctl restart shop@plain && systemctl stop shop@job");
     wait_until("nothing holds the old version", || holders() == "2:3\n1:0\n");

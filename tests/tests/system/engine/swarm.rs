@@ -135,8 +135,15 @@ fn docker_swarm_guide_works_as_written() {
     for command in &lines {
         machines.run_guide_line(command);
     }
+    // The guide's `cat` counts as a read by the app if it exited before it could be identified.
+    machines.run_ok(0, "docker service update --quiet --force --update-parallelism 0 web");
     let before = machines.containers();
     machines.run_ok(0, "printf third | coffer secret rotate db-password -");
+    let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
+    wait_until("all three containers are listed as consumers", || {
+        let output = readers().stdout;
+        output.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
+    });
     let read_secret = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
     for index in 0..3 {
         wait_until("the container reads the new value", || {
@@ -144,12 +151,6 @@ fn docker_swarm_guide_works_as_written() {
         });
     }
     assert_eq!(machines.containers(), before, "no container should restart");
-    let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
-    wait_until("all three containers are listed as consumers", || {
-        let output = readers().stdout;
-        // A container also holds any earlier version whose `cat` could not be identified.
-        output.lines().filter(|line| line.contains("db-password@")).count() == 3
-    });
     let removal = machines.run(0, "coffer volume rm shop");
     assert!(removal.stderr.contains("volume shop is in use by container web."), "{removal:?}");
     machines.run_ok(0, "docker service rm web");
@@ -157,4 +158,30 @@ fn docker_swarm_guide_works_as_written() {
         machines.run(0, "coffer volume rm shop").code == Some(0)
     });
     daemons.into_iter().for_each(Daemon::kill);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn global_service_recovers_after_a_rollback() {
+    let machines = Machines::for_test();
+    let (engine, node) = &machines.hosts[0];
+    let _daemon = node.start();
+    for line in [
+        &format!("docker swarm init --advertise-addr {}", engine.address()),
+        "coffer cluster init --volumes && printf good | coffer secret create pw -",
+        "coffer volume create shop --secret pw",
+        "docker service create --quiet --no-resolve-image --name web --mode global --restart-delay 1s \
+        --stop-grace-period 1s --container-label coffer.on-rotation=restart \
+        --mount volume-driver=coffer,source=shop,target=/run/secrets \
+        box:1 sh -c 'read -r pw </run/secrets/pw; test $pw = good && sleep 1000'",
+    ] {
+        machines.run_ok(0, line);
+    }
+    let wrong = machines.run(0, "printf bad | coffer secret rotate --wait pw -");
+    assert!(wrong.stderr.contains("see: docker service logs web\n"), "{wrong:?}");
+    let rollback = machines.run_ok(0, "coffer secret rollback --wait pw");
+    assert!(rollback.ends_with("v1 delivered to 1, opened by 1"), "{rollback}");
+    machines.run_ok(0, "docker service rm web");
+    wait_until("the container is gone", || machines.run_ok(0, "docker ps -aq").is_empty());
+    machines.run_ok(0, "docker volume rm shop");
 }

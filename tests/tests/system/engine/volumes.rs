@@ -128,14 +128,13 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let rotate = |value: &[u8]| {
         node.coffer_with_input(&["secret", "rotate", "db-password", "-"], value).assert_ok();
     };
+    // The example's `cat` counts as a read by the app if it exited before it could be identified.
+    shell("docker restart -t 0 $(docker ps -q)").assert_ok();
     rotate(b"two");
-    wait_until("the container reads the next version", || read_secret().stdout == "two");
-    // It also holds version 1 if the first `cat` exited before it could be identified.
     wait_until("the container is listed as a consumer", || {
-        node.coffer(&["volume", "ps", "--format={{.Secrets}}", "shop"])
-            .stdout
-            .contains("db-password@")
+        node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
+    assert_eq!(read_secret().stdout, "two");
     let nested = "source=db-password,target=sub/dir/pw";
     node.coffer(&["volume", "update", "shop", "--secret-add", nested]).assert_ok();
     wait_until("the nested secret appears", || {

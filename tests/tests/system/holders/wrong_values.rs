@@ -2,9 +2,9 @@
 
 use coffer_tests::engine::Engine;
 use coffer_tests::hosts::Hosts;
-use coffer_tests::{Run, cluster, wait_until};
+use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use super::{APP, run_container};
+use super::{APP, rotate, run_container, wait_for_output};
 use crate::access::people::{assert_refused, words};
 use crate::end_to_end::clean_root::Machine;
 use crate::engine::consumers::{docker, remove};
@@ -35,7 +35,7 @@ fn assert_only_one_host_goes_down(
     }
     assert_fails("secret rollback --wait pw", "bad3");
     assert_refused(coffer("secret rollback --wait pw", ""), "rollback --to 2 pw");
-    assert_fails("secret rollback --wait --to 2 pw", "bad2");
+    assert_fails("secret rollback --wait --to v2 pw", "bad2");
     let last = coffer("secret rollback --wait=opened --to 1 pw", "");
     assert!(
         last.code == Some(0) && last.stdout.ends_with("v1 delivered to 3, opened by 3\n"),
@@ -44,7 +44,9 @@ fn assert_only_one_host_goes_down(
     assert_one_has("good");
     assert!(coffer("status", "").stdout.starts_with("Healthy."));
 
-    assert_fails("secret rotate --wait pw -", "bad5");
+    // All three are healthy again, so any of them may go first.
+    assert_refused(coffer("secret rotate --wait pw -", "bad5"), "a holder is failing");
+    assert_eq!((0..3).filter(|host| log(*host).contains("bad5")).count(), 1);
     coffer("volume update --skip-failing shop", "").assert_success();
     wait_until("the next host is tried", || states().matches("failing").count() == 2);
 }
@@ -110,4 +112,26 @@ fn wrong_values_take_down_only_one_unit() {
         ));
     }
     assert_only_one_host_goes_down(coffer, |host| machines[host].run("grep ^read /run/app.log"));
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn wrong_values_take_down_only_one_task() {
+    needs::root();
+    needs::fuse();
+    let node = &Node::for_test();
+    let _daemon = node.start_cluster();
+    node.create_secret("pw", b"good");
+    let create = words(
+        "service create --name web --replicas 3 --secret pw --secret-update restart -- sh -c",
+    );
+    let script = format!("sleep 1; {APP}");
+    node.coffer(&[&create[..], &[&script]].concat()).assert_success();
+    wait_for_output(node, "secret versions pw", "3 opened");
+    for value in ["bad2", "bad3"] {
+        assert_refused(rotate(node, "--wait", value), "a holder is failing");
+        wait_for_output(node, "secret versions pw", "2 behind");
+    }
+    let last = rotate(node, "--wait=opened", "better");
+    assert!(last.stdout.ends_with("v4 delivered to 3, opened by 3\n"), "{last:?}");
 }
