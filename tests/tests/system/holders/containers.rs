@@ -138,6 +138,38 @@ fn slow_or_self_removing_container_still_spares_the_next() {
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
+fn next_daemon_still_waits_for_a_slow_container() {
+    let engine = Engine::for_test();
+    let node = &node_for_engine(&engine);
+    let daemon = start_with_volume(node);
+    let names = ["web1", "web2"];
+    let script = format!("echo started; test ! -e /ran || sleep 15; touch /ran; {APP}");
+    for name in names {
+        run_container(
+            &engine,
+            &format!("--name={name} --label=coffer.on-rotation=restart"),
+            &script,
+        );
+    }
+    wait_for_output(node, "volume ps --format {{.State}}", "opened\nopened\n");
+    let starts = || {
+        names
+            .map(|name| docker(&engine, &["logs", name]).stdout)
+            .concat()
+            .matches("started")
+            .count()
+    };
+    rotate(node, "", "bad").assert_success();
+    wait_until("one container has restarted", || starts() == 3);
+    daemon.stop_with(Signal::KILL);
+    let _daemon = node.start();
+    wait_for_output(node, STATES, ":failing");
+    assert_eq!(starts(), 3, "the second container was restarted");
+    remove(&engine, &names);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn reload_counts_only_once_the_program_has_run_with_it() {
     let engine = Engine::for_test();
     let node = &node_for_engine(&engine);

@@ -23,7 +23,7 @@ const SLOW_START: Duration = Duration::from_mins(1);
 /// How long Docker Swarm may take to replace a container before it is taken to run elsewhere.
 const REPLACEMENT: Duration = Duration::from_mins(1);
 
-/// What the engine or systemd says about a consumer.
+/// A consumer's state according to the engine or systemd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition {
     Up,
@@ -83,6 +83,8 @@ impl Trial {
         Self {
             awaited: awaited.collect(),
             held,
+            // This matters only to the next daemon, if this one stops during the restart.
+            settles_after: Some(RESTART_SETTLE),
             is_removed_on_exit: tracked.is_removed_on_exit,
             ..Self::default()
         }
@@ -124,8 +126,8 @@ impl Trial {
         self.settles_after = Some(if self.fails_late { SLOW_START } else { duration });
     }
 
-    /// Updates the trial, and returns whether it goes on. `visible` are the versions in the volume,
-    /// and the consumer's run and condition have not changed for `steady`.
+    /// Updates the trial, and returns whether it continues. `visible` are the versions in the
+    /// volume, and the consumer's run and condition have not changed for `steady`.
     pub(super) fn observe(
         &mut self,
         tracked: &TrackedConsumer,
