@@ -4,7 +4,7 @@ mod containers;
 mod servers;
 mod wrong_values;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coffer_tests::console::Console;
 use coffer_tests::engine::Engine;
@@ -87,7 +87,12 @@ fn all_screens_agree_in_every_state() {
         &format!("until test -e /go; do sleep 0.1; done; {APP}"),
     );
     assert_shown(1, "delivered", "Complete", "Healthy.\n\nCluster");
+    let mut feed = console.stream("live-value?kind=secret&name=pw");
+    feed.wait_for("1 delivered");
+    let start = Instant::now();
     docker(&engine, &words("exec web touch /go")).assert_ok();
+    feed.wait_for("1 opened");
+    println!("the console showed the open after {:?}", start.elapsed());
     assert_shown(1, "opened", "Complete", "Healthy.\n\nCluster");
 
     assert_refused(rotate(manager, "--canary 1", "bad"), "the canary tested nothing");

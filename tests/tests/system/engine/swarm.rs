@@ -181,6 +181,10 @@ fn global_service_recovers_after_a_rollback() {
     assert!(wrong.stderr.contains("see: docker service logs web\n"), "{wrong:?}");
     let rollback = machines.run_ok(0, "coffer secret rollback --wait pw");
     assert!(rollback.ends_with("v1 delivered to 1, opened by 1"), "{rollback}");
+
+    machines.run_ok(0, "docker service update --quiet --container-label-rm coffer.on-rotation web");
+    let stale = machines.run_ok(0, "printf next | coffer secret rotate --wait pw -");
+    assert!(stale.contains("'docker service update --force web'"), "{stale}");
     machines.run_ok(0, "docker service rm web");
     wait_until("the container is gone", || machines.run_ok(0, "docker ps -aq").is_empty());
     machines.run_ok(0, "docker volume rm shop");

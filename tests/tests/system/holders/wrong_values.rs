@@ -115,6 +115,26 @@ fn wrong_values_take_down_only_one_unit() {
 }
 
 #[test]
+#[ignore = "needs systemd: run .ci/run"]
+fn unit_that_exits_after_settling_is_failing() {
+    let machine = Machine::for_test();
+    machine.run(
+        "dpkg --install /media/coffer.deb && coffer cluster init
+        printf one | coffer secret create pw -
+        coffer volume create shop --secret pw
+        echo '[Service]
+        LoadCredential=pw:/run/coffer/credentials.sock
+        Environment=COFFER_ON_ROTATION=restart
+        ExecStart=/bin/sh -c \"until test -e /run/crash; do sleep 0.1; done; exit 3\"' >/etc/systemd/system/shop.service
+        systemctl start shop",
+    );
+    let state = || machine.run("coffer volume ps --format {{.State}}");
+    wait_until("the unit has the password", || state() == "opened\n");
+    machine.run("printf two | coffer secret rotate --wait=opened pw - && touch /run/crash");
+    wait_until("the unit is failing", || state() == "failing\n");
+}
+
+#[test]
 #[ignore = "needs root: run .ci/run"]
 fn wrong_values_take_down_only_one_task() {
     needs::root();
