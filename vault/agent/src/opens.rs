@@ -47,7 +47,7 @@ pub(crate) struct TrackedFile {
 /// with the old and new numbers of any versions that were only renumbered.
 pub(crate) struct Switch(BTreeMap<String, Option<[Vec<HeldVersion>; 2]>>);
 
-/// What one run of a program has opened.
+/// The files that one run of a program has opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Opened(BTreeMap<String, OpenedFile>);
 
@@ -55,7 +55,7 @@ pub(crate) struct Opened(BTreeMap<String, OpenedFile>);
 struct OpenedFile {
     #[serde(with = "versions")]
     versions: Vec<HeldVersion>,
-    /// What an unidentified process has opened since. The program may have either.
+    /// The versions that an unidentified process has opened since. The program may have either.
     #[serde(with = "versions")]
     possible: Vec<HeldVersion>,
     /// Whether the open was not seen, but may have happened during a gap in observation.

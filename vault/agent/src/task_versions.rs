@@ -37,7 +37,7 @@ pub(super) struct TaskVersions {
     pub values: BTreeMap<ValueKey, Value>,
     /// The certificates in the task's files, in the order of its spec.
     pub certificates: Vec<HeldCertificate>,
-    /// What the program has opened. Clones share it.
+    /// The versions that the program has opened. Clones share them.
     pub opens: Arc<TaskOpens>,
 }
 

@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The files of one revision, by key, version and hash of their inputs.
 type Revision = BTreeMap<(String, u64, u64), TrackedFile>;
 
-/// What one task has opened.
+/// The versions that one task has opened.
 #[derive(Default)]
 pub(crate) struct TaskOpens {
     state: Mutex<TaskState>,
@@ -37,7 +37,7 @@ struct TaskState {
     current: Revision,
     previous: Revision,
     opened: Opened,
-    /// What the managers last accepted.
+    /// The versions in the last report that the managers accepted.
     reported: Vec<HeldVersion>,
     /// The task's first process, and whether it is Coffer's init. Health checks start only after
     /// this is known.

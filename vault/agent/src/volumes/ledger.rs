@@ -66,7 +66,7 @@ pub(super) struct Record {
     pub note: String,
     /// Whether a container is restarted or signaled after a rotation.
     pub has_opted_in: bool,
-    /// What a container has opened, or the certificate that a unit has loaded.
+    /// The files that a container has opened, or the certificate that a unit has loaded.
     pub opened: Opened,
 }
 

@@ -135,8 +135,7 @@ impl<'a> Rollout<'a> {
         let newest = || slots.iter().filter_map(|slot| slot.tasks.last());
         let running =
             newest().filter(|task| task.status.state == TaskState::Running && !self.is_old(task));
-        let will_restart =
-            spec.restart.condition != RestartCondition::Never && spec.restart.attempts_max == 0;
+        let will_restart = spec.restart.retries_forever();
         let proven_at = running
             .filter_map(|task| task.started)
             .min()

@@ -37,6 +37,13 @@ pub struct RestartPolicy {
     pub window_ns: u64,
 }
 
+impl RestartPolicy {
+    /// Returns whether a failed task is replaced, however often it fails.
+    pub(crate) fn retries_forever(&self) -> bool {
+        self.condition != RestartCondition::Never && self.attempts_max == 0
+    }
+}
+
 impl Default for RestartPolicy {
     fn default() -> Self {
         let condition = RestartCondition::default();

@@ -8,9 +8,7 @@ use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse, swarm_slot};
-use crate::service::{
-    Cause as UpdateCause, Delivery, Follow, Grant, Progress, RestartCondition, Service,
-};
+use crate::service::{Cause as UpdateCause, Delivery, Follow, Grant, Progress, Service};
 use crate::state::workload::TaskCertificateState;
 use crate::state::{CanaryOrders, State};
 use crate::words::quoted;
@@ -40,21 +38,21 @@ pub struct Recipient {
     pub(crate) needed: Vec<HeldVersion>,
 }
 
-/// What the grants of one object should deliver to a holder.
+/// The versions that the grants of one object should deliver to a holder.
 #[derive(Clone, Default)]
 struct Desired {
     /// The version of the main grant is first.
     versions: Vec<HeldVersion>,
-    /// What the main grant follows, unless that is `current`.
+    /// The label or number that the main grant follows, unless that is `current`.
     exempt: Option<VersionRef>,
     is_canary: bool,
     is_delivery_only: bool,
 }
 
-/// What each copy of a volume should have, and why it does not.
+/// The desired versions of each copy of a volume, and the cause of any delay.
 type Copies = BTreeMap<(ServiceId, NodeId), (Desired, Option<Cause>)>;
 
-/// What a node has reported about one holder and one object.
+/// A node's report on one holder and one object.
 struct Evidence<'a> {
     kind: HolderKind,
     name: String,
@@ -461,8 +459,7 @@ impl State {
         tasks.sort_by_key(|task| task.created_index);
         let slot = |task: &Task| (task.slot, spec.is_global().then_some(task.node));
         let newest: BTreeMap<_, _> = tasks.into_iter().map(|task| (slot(task), task)).collect();
-        let will_restart =
-            spec.restart.condition != RestartCondition::Never && spec.restart.attempts_max == 0;
+        let will_restart = spec.restart.retries_forever();
         let failed = newest.into_values().filter(|task| {
             [TaskState::Failed, TaskState::Rejected].contains(&task.status.state)
                 && task.desired < TaskState::Remove
