@@ -162,6 +162,7 @@ impl Client {
             force: rotation.force,
             merge: rotation.content == Content::Patch,
             label: rotation.label,
+            batch: None,
             request_id: random::bytes::<16>().to_vec(),
         });
         let response: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;

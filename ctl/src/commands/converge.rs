@@ -234,6 +234,7 @@ mod tests {
             running_tasks: 0,
             desired_tasks,
             blocker: String::new(),
+            warnings: Vec::new(),
             job: None,
         }
     }

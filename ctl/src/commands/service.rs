@@ -182,6 +182,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 2,
             blocker: String::new(),
+            warnings: Vec::new(),
             job: None,
         }
     }

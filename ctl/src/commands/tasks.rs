@@ -300,6 +300,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 4,
             blocker: blocker.to_owned(),
+            warnings: Vec::new(),
             job: None,
         }
     }

@@ -255,6 +255,8 @@ pub struct SecretVariable {
     /// A path relative to /run/secrets.
     #[prost(string, tag = "3")]
     pub file: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub keeps_newlines: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunAs {

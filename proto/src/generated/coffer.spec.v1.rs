@@ -77,6 +77,8 @@ pub struct ServiceSpec {
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
     #[prost(message, repeated, tag = "27")]
     pub certificates: ::prost::alloc::vec::Vec<CertificateGrant>,
+    #[prost(message, optional, tag = "31")]
+    pub environment: ::core::option::Option<Environment>,
     /// The remaining fields are for stored volumes. The `Services` API rejects them.
     #[prost(bool, tag = "28")]
     pub is_volume: bool,
@@ -84,6 +86,21 @@ pub struct ServiceSpec {
     pub node_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "30")]
     pub has_roots: bool,
+}
+/// The folders that a service or volume follows.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Environment {
+    /// Paths that end with "/". Later folders override earlier ones.
+    #[prost(string, repeated, tag = "1")]
+    pub folders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "2")]
+    pub has_variables: bool,
+    /// The variables that the folders may set, although they can run code.
+    #[prost(string, repeated, tag = "3")]
+    pub allowed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Unless it is empty, the only names that are followed, relative to their folders.
+    #[prost(string, repeated, tag = "4")]
+    pub fixed_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Platform {
@@ -136,6 +153,9 @@ pub struct Grant {
     /// Whether delivery is enough, so that nothing waits for a program to open a new version.
     #[prost(bool, tag = "11")]
     pub is_delivery_only: bool,
+    /// Whether the grant comes from a followed folder. The managers replace such grants.
+    #[prost(bool, tag = "12")]
+    pub is_followed: bool,
 }
 /// A certificate that tasks receive in /run/secrets/TARGET.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -77,7 +77,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 860, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482"
+        tags = "10, 11, 12, 230, 231, 232, 233, 234, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 860, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -100,6 +100,8 @@ pub mod command {
         RenameSecret(super::RenameSecret),
         #[prost(message, tag = "233")]
         CopySecret(super::CopySecret),
+        #[prost(message, tag = "234")]
+        Batch(super::Batch),
         #[prost(message, tag = "13")]
         CreateService(super::CreateService),
         #[prost(string, tag = "14")]
@@ -520,6 +522,10 @@ pub struct Consumer {
     pub failure: ::core::option::Option<ConsumerFailure>,
     #[prost(bool, tag = "9")]
     pub is_settling: bool,
+    #[prost(bool, tag = "10")]
+    pub lacks_variables: bool,
+    #[prost(bool, tag = "11")]
+    pub has_old_variables: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerFailure {
@@ -686,6 +692,18 @@ pub struct Rotate {
     pub class: u32,
     #[prost(message, repeated, tag = "2")]
     pub versions: ::prost::alloc::vec::Vec<NewVersion>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Batch {
+    /// Version indexes, by secret ID.
+    #[prost(btree_map = "string, uint64", tag = "1")]
+    pub expected: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Encoded commands that have only an action, which is not a batch.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub steps: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewVersion {
@@ -3068,6 +3086,8 @@ pub struct Service {
     pub team: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "10")]
     pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "11")]
+    pub approvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// An earlier task spec, with the log index that introduced it. Only the task-related fields are
 /// set.

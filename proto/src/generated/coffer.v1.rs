@@ -2286,6 +2286,9 @@ pub struct Secret {
     /// The version that a rollback would restore, or 0 if there is none.
     #[prost(uint32, tag = "15")]
     pub rollback_target: u32,
+    /// The volumes and services that follow its folder. Not set in a list response.
+    #[prost(string, repeated, tag = "900")]
+    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Canary {
@@ -2393,6 +2396,8 @@ pub struct CreateSecretsResponse {
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    #[prost(message, optional, tag = "3")]
+    pub notices: ::core::option::Option<FolderNotices>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Filter {
@@ -2560,6 +2565,9 @@ pub struct TransferPlan {
     pub gains: ::prost::alloc::vec::Vec<TransferEffect>,
     #[prost(message, repeated, tag = "3")]
     pub losses: ::prost::alloc::vec::Vec<TransferEffect>,
+    /// The volumes and services that follow a folder that changes.
+    #[prost(string, repeated, tag = "4")]
+    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferEffect {
@@ -2620,6 +2628,45 @@ pub struct RotateSecretsRequest {
     /// Writes the values even if a volume's template cannot be rendered with them.
     #[prost(bool, tag = "7")]
     pub force: bool,
+    /// Further changes to secrets, which are applied atomically with the new versions. Only `force`
+    /// and `request_id` may be set with it, and the response has no numbers.
+    #[prost(message, optional, tag = "8")]
+    pub batch: ::core::option::Option<SecretBatch>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SecretBatch {
+    #[prost(message, repeated, tag = "1")]
+    pub created: ::prost::alloc::vec::Vec<NewValue>,
+    /// The secrets to move to the trash, each with the version index that the caller last saw, or 0.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    pub removed: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The versions to make current again. A secret in the trash is undeleted.
+    #[prost(btree_map = "string, uint32", tag = "3")]
+    pub restored: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u32,
+    >,
+    #[prost(message, repeated, tag = "4")]
+    pub moved: ::prost::alloc::vec::Vec<TransferRequest>,
+    #[prost(message, repeated, tag = "5")]
+    pub copied: ::prost::alloc::vec::Vec<TransferRequest>,
+    /// Checks the change and returns its notices, without making it.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+}
+/// The effect of a write on the volumes and services that follow its folders.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FolderNotices {
+    #[prost(string, repeated, tag = "1")]
+    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The IDs of the followers that are volumes, and that the caller may see.
+    #[prost(string, repeated, tag = "3")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateSecretsResponse {
@@ -2634,6 +2681,8 @@ pub struct RotateSecretsResponse {
     /// Whether a new version replaces one that has an expiry date, which only objects inherit.
     #[prost(bool, tag = "330")]
     pub replaces_dated: bool,
+    #[prost(message, optional, tag = "3")]
+    pub notices: ::core::option::Option<FolderNotices>,
 }
 /// A secret's expiry. Times are in Unix nanoseconds, and 0 means that a field is not set.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2977,6 +3026,9 @@ pub struct Service {
     /// Set only for jobs.
     #[prost(message, optional, tag = "11")]
     pub job: ::core::option::Option<JobRun>,
+    /// The ways in which it differs from its folders.
+    #[prost(string, repeated, tag = "12")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The progress of a job's current run. Each update starts a new run.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9187,6 +9239,8 @@ pub struct VolumeSpec {
     /// May be absent in a request on a cluster of one node, and then means that node.
     #[prost(message, optional, tag = "5")]
     pub placement: ::core::option::Option<VolumePlacement>,
+    #[prost(message, optional, tag = "6")]
+    pub environment: ::core::option::Option<super::spec::v1::Environment>,
 }
 /// A node must be listed, unless `nodes` is empty, and meet every constraint.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9232,6 +9286,9 @@ pub struct Volume {
     /// The failure that stopped the restarts after a rotation, if any.
     #[prost(string, tag = "13")]
     pub restart_failure: ::prost::alloc::string::String,
+    /// The secrets of its folders that it lacks, and the containers that lack its variables.
+    #[prost(string, repeated, tag = "14")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeNode {
@@ -9275,6 +9332,12 @@ pub struct VolumeConsumer {
     /// The reason for the state, and what to do about it.
     #[prost(string, tag = "9")]
     pub reason: ::prost::alloc::string::String,
+    /// Whether its state is still expected to change without anyone's help.
+    #[prost(bool, tag = "10")]
+    pub is_pending: bool,
+    /// Whether it fails with the newest versions.
+    #[prost(bool, tag = "11")]
+    pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeRequest {

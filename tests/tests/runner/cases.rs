@@ -97,7 +97,8 @@ async fn secret_is_available_as_variable_and_file() {
     let with_variable = |file: &str, spec: LaunchSpec| {
         let name = "PW".to_owned();
         let secret = "pw".to_owned();
-        let variables = vec![SecretVariable { name, secret, file: file.to_owned() }];
+        let variables =
+            vec![SecretVariable { name, secret, file: file.to_owned(), keeps_newlines: false }];
         LaunchSpec { variables, ..spec }
     };
     for user in [DYNAMIC, ROOT] {

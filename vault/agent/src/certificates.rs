@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use coffer_core::id::ServiceId;
 use coffer_core::service::CertificateGrant;
-use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::{File, FileName};
 use coffer_memory::{GuardError, Guarded};
@@ -181,24 +180,24 @@ impl HeldCertificate {
     }
 }
 
-/// Builds the file of a volume that holds the workload roots.
-pub(crate) fn roots_file(volume: ServiceId, roots: &str) -> Result<File, RunError> {
-    let content = concat_guarded(&[], roots);
+/// Builds a volume's file that is no secret, such as the workload roots.
+pub(crate) fn public_file(volume: ServiceId, name: &str, text: &str) -> Result<File, RunError> {
+    let content = concat_guarded(&[], text);
     Ok(File {
-        name: FileName::parse(ROOTS_FILE).expect("the name is valid"),
+        name: FileName::parse(name).expect("the name is valid"),
         uid: 0,
         gid: 0,
         mode: PUBLIC_MODE,
         object: volume.to_string(),
-        version: version_of(roots).into(),
+        version: version_of(text).into(),
         inputs_hash: 0,
         modified_ns: i64::try_from(coffer_os::clock::now().nanos()).unwrap_or(i64::MAX),
         content: content
-            .map_err(|error| RunError::Certificate(ROOTS_FILE.to_owned(), error.to_string()))?,
+            .map_err(|error| RunError::Certificate(name.to_owned(), error.to_string()))?,
     })
 }
 
-fn version_of(pem: &str) -> u32 {
+pub(crate) fn version_of(pem: &str) -> u32 {
     digest(&SHA256, pem.as_bytes()).as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
 }
 

@@ -211,6 +211,16 @@ impl Opened {
     }
 }
 
+impl FromIterator<TrackedFile> for Opened {
+    fn from_iter<I: IntoIterator<Item = TrackedFile>>(files: I) -> Self {
+        let mut opened = Self::default();
+        for file in files {
+            opened.insert(&file);
+        }
+        opened
+    }
+}
+
 /// Stores each version as `[ID, number, is_standby]`.
 pub(crate) mod versions {
     use serde::de::Error as _;

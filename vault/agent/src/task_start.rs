@@ -388,7 +388,7 @@ impl Job {
             let name = grant.variable.as_ref()?.to_string();
             let secret = grant.name.to_string();
             let file = grant.name_in_directory()?.to_owned();
-            Some(SecretVariable { name, secret, file })
+            Some(SecretVariable { name, secret, file, keeps_newlines: grant.is_followed() })
         };
         self.spec.grants.iter().filter_map(variable).collect()
     }

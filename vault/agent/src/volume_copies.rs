@@ -11,6 +11,7 @@ use coffer_core::id::TaskId;
 use coffer_core::service::CertificateGrant;
 use coffer_core::service::assignment::{Assignment, TaskMetadata};
 use coffer_core::service::task::TaskState;
+use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::File;
 use coffer_os::error_chain::chain;
@@ -267,6 +268,7 @@ impl Updater {
             if let Some(previous) = &self.published {
                 source.keep_ungranted(previous, &volume);
             }
+            source.add_index(&spec, self.published.as_ref())?;
             self.publish(source)
         });
         if result.is_ok() {
@@ -322,7 +324,7 @@ impl Updater {
             }
         }
         if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
-            files.push(certificates::roots_file(self.facts.service, &volume.roots)?);
+            files.push(certificates::public_file(self.facts.service, ROOTS_FILE, &volume.roots)?);
         }
         self.charge.raise(cost + files_cost(files.iter(), 1))?;
         Ok((files, inputs))

@@ -17,6 +17,7 @@ mod source;
 mod survey;
 mod trial;
 mod units;
+mod variables;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,8 +123,8 @@ pub struct Volumes {
     released: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
-    /// The plugin's listener and the job that records opens. `None` while the driver is off.
-    serving: Mutex<Option<(ListenerGuard, JoinSet<()>)>>,
+    /// The listeners and the job that records opens. `None` while the driver is off.
+    serving: Mutex<Option<([ListenerGuard; 2], JoinSet<()>)>>,
     /// Notified when a container starts or stops, a unit loads a credential, or a volume's contents
     /// change.
     changed: Notify,
@@ -343,7 +344,13 @@ impl Volumes {
         if serving.is_none() {
             let mut recorder = JoinSet::new();
             recorder.spawn(observer::record(Arc::clone(self)));
-            *serving = Some((plugin::serve(&self.plugin_dir, Arc::clone(self))?, recorder));
+            *serving = Some((
+                [
+                    variables::serve(Arc::clone(self))?,
+                    plugin::serve(&self.plugin_dir, Arc::clone(self))?,
+                ],
+                recorder,
+            ));
             self.changed.notify_one();
         }
         Ok(())
@@ -404,7 +411,12 @@ impl Volumes {
                 file.is_recovered = previous.is_some_and(|previous| previous.is_recovered);
             }
             let switch = Switch::new(&before, &source.file_set().track_all());
-            let containers = inner.ledger.containers.iter_mut().filter(|(key, _)| key.1 == name);
+            let containers = inner
+                .ledger
+                .containers
+                .iter_mut()
+                .chain(&mut inner.ledger.launches)
+                .filter(|(key, _)| key.1 == name);
             containers.for_each(|(_, record)| record.opened.follow(&switch));
         }
         for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {

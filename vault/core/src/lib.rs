@@ -20,6 +20,7 @@ pub mod audit;
 pub mod catalog;
 pub mod cluster;
 pub mod consul_kv;
+pub mod environment;
 pub mod feature;
 pub mod health;
 pub mod id;

@@ -245,7 +245,7 @@ impl Target {
 const VARIABLE_BYTES_MAX: usize = 255;
 
 /// An environment variable name that is valid in a shell.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VariableName(Box<str>);
 
 /// An error for an invalid environment variable name.

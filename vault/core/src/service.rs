@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use crate::access::{Names, SubjectName};
 use crate::catalog::labels::{self as catalog_labels, CatalogLabelError};
+use crate::environment::{FOLDERS_MAX, INDEX_FILE};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
@@ -94,8 +95,14 @@ pub enum SpecError {
         "a service needs an image, or a command: coffer service create --name NAME -- COMMAND [ARG...]"
     )]
     CommandMissing,
-    #[error("{name} must be a file in the volume: use a relative target, without env=")]
+    #[error("{name} must be a file in the volume: use a relative target")]
     NotAFile { name: SecretName },
+    #[error("{name} is granted with env=, but the volume is not meant for variables: add --env")]
+    NoVariables { name: SecretName },
+    #[error("the target {INDEX_FILE} is reserved for the list of a volume's variables")]
+    ReservedTarget,
+    #[error("too many folders: the limit is {FOLDERS_MAX}")]
+    FoldersTooMany,
     #[error("the volume would contain {path} twice: change one of the targets")]
     PathTwice { path: String },
     #[error(transparent)]
@@ -205,6 +212,8 @@ impl ServiceSpec {
             ("arguments", self.task.command.len()),
             ("entry point arguments", self.task.image.as_ref().map_or(0, Image::entrypoint_len)),
             ("environment entries", self.task.env.len()),
+            ("allowed variables", self.task.environment.allowed.len()),
+            ("fixed names", self.task.environment.fixed_names.len()),
             ("labels", self.labels.as_map().len()),
         ];
         let oversized = counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX);
@@ -215,7 +224,11 @@ impl ServiceSpec {
         if !self.is_volume() && self.task.image.is_none() && !has_command {
             return Err(SpecError::CommandMissing);
         }
+        if self.task.environment.folders.len() > FOLDERS_MAX {
+            return Err(SpecError::FoldersTooMany);
+        }
         self.task.validate()?;
+        self.task.validate_variables(self.is_volume())?;
         self.validate_certificates()?;
         if self.is_volume() {
             self.validate_volume()?;
@@ -347,6 +360,7 @@ impl TaskSpec {
     /// Estimates the spec's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.strings().map(|word| word.len().saturating_add(size_of::<String>()));
+        let bytes = bytes.chain([self.environment.memory_bytes()]);
         let bytes = bytes.fold(size_of::<Self>(), usize::saturating_add);
         let grants = self.grants.iter().map(Grant::memory_bytes);
         let grants = grants.chain(self.certificates.iter().map(CertificateGrant::memory_bytes));
@@ -375,7 +389,6 @@ impl TaskSpec {
             return Err(SpecError::GrantsTooMany { count: self.grants.len() });
         }
         self.grants.iter().try_for_each(Grant::validate)?;
-        self.validate_variables()?;
         self.health.as_ref().map_or(Ok(()), Health::validate)?;
         ContainerOptions::from_limits(self.limits).validate()?;
         if let Some(image) = &self.image {
@@ -458,6 +471,9 @@ pub struct Service {
     /// The callers other than root who created or changed it, with their sponsors, oldest first. A
     /// later change by someone else need not undo theirs.
     pub authors: Vec<SubjectName>,
+    /// The caller who approved its folders, followed by the groups of that login that gave the
+    /// right. Empty for root.
+    pub approvers: Vec<SubjectName>,
     /// The team that the service belongs to. This is the broadest name pattern, other than `*`,
     /// among the bindings that covered the service when it last changed.
     pub team: Option<Names>,
@@ -498,6 +514,7 @@ impl Service {
             update: None,
             changed_by: None,
             authors: Vec::new(),
+            approvers: Vec::new(),
             team: None,
         }
     }

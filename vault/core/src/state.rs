@@ -25,6 +25,7 @@ use crate::cluster::hold::TimeHistory;
 use crate::cluster::pending_actions::PendingActions;
 use crate::cluster::restore::Restore;
 use crate::cluster::settings::SettingsChange;
+use crate::environment::Folder;
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
@@ -83,6 +84,8 @@ pub use secret::problems::DeliveryProblems;
 pub use secret::recipients::{Recipient, RecipientGroup};
 pub use secret::rotation::DueStep;
 pub use secret::transfer::Transfer;
+pub use service::expansion::{FolderProblem, Omission};
+pub use service::folders::FolderNotices;
 pub use service::tasks::Tasks;
 use service::volumes::VolumeReports;
 pub use workload::{
@@ -138,6 +141,8 @@ pub struct State {
     services: Table<Service>,
     /// An index from each secret or config to the services whose current spec refers to it.
     granted: OrdSet<(ObjectId, ServiceId)>,
+    /// An index from each folder to the services and volumes that follow it.
+    followed: OrdSet<(Folder, ServiceId)>,
     tasks: Tasks,
     volume_reports: VolumeReports,
     restore: Restore,
@@ -177,6 +182,7 @@ impl Default for State {
             mounts: OrdMap::new(),
             services: Table::default(),
             granted: OrdSet::new(),
+            followed: OrdSet::new(),
             tasks: Tasks::default(),
             volume_reports: VolumeReports::default(),
             restore: Restore::default(),
@@ -197,6 +203,8 @@ struct Stamp {
     author: Option<SubjectName>,
     /// The caller with its credential. Unlike `author`, it is never one of an identity's groups.
     caller: Option<Author>,
+    /// Set if the caller approves the folders of a service or volume.
+    approvers: Option<Vec<SubjectName>>,
     events: Vec<Event>,
     /// An identity and a description for the audit log. If set, even a command without a caller is
     /// audited.
@@ -259,8 +267,16 @@ impl State {
         let caller = command.actor.as_ref().and_then(|actor| rights.author(actor, sponsors));
         let author = caller.as_ref().map(|caller| caller.name.clone());
         let author = self.schedule_author(&rights, &command.action).or(author);
-        let mut stamp =
-            Stamp { index, at: self.clock, author, caller, events: Vec::new(), audited: None };
+        let approvers = self.approvers_of(&rights, &command.action);
+        let mut stamp = Stamp {
+            index,
+            at: self.clock,
+            author,
+            caller,
+            approvers,
+            events: Vec::new(),
+            audited: None,
+        };
         let canaries = self.canaries_started(&rights, &command.action);
         #[cfg(debug_assertions)]
         if planted::on(Bug::ApplyDiffersByNode) {
@@ -281,6 +297,7 @@ impl State {
         }
         if result.is_ok() {
             self.canary_authors.extend(canaries);
+            self.follow_folders(&mut stamp);
         }
         let outcome = result.unwrap_or_else(Outcome::Refused);
         let is_final = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());

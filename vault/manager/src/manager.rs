@@ -115,6 +115,7 @@ pub use rate_limit::RateLimitKind;
 pub use roots::{
     RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
 };
+pub use secrets::batch::SecretChanges;
 pub use secrets::{NewSecret, NextVersion, Readers};
 pub use time::TimeError;
 pub use workload::{CaChange, CertError, SignRequest, SignedCertificate, TaskCertificate};

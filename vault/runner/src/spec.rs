@@ -46,6 +46,8 @@ pub struct SecretVariable {
     pub secret: String,
     /// The file's name in `/run/secrets`.
     pub file: String,
+    /// Whether trailing newlines are part of the value.
+    pub keeps_newlines: bool,
 }
 
 /// The user that a task runs as.
@@ -185,7 +187,7 @@ fn parse_variable(entry: &str) -> Option<(&str, &str)> {
     entry.split_once('=').filter(|(name, _)| !name.is_empty() && !entry.contains('\0'))
 }
 
-fn is_valid_variable(SecretVariable { name, secret: _, file }: &SecretVariable) -> bool {
+fn is_valid_variable(SecretVariable { name, file, .. }: &SecretVariable) -> bool {
     let is_file = file.split('/').all(|part| !matches!(part, "" | "." | ".."));
     is_file && !file.contains('\0') && !name.is_empty() && !name.contains(['=', '\0'])
 }
@@ -217,8 +219,8 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
     };
     let path_bytes = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
     let variable = |variable: &SecretVariable| {
-        let SecretVariable { name, secret, file } = variable.clone();
-        wire::SecretVariable { name, secret, file }
+        let SecretVariable { name, secret, file, keeps_newlines } = variable.clone();
+        wire::SecretVariable { name, secret, file, keeps_newlines }
     };
     message::encode(&wire::LaunchSpec {
         command: spec.command.clone(),
@@ -264,8 +266,8 @@ fn decode_group(message: wire::ControlGroup) -> Result<Group, DecodeError> {
 fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
     let message: wire::LaunchSpec = message::decode(bytes)?;
     let variable = |variable: wire::SecretVariable| {
-        let wire::SecretVariable { name, secret, file } = variable;
-        SecretVariable { name, secret, file }
+        let wire::SecretVariable { name, secret, file, keeps_newlines } = variable;
+        SecretVariable { name, secret, file, keeps_newlines }
     };
     Ok(LaunchSpec {
         command: message.command,

@@ -405,6 +405,7 @@ fn read_task(
             grace_ns: json.number("StopGracePeriod")?.unwrap_or(default.grace_ns),
         },
         certificates: certificate::read(json, &before.certificates)?,
+        environment: before.environment.clone(),
         follow: read_follow(json, before.follow)?,
         health: read_health(json.object("Healthcheck")?)?,
         delivery: match json.text("Isolation")?.as_str() {
@@ -497,6 +498,7 @@ fn read_grant(
     let grant = Grant {
         variable: parse_field(json, &env, VariableName::parse)?,
         field,
+        purpose: file.map_or(grant.purpose, |file| file.purpose),
         is_delivery_only: file.is_some_and(|file| file.is_delivery_only),
         ..grant
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use coffer_core::environment::{Environment, Folder};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
@@ -132,6 +133,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
         delivery: delivery.number(),
         forced: *forced,
         has_roots: task.has_roots,
+        environment: encode_environment(&task.environment),
         limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
             nano_cpus,
             memory_bytes,
@@ -162,8 +164,39 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         delivery: decode_keyword("the secret delivery mode", spec.delivery)?,
         forced: spec.forced,
         has_roots: spec.has_roots,
+        environment: decode_environment(&spec.environment.unwrap_or_default())?,
         limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| decode_image(*image)).transpose()?,
+    })
+}
+
+fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
+    (*environment != Environment::default()).then(|| spec::Environment {
+        folders: environment.folders.iter().map(ToString::to_string).collect(),
+        has_variables: environment.has_variables,
+        allowed: environment.allowed.iter().map(ToString::to_string).collect(),
+        fixed_names: environment.fixed_names.iter().map(ToString::to_string).collect(),
+    })
+}
+
+fn decode_environment(message: &spec::Environment) -> Result<Environment, MessageError> {
+    Ok(Environment {
+        folders: message
+            .folders
+            .iter()
+            .map(|text| Folder::parse(text))
+            .collect::<Result<_, _>>()?,
+        has_variables: message.has_variables,
+        allowed: message
+            .allowed
+            .iter()
+            .map(|text| VariableName::parse(text))
+            .collect::<Result<_, _>>()?,
+        fixed_names: message
+            .fixed_names
+            .iter()
+            .map(|text| Target::parse(text))
+            .collect::<Result<_, _>>()?,
     })
 }
 
@@ -185,8 +218,16 @@ fn decode_image(image: spec::Image) -> Result<Image, MessageError> {
 
 /// Encodes a volume's name and contents, without a placement.
 pub fn encode_volume(name: &str, contents: &TaskSpec) -> v1::VolumeSpec {
-    let spec::ServiceSpec { grants, certificates, has_roots, .. } = encode_task(contents);
-    v1::VolumeSpec { name: name.to_owned(), grants, certificates, has_roots, placement: None }
+    let spec::ServiceSpec { grants, certificates, has_roots, environment, .. } =
+        encode_task(contents);
+    v1::VolumeSpec {
+        name: name.to_owned(),
+        grants,
+        certificates,
+        has_roots,
+        environment,
+        placement: None,
+    }
 }
 
 /// Decodes a volume, except for its list of nodes, which only a manager can resolve.
@@ -197,6 +238,7 @@ pub fn decode_volume(spec: v1::VolumeSpec) -> Result<VolumeSpec, MessageError> {
         grants: spec.grants.into_iter().map(decode_grant).collect::<Result<_, _>>()?,
         certificates: certificates.collect::<Result<_, _>>()?,
         has_roots: spec.has_roots,
+        environment: decode_environment(&spec.environment.unwrap_or_default())?,
         placement: Placement::parse(&spec.placement.unwrap_or_default().constraints, &[])?,
     })
 }
@@ -212,6 +254,7 @@ pub(crate) fn encode_grant(grant: &Grant) -> spec::Grant {
         mode: grant.mode,
         is_delivery_only: grant.is_delivery_only,
         version: grant.version.to_string(),
+        is_followed: grant.is_followed(),
         is_for_registry: grant.purpose == Purpose::Registry,
         variable: grant.variable.as_ref().map_or_else(String::new, ToString::to_string),
         field: grant.field.as_ref().map_or_else(String::new, ToString::to_string),
@@ -234,7 +277,13 @@ pub(crate) fn decode_grant(grant: spec::Grant) -> Result<Grant, MessageError> {
         gid: grant.gid,
         mode: grant.mode,
         is_delivery_only: grant.is_delivery_only,
-        purpose: if grant.is_for_registry { Purpose::Registry } else { Purpose::File },
+        purpose: if grant.is_for_registry {
+            Purpose::Registry
+        } else if grant.is_followed {
+            Purpose::Followed
+        } else {
+            Purpose::File
+        },
         variable: variable.map(|name| VariableName::parse(&name)).transpose()?,
         field: (!grant.field.is_empty()).then(|| FieldName::parse(&grant.field)).transpose()?,
     })

@@ -41,6 +41,8 @@ pub enum MessageError {
     Version(#[from] VersionLabelError),
     #[error(transparent)]
     Variable(#[from] VariableNameError),
+    #[error(transparent)]
+    Folder(#[from] coffer_core::environment::FolderError),
 }
 
 pub(crate) fn decode_keyword<T: Keyword>(

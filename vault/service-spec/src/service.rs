@@ -20,6 +20,8 @@ pub struct Service {
     pub desired_tasks: u64,
     /// The reason that no node can accept another task, or empty if one can.
     pub blocker: String,
+    /// The ways in which it differs from its folders.
+    pub warnings: Vec<String>,
     /// The job's progress, if the service is a job.
     pub job: Option<v1::JobRun>,
 }
@@ -51,6 +53,7 @@ impl TryFrom<v1::Service> for Service {
             running_tasks: service.running_tasks,
             desired_tasks: service.desired_tasks,
             blocker: service.blocker,
+            warnings: service.warnings,
             job: service.job,
         })
     }

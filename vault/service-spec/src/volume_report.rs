@@ -61,6 +61,8 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         is_unobserved: consumer.is_unobserved,
         is_delivery_only: consumer.is_delivery_only,
         is_settling: consumer.is_settling,
+        lacks_variables: consumer.lacks_variables,
+        has_old_variables: consumer.has_old_variables,
         failure: consumer.failure.clone().map(
             |ConsumerFailure { reason, is_repeated, is_skipped }| stored::ConsumerFailure {
                 reason,
@@ -150,6 +152,8 @@ fn decode_consumer(consumer: stored::Consumer) -> Result<Consumer, MessageError>
         is_unobserved: consumer.is_unobserved,
         is_delivery_only: consumer.is_delivery_only,
         is_settling: consumer.is_settling,
+        lacks_variables: consumer.lacks_variables,
+        has_old_variables: consumer.has_old_variables,
         failure: consumer.failure.map(
             |stored::ConsumerFailure { reason, is_repeated, is_skipped }| ConsumerFailure {
                 reason,

@@ -41,12 +41,24 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Networks", networks.collect::<Vec<_>>().join(", ")),
         ("Ports", ports(&spec.task)),
         ("Limits", limits(spec.task.launch_settings().options.limits)),
+        (
+            "Folders",
+            spec.task
+                .environment
+                .folders
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(", "),
+        ),
         ("Secrets", files(Class::Secret).join(", ")),
         ("Configs", files(Class::Config).join(", ")),
     ];
     let certificates =
         spec.task.certificates.iter().map(|grant| ("Certificate", cert_grant::text(grant)));
-    let present = fields.into_iter().chain(certificates).filter(|(_, text)| !text.is_empty());
+    let warnings = service.warnings.iter().map(|text| ("Warning", text.clone()));
+    let present =
+        fields.into_iter().chain(certificates).chain(warnings).filter(|(_, text)| !text.is_empty());
     let lines = present.map(|(label, text)| format!("{label:<14}{}\n", out::printable(&text)));
     lines.collect()
 }
@@ -142,6 +154,7 @@ mod tests {
             running_tasks: 1,
             desired_tasks: 1,
             blocker: String::new(),
+            warnings: Vec::new(),
             job: None,
         }
     }

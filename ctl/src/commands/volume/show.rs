@@ -264,6 +264,7 @@ fn consumer_rows(volume: &Volume) -> Vec<Row> {
                    outdated,
                    state,
                    reason,
+                   ..
                }| {
         let mut versions = version_names(&held);
         versions.extend((!certificates.is_empty()).then(|| format!("{certificates} certificate")));

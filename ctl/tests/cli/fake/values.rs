@@ -165,7 +165,7 @@ impl FakeService {
             ids.push(id);
         }
         *objects = updated;
-        respond(v1::CreateSecretsResponse { ids, index: 11 })
+        respond(v1::CreateSecretsResponse { notices: None, ids, index: 11 })
     }
 
     /// Returns one object per page, to exercise pagination.

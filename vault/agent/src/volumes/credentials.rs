@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_audit::secret_access::{OpenDetails, program_of};
+use coffer_core::environment::CREDENTIAL;
 use coffer_core::name::{NameError, ServiceName};
-use coffer_fusefs::File;
+use coffer_memory::{GuardError, Guarded};
 use coffer_os::entropy;
 use coffer_os::error_chain::chain;
 use coffer_os::state_dir::RunDir;
@@ -23,6 +24,7 @@ use tokio::net::UnixStream;
 
 use super::ledger::Record;
 use super::plugin::{ListenerGuard, accept, listen};
+use super::variables::Launch;
 use super::{Inner, Volumes};
 use crate::opens::{FileSet, Opened};
 
@@ -64,6 +66,12 @@ enum CredentialError {
     NoSecret { volume: String, id: String },
     #[error("the certificate was replaced while the unit was starting: start the unit again")]
     Replaced,
+    #[error(
+        "volume {0} is not meant for variables. To change that, run: coffer volume update --env {0}"
+    )]
+    NoVariables(String),
+    #[error(transparent)]
+    Memory(#[from] GuardError),
 }
 
 /// A unit's request for a credential.
@@ -207,14 +215,24 @@ async fn respond(
     };
     let (unit, id) = request.map(|request| (request.unit, request.id)).unzip();
     match result {
-        Ok((details, file)) => {
+        Ok((opens, value)) => {
             // Record the open first. The client process exits once it has the response, after which
             // its executable cannot be looked up.
-            volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..details });
+            let program = program_of(pid);
+            let reader = format!("unit {}", unit.as_deref().unwrap_or_default());
+            for details in opens {
+                volumes.opens.record(OpenDetails {
+                    pid,
+                    uid,
+                    program: program.clone(),
+                    reader: reader.clone(),
+                    ..details
+                });
+            }
             volumes.keep_for_units();
             volumes.save_ledger();
             volumes.changed.notify_one();
-            connection.respond(file.content.expose());
+            connection.respond(value.expose());
             tracing::info!(unit, credential = id, "a systemd unit read a secret");
         }
         Err(error) => {
@@ -246,7 +264,7 @@ impl Volumes {
         &self,
         request: &CredentialRequest,
         pid: u32,
-    ) -> Result<(OpenDetails, File), CredentialError> {
+    ) -> Result<(Vec<OpenDetails>, Arc<Guarded>), CredentialError> {
         let service = request.service()?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
@@ -259,6 +277,15 @@ impl Volumes {
             });
         }
         let source = &inner.sources[name];
+        if request.id == CREDENTIAL {
+            let held = source
+                .variable_versions()
+                .ok_or_else(|| CredentialError::NoVariables(name.to_owned()))?;
+            let Launch { json, opens, .. } = source.launch();
+            let value = Guarded::filled(json.len(), |buffer| buffer.copy_from_slice(&json))?;
+            inner.record_load(request, Record { name: name.to_owned(), held, ..Record::default() });
+            return Ok((opens, Arc::new(value)));
+        }
         let missing =
             || CredentialError::NoSecret { volume: name.to_owned(), id: request.id.clone() };
         let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
@@ -275,16 +302,21 @@ impl Volumes {
                 opened.record(&certificate);
             }
         }
-        let details = OpenDetails {
-            reader: format!("unit {}", request.unit),
-            ..source.open_details(file).ok_or_else(missing)?
-        };
-        let file = file.clone();
-        let load = Record { name: name.to_owned(), held, opened, ..Record::default() };
-        inner.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
-        *inner.loads_counted.entry(request.unit.clone()).or_default() += 1;
-        inner.ledger.unit_volumes.insert(name.to_owned());
-        Ok((details, file))
+        let details = source.open_details(file).ok_or_else(missing)?;
+        let value = Arc::clone(&file.content);
+        inner.record_load(
+            request,
+            Record { name: name.to_owned(), held, opened, ..Record::default() },
+        );
+        Ok((vec![details], value))
+    }
+}
+
+impl Inner {
+    fn record_load(&mut self, request: &CredentialRequest, load: Record) {
+        *self.loads_counted.entry(request.unit.clone()).or_default() += 1;
+        self.ledger.unit_volumes.insert(load.name.clone());
+        self.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
     }
 }
 
@@ -293,8 +325,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::io::Read as _;
 
-    use coffer_fusefs::FileName;
-    use coffer_memory::Guarded;
+    use coffer_fusefs::{File, FileName};
     use tokio::time::Instant;
 
     use super::*;
@@ -370,8 +401,8 @@ mod tests {
             let source = source(number, vec![file("pw", value)]);
             volumes.assign([("shop".to_owned(), source.task)].into());
             volumes.publish("shop", source).unwrap();
-            let (_, file) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
-            assert_eq!(file.content.expose(), value);
+            let (_, content) = volumes.credential(&request("pw"), 1).await.ok().unwrap();
+            assert_eq!(content.expose(), value);
         }
         let result = volumes.credential(&request("other"), 1).await;
         assert!(matches!(result, Err(CredentialError::NoSecret { .. })));

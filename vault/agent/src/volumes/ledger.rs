@@ -26,6 +26,10 @@ pub(super) struct Ledger {
     /// The running containers, keyed by container ID and volume name.
     #[serde(with = "pairs")]
     pub containers: BTreeMap<(String, String), Record>,
+    /// The variables that containers last started with, under the same keys. Reopening a file does
+    /// not change these.
+    #[serde(with = "pairs")]
+    pub launches: BTreeMap<(String, String), Record>,
     /// The consumers that are failing, or have just got new versions, keyed by volume name and
     /// by their kind and name.
     #[serde(with = "pairs")]
@@ -119,7 +123,11 @@ impl Ledger {
     /// another value arrives with that number.
     pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion, number: u32) {
         let units = self.loads.values_mut().filter(|load| load.name == volume);
-        let containers = self.containers.iter_mut().filter(|((_, name), _)| name == volume);
+        let containers = self
+            .containers
+            .iter_mut()
+            .chain(&mut self.launches)
+            .filter(|((_, name), _)| name == volume);
         let records = units.chain(containers.map(|(_, record)| record));
         let shown = self.shown.get_mut(volume).map(|versions| &mut versions.now);
         for versions in records.map(|record| &mut record.held).chain(shown) {
@@ -237,6 +245,7 @@ mod tests {
             )]
             .into(),
             loads: records.clone(),
+            launches: records.clone(),
             starts: [("h".into(), UnitStart::default())].into(),
             containers: records,
             trials: [(("f".into(), "g".into()), Trial::default())].into(),

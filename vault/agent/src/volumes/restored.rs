@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use coffer_core::environment::INDEX_FILE;
 use coffer_core::service::assignment::{Assignment, VolumeAssignment};
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::service::{Grant, TaskSpec};
@@ -44,10 +45,11 @@ fn was_removed(file: &File, volume: &VolumeAssignment) -> bool {
     volume.removed_paths.iter().any(|path| Path::new(file.name.as_str()).starts_with(path))
 }
 
-/// Returns whether a spec has a certificate or the roots at a file's path.
+/// Returns whether a file is the list of variables, or a spec's certificate or roots.
 pub(super) fn is_certified(file: &File, spec: &TaskSpec) -> bool {
     let directory = file.name.as_str().split_once('/').map(|(directory, _)| directory);
-    spec.has_roots && file.name.as_str() == ROOTS_FILE
+    file.name.as_str() == INDEX_FILE
+        || spec.has_roots && file.name.as_str() == ROOTS_FILE
         || spec.certificates.iter().any(|grant| directory == Some(grant.target.as_str()))
 }
 

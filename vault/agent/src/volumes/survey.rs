@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use coffer_core::environment::CREDENTIAL;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{Consumer, HolderKind, OnRotation, swarm_slot};
@@ -16,7 +17,7 @@ use super::observer::mounts_of;
 use super::reads::{Read, Reader};
 use super::trial::Condition;
 use super::units::{self, Unit};
-use super::{Inner, Volumes, containers};
+use super::{Inner, Source, Volumes, containers};
 
 /// The last known state of the containers and systemd units that use volumes.
 #[derive(Default)]
@@ -111,6 +112,7 @@ impl Survey {
         let mounts = volumes.inner.lock().mounts;
         let on_trial: BTreeSet<_> =
             volumes.inner.lock().ledger.trials.keys().map(|(_, name)| name.clone()).collect();
+        let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
         let mut users = volumes.containers().await.map_err(|error| chain(&error))?;
         let mut inspected = BTreeMap::new();
         for user in &mut users {
@@ -132,6 +134,9 @@ impl Survey {
         }
         self.mounts = mounts;
         self.containers = users.into_iter().map(|user| (user.id.clone(), user)).collect();
+        for removed in launched.iter().filter(|(id, _)| !self.containers.contains_key(id)) {
+            volumes.inner.lock().ledger.launches.remove(removed);
+        }
         self.inits = inspected
             .iter()
             .filter_map(|(id, details)| Some((id.clone(), containers::init_pid(details)?)))
@@ -179,6 +184,7 @@ impl Survey {
             let started_secs = self.inspected.get(&user.id).map_or(0, containers::started_secs);
             if let Some((_, files)) =
                 gaps.get(volume).filter(|(end_secs, _)| started_secs <= *end_secs)
+                && !ledger.launches.contains_key(&key)
             {
                 record.opened.assume(files);
             }
@@ -266,9 +272,13 @@ impl Survey {
             }
             // A unit is outdated only if its credential still exists, because it could not start
             // again without the credential.
-            let next = inner.source(&load.name).and_then(|source| source.credential(credential));
-            tracked.is_outdated |= tracked.condition == Condition::Up
-                && next.is_some_and(|(_, held)| held != load.held);
+            let next = inner.source(&load.name).and_then(|source| {
+                let variables = (credential == CREDENTIAL).then(|| source.variable_versions());
+                variables.flatten().or_else(|| Some(source.credential(credential)?.1))
+            });
+            let has_changed = next.is_some_and(|held| held != load.held);
+            tracked.is_outdated |= has_changed && tracked.condition == Condition::Up;
+            tracked.consumer.has_old_variables |= has_changed && credential == CREDENTIAL;
         }
         consumers
     }
@@ -319,6 +329,19 @@ impl Survey {
         let is_observed =
             inner.volumes.get(volume).is_some_and(|volume| volume.is_observed == Some(true))
                 && self.inits.contains_key(id);
+        let launch = inner.ledger.launches.get(&(id.to_owned(), volume.to_owned()));
+        let mut opened = BTreeSet::from_iter(record.opened.versions(&openable.collect()));
+        opened
+            .extend(launch.into_iter().flat_map(|launch| launch.opened.versions(&BTreeSet::new())));
+        let index = inner.source(volume).and_then(Source::index_version);
+        let has_variables =
+            launch.is_some() || details.is_some_and(InspectedContainer::has_own_init);
+        let lacks_variables = !has_variables
+            && index.is_some()
+            && details.and(user).is_some_and(|user| !user.declines_variables());
+        let at_start = launch.map_or(&record.held, |launch| &launch.held);
+        let has_old_variables = has_variables
+            && index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index));
         TrackedConsumer {
             volume: volume.to_owned(),
             id: id.to_owned(),
@@ -334,7 +357,9 @@ impl Survey {
                 .map(|details| versions_at_start(&inner.ledger, volume, details))
                 .unwrap_or_default(),
             consumer: Consumer {
-                opened: record.opened.versions(&openable.collect()),
+                opened: Vec::from_iter(opened),
+                lacks_variables,
+                has_old_variables,
                 is_unobserved: has_assumptions || !is_observed,
                 is_delivery_only: user.is_some_and(VolumeUser::is_delivery_only),
                 ..Consumer::new(HolderKind::Container, &record.name, held, on_rotation)
@@ -364,6 +389,9 @@ fn versions_at_start(
     volume: &str,
     container: &InspectedContainer,
 ) -> Vec<HeldVersion> {
+    if let Some(launch) = ledger.launches.get(&(container.id.clone(), volume.to_owned())) {
+        return launch.held.clone();
+    }
     let started_secs = containers::started_secs(container);
     ledger.shown.get(volume).map(|versions| versions.at(started_secs).to_vec()).unwrap_or_default()
 }

@@ -337,6 +337,7 @@ mod tests {
             running_tasks: 0,
             desired_tasks: 3,
             blocker: "no suitable node (1 node not available for new tasks)".to_owned(),
+            warnings: Vec::new(),
             job: None,
         };
         let task = |slot, desired: v1::TaskState| v1::Task {

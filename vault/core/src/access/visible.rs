@@ -193,6 +193,9 @@ impl Rights {
             &mut delivery.unplaced_volumes,
             &mut delivery.failed_volumes,
             &mut delivery.retained_volumes,
+            &mut delivery.incomplete_volumes,
+            &mut delivery.incomplete_services,
+            &mut delivery.unused_variables,
         ];
         for names in [&mut services.crashing, &mut services.short].into_iter().chain(delivery_lists)
         {
@@ -221,7 +224,9 @@ impl Rights {
 
     /// Returns whether the caller may see a volume's files and errors, which name its secrets.
     pub fn may_see_contents(&self, volume: &Service) -> bool {
+        let mut folders = volume.spec.task.environment.folders.iter();
         self.may(Verb::Read, Kind::Service, volume.spec.name.as_str())
+            && folders.all(|folder| self.may(Verb::See, Kind::Secret, &format!("{folder}*")))
             && volume
                 .spec
                 .task

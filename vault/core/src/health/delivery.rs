@@ -184,6 +184,29 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("volumes-retained", &problems.retained_volumes),
         ));
     }
+    for (kind, names) in
+        [("volume", &problems.incomplete_volumes), ("service", &problems.incomplete_services)]
+    {
+        let Some(first) = names.first() else { continue };
+        warnings.push(warning(
+            false,
+            format!(
+                "these {kind}s do not get everything in their folders: {}",
+                truncated_list(names, NAMES_SHOWN)
+            ),
+            format!("see what is missing, and why: coffer {kind} inspect --pretty {first}"),
+            Topic::for_objects(&format!("{kind}s-incomplete"), names),
+        ));
+    }
+    if let Some(first) = problems.unused_variables.first() {
+        let list = truncated_list(&problems.unused_variables, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("containers started without the variables of these volumes: {list}"),
+            format!("see which, and what to add: coffer volume ps {first}"),
+            Topic::for_objects("variables-missing", &problems.unused_variables),
+        ));
+    }
     warnings.extend(driver_warning(&problems.driverless_nodes));
 }
 

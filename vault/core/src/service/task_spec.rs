@@ -8,6 +8,7 @@ use super::container::Limits;
 use super::health::Health;
 use super::image::Image;
 use super::signal::Signal;
+use crate::environment::Environment;
 use crate::id::{IdError, ObjectId};
 use crate::limits::{
     HOSTNAME_BYTES_MAX, HOSTNAME_TEMPLATE_BYTES_MAX, STOP_GRACE_NS, WORKDIR_BYTES_MAX,
@@ -61,6 +62,8 @@ pub enum Purpose {
     /// The task reads the value as a file.
     #[default]
     File,
+    /// Like `File`, but the managers add and remove the grant, because it is in a followed folder.
+    Followed,
     /// The node uses the value to pull the task's image. The task cannot see it.
     Registry,
 }
@@ -152,7 +155,11 @@ impl Grant {
 
     /// Returns whether the task reads the value, and therefore receives new versions.
     pub fn is_file(&self) -> bool {
-        self.purpose == Purpose::File
+        self.purpose != Purpose::Registry
+    }
+
+    pub fn is_followed(&self) -> bool {
+        self.purpose == Purpose::Followed
     }
 }
 
@@ -175,6 +182,7 @@ pub struct TaskSpec {
     pub certificates: Vec<CertificateGrant>,
     /// Whether a volume holds the workload roots.
     pub has_roots: bool,
+    pub environment: Environment,
     pub stop: Stop,
     pub follow: Follow,
     /// `None` if the task has no health check.

@@ -24,6 +24,10 @@ pub enum VariableError {
         "the environment variable {0} holds a secret and cannot change while the command runs: use --secret-update restart"
     )]
     Live(VariableName),
+    #[error(
+        "a folder's variables need a command with --secret-update restart or pinned. For a container, use a volume: coffer volume create --env"
+    )]
+    Folders,
 }
 
 impl Grant {
@@ -41,7 +45,7 @@ impl Grant {
 impl TaskSpec {
     /// Returns whether any secret is passed in an environment variable.
     pub fn has_secret_variables(&self) -> bool {
-        self.grants.iter().any(|grant| grant.variable.is_some())
+        self.environment.has_variables || self.grants.iter().any(|grant| grant.variable.is_some())
     }
 
     /// Replaces the default update mode with `follow` if any secret is passed in the environment.
@@ -52,12 +56,16 @@ impl TaskSpec {
         }
     }
 
-    pub(super) fn validate_variables(&self) -> Result<(), VariableError> {
+    pub(super) fn validate_variables(&self, is_volume: bool) -> Result<(), VariableError> {
+        let is_live = !is_volume && matches!(self.follow, Follow::Live(_));
+        if self.environment.has_variables && (is_live || self.image.is_some()) {
+            return Err(VariableError::Folders);
+        }
         let env_names = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
         let mut names: BTreeSet<&str> = env_names.collect();
         for grant in &self.grants {
             let Some(variable) = &grant.variable else { continue };
-            if !grant.class.is_secret() || !grant.is_file() {
+            if !grant.class.is_secret() && !is_volume || !grant.is_file() {
                 return Err(VariableError::NoSecret { name: grant.name.clone() });
             }
             if self.image.is_some() {
@@ -68,7 +76,7 @@ impl TaskSpec {
             if !names.insert(variable.as_str()) {
                 return Err(VariableError::Twice(variable.clone()));
             }
-            if matches!(self.follow, Follow::Live(_)) {
+            if is_live {
                 return Err(VariableError::Live(variable.clone()));
             }
         }

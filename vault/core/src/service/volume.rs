@@ -9,6 +9,7 @@
 
 use std::fmt;
 
+use crate::environment::{Environment, INDEX_FILE};
 use crate::id::{ObjectId, TaskId};
 use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
 use crate::name::ServiceName;
@@ -35,6 +36,7 @@ pub struct VolumeSpec {
     pub certificates: Vec<CertificateGrant>,
     /// Whether the volume contains [`ROOTS_FILE`].
     pub has_roots: bool,
+    pub environment: Environment,
     pub placement: Placement,
 }
 
@@ -89,6 +91,7 @@ pub struct VolumeUse {
 
 /// A container or systemd unit that has a volume's secrets, and is running or crashing.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 pub struct Consumer {
     pub kind: HolderKind,
     pub name: String,
@@ -103,6 +106,10 @@ pub struct Consumer {
     pub is_delivery_only: bool,
     /// Whether it has just got new versions, and has not yet shown that it runs with them.
     pub is_settling: bool,
+    /// Whether it mounts a volume that is meant for variables, but started without them.
+    pub lacks_variables: bool,
+    /// Whether a restart would give it other variables, even if only by adding or removing one.
+    pub has_old_variables: bool,
     pub failure: Option<ConsumerFailure>,
 }
 
@@ -133,6 +140,8 @@ impl Consumer {
             is_unobserved: false,
             is_delivery_only: false,
             is_settling: false,
+            lacks_variables: false,
+            has_old_variables: false,
             failure: None,
         }
     }
@@ -199,8 +208,11 @@ pub enum VolumeInUse {
 }
 
 impl From<VolumeSpec> for ServiceSpec {
-    fn from(VolumeSpec { name, grants, certificates, has_roots, placement }: VolumeSpec) -> Self {
-        let contents = TaskSpec { grants, certificates, has_roots, ..TaskSpec::default() };
+    fn from(
+        VolumeSpec { name, grants, certificates, has_roots, environment, placement }: VolumeSpec,
+    ) -> Self {
+        let contents =
+            TaskSpec { grants, certificates, has_roots, environment, ..TaskSpec::default() };
         Self { replicas: 0, mode: Mode::Volume, placement, ..Self::of(name, contents) }
     }
 }
@@ -228,10 +240,16 @@ impl ServiceSpec {
 
     /// Checks that a volume holds only files, and that they fit in one directory.
     pub(super) fn validate_volume(&self) -> Result<(), SpecError> {
-        let is_misplaced =
-            |grant: &&Grant| grant.name_in_directory().is_none() || grant.variable.is_some();
+        let is_misplaced = |grant: &&Grant| grant.name_in_directory().is_none();
         if let Some(grant) = self.task.grants.iter().find(is_misplaced) {
             return Err(SpecError::NotAFile { name: grant.name.clone() });
+        }
+        let variable = self.task.grants.iter().find(|grant| grant.variable.is_some());
+        if let Some(grant) = variable.filter(|_| !self.task.environment.has_variables) {
+            return Err(SpecError::NoVariables { name: grant.name.clone() });
+        }
+        if self.paths().any(|path| path.split('/').next() == Some(INDEX_FILE)) {
+            return Err(SpecError::ReservedTarget);
         }
         let mut paths: Vec<_> = self.paths().collect();
         paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));

@@ -1,9 +1,14 @@
 //! Routes each action to the method that applies it.
 
+use std::collections::BTreeSet;
+
 use super::command::{
-    Action, ClusterAction, KeysAction, NodeAction, Outcome, Refusal, SecretAction, ServiceAction,
+    Action, Batch, ClusterAction, KeysAction, NodeAction, Outcome, Refusal, SecretAction,
+    ServiceAction,
 };
+use super::event::EventAction;
 use super::{Stamp, State};
+use crate::access::RefusalKind;
 
 type ActionResult = Result<Outcome, Refusal>;
 
@@ -31,6 +36,7 @@ impl State {
         match action {
             SecretAction::Create(class, objects) => self.create_secrets(stamp, class, objects),
             SecretAction::Remove(class, id) => self.remove_secret(stamp, class, id),
+            SecretAction::Batch(batch) => self.apply_batch(stamp, *batch),
             SecretAction::Purge(id) => self.purge_secret(stamp, id),
             SecretAction::Trash(change) => self.change_trash(stamp, change),
             SecretAction::Rename(id, name) => self.rename_secret(stamp, id, name),
@@ -53,6 +59,38 @@ impl State {
                 self.require_readable(&versions, stamp.at).map(|()| Outcome::Done)
             }
         }
+    }
+
+    fn apply_batch(&mut self, stamp: &mut Stamp, Batch { expected, steps }: Batch) -> ActionResult {
+        let invalid = |text: String| Err(RefusalKind::Invalid.with_message(text).into());
+        for (id, index) in expected {
+            let secret = self.secrets.get(id)?;
+            if secret.meta.version_index != index {
+                return invalid(format!(
+                    "someone else changed {} meanwhile, so nothing was saved",
+                    secret.name
+                ));
+            }
+        }
+        let mut seen = BTreeSet::new();
+        if !steps.iter().flat_map(Action::objects).all(|id| seen.insert(id)) {
+            return invalid("a change cannot name the same secret twice".to_owned());
+        }
+        let mut next = self.clone();
+        for step in steps {
+            if let Err(refusal) = next.apply_action(stamp, step) {
+                stamp.events.clear();
+                stamp.audited = None;
+                return Err(refusal);
+            }
+        }
+        *self = next;
+        let [added, changed, removed] =
+            [EventAction::Create, EventAction::Update, EventAction::Remove]
+                .map(|action| stamp.events.iter().filter(|event| event.action == action).count());
+        stamp.audited =
+            Some((String::new(), format!("added {added}, changed {changed}, removed {removed}")));
+        Ok(Outcome::Done)
     }
 
     fn apply_service_action(&mut self, stamp: &mut Stamp, action: ServiceAction) -> ActionResult {

@@ -159,9 +159,7 @@ impl StateBuilder {
 
     /// Restores a service.
     pub fn service(&mut self, service: Service) {
-        for grant in &service.spec.task.grants {
-            self.0.granted.insert((grant.object, service.id));
-        }
+        self.0.index_grants(&service);
         self.0.services.insert(service.id.object(), Arc::new(service));
     }
 

@@ -33,7 +33,9 @@ use crate::service::ServiceSpec;
 use crate::service::task::{HeldVersion, TaskState, TaskStatus};
 pub use crate::state::object_kind::ObjectKind;
 use crate::time::Timestamp;
-pub use action::{Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction};
+pub use action::{
+    Action, Batch, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction,
+};
 pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 
 /// A log entry: an action, the time at which the leader accepted it, and the caller.

@@ -227,8 +227,8 @@ impl State {
         id: ObjectId,
     ) -> Result<Outcome, Refusal> {
         let object = Arc::clone(self.values(class).get(id)?);
-        let mut services: Vec<_> =
-            self.services_granted(id).map(|service| service.spec.listed_name()).collect();
+        let users = self.services_granted(id).filter(|service| !service.spec.only_follows(id));
+        let mut services: Vec<_> = users.map(|service| service.spec.listed_name()).collect();
         services.sort();
         if !services.is_empty() {
             let name = object.name.clone();

@@ -1,6 +1,8 @@
 //! Creates, updates, rolls back and removes services, and tracks their rolling updates.
 
 mod copies;
+pub(super) mod expansion;
+pub(super) mod folders;
 pub(super) mod stopping;
 pub(super) mod tasks;
 pub(super) mod volumes;
@@ -40,7 +42,7 @@ impl State {
             return Err(Refusal::NameTaken { kind: existing.spec.kind(), name });
         }
         self.require_certifiable(&service.spec)?;
-        let spec = self.resolve_grants(service.spec)?;
+        let spec = self.resolve_grants(self.resolve_folders(stamp, None, service.spec)?)?;
         self.deregister_name(stamp, spec.name.as_str());
         self.put_service(stamp, EventAction::Create, Service { spec, ..service });
         Ok(Outcome::Created(vec![id.object()]))
@@ -138,7 +140,18 @@ impl State {
         if spec.task.certificates != service.spec.task.certificates {
             self.require_certifiable(&spec)?;
         }
-        let spec = self.resolve_grants(spec)?;
+        let spec = self.resolve_grants(self.resolve_folders(stamp, Some(&service), spec)?)?;
+        Ok(self.with_resolved_spec(stamp, service, spec, cause, message))
+    }
+
+    fn with_resolved_spec(
+        &self,
+        stamp: &Stamp,
+        service: Service,
+        spec: ServiceSpec,
+        cause: Cause,
+        message: String,
+    ) -> Service {
         let mut specs = service.earlier_specs.clone();
         specs.insert(service.spec_index, Arc::clone(&service.spec.task));
         let matching_index =
@@ -168,7 +181,7 @@ impl State {
             // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
-        Ok(Service { spec, spec_index, earlier_specs: specs, update, ..service })
+        Service { spec, spec_index, earlier_specs: specs, update, ..service }
     }
 
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
@@ -221,6 +234,9 @@ impl State {
         if let Some(caller) = &stamp.caller {
             add_authors(&mut service.authors, caller.names());
         }
+        if let Some(approvers) = stamp.approvers.take() {
+            service.approvers = approvers;
+        }
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
         let changes = before.as_ref().and_then(|before| diff_service(before, &service));
@@ -236,9 +252,7 @@ impl State {
                 self.touch_catalog(stamp, &service);
             }
         }
-        for grant in &service.spec.task.grants {
-            self.granted.insert((grant.object, id));
-        }
+        self.index_grants(&service);
         stamp.record_event_with_changes(
             service.spec.kind(),
             action,
@@ -251,7 +265,17 @@ impl State {
         self.workload_index = stamp.index;
     }
 
+    pub(super) fn index_grants(&mut self, service: &Service) {
+        self.granted
+            .extend(service.spec.task.grants.iter().map(|grant| (grant.object, service.id)));
+        self.followed
+            .extend(service.spec.live_folders().iter().map(|folder| (folder.clone(), service.id)));
+    }
+
     fn unindex_grants(&mut self, service: &Service) {
+        for folder in service.spec.live_folders() {
+            self.followed.remove(&(folder.clone(), service.id));
+        }
         for grant in &service.spec.task.grants {
             self.granted.remove(&(grant.object, service.id));
         }

@@ -1,6 +1,7 @@
 //! Handles secret and config requests by sealing their values and turning each request into one
 //! command. Functions named after secrets also handle configs, depending on `class`.
 
+pub(super) mod batch;
 mod patch;
 mod rotation;
 mod transfer;

@@ -4,9 +4,11 @@
 //! concurrent changes can still conflict, so a node keeps its files if it cannot render new ones.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
+use coffer_core::environment::STAGE;
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::name::Target;
@@ -120,10 +122,29 @@ impl Manager {
             Action::Secret(
                 SecretAction::Rotate(..)
                 | SecretAction::Activate(..)
+                | SecretAction::Batch(_)
                 | SecretAction::Kv(kv::KvAction::Put(_))
                 | SecretAction::Consul(consul_kv::KeyAction::Put(_)),
             ) => self.consensus.with_state(|state| !volumes_to_render(state, action).is_empty()),
             _ => false,
+        }
+    }
+
+    /// Returns the state that an action would produce.
+    pub(super) fn simulate(
+        &self,
+        before: &State,
+        context: &RequestContext,
+        action: Action,
+    ) -> Result<State, Refusal> {
+        let mut after = before.clone();
+        let times = self.times();
+        let actor = context.actor.clone();
+        let command =
+            Command { at: times.stamp, era: times.era, request: context.request, actor, action };
+        match after.apply(before.index() + 1, command).outcome {
+            Outcome::Refused(refusal) => Err(refusal),
+            _ => Ok(after),
         }
     }
 
@@ -133,19 +154,8 @@ impl Manager {
         action: &Action,
     ) -> Result<(), CallError> {
         let before = self.read().await?.state;
-        let mut after = State::clone(&before);
-        let times = self.times();
-        let command = Command {
-            at: times.stamp,
-            era: times.era,
-            request: context.request,
-            actor: context.actor.clone(),
-            action: action.clone(),
-        };
-        if let Outcome::Refused(_) = after.apply(before.index() + 1, command).outcome {
-            // The proposal is refused for the same reason, and audited.
-            return Ok(());
-        }
+        // The proposal would be refused for the same reason, and audited.
+        let Ok(after) = self.simulate(&before, context, action.clone()) else { return Ok(()) };
         let rights = self.rights(&before, context);
         match (action, context.is_forced) {
             (Action::Secret(_), true) => return Ok(()),
@@ -185,7 +195,10 @@ impl Manager {
     ) -> Result<Option<(&'a Service, RenderFailure)>, CallError> {
         let mut templates = action.objects();
         templates.retain(|id| after.any_value(*id).is_some_and(|object| object.is_template));
-        for (id, volume) in volumes_to_render(after, action) {
+        // A secret that leaves a followed folder has no readers afterward.
+        let mut volumes = volumes_to_render(before, action);
+        volumes.extend(volumes_to_render(after, action));
+        for volume in volumes.keys().filter_map(|id| after.services().get(id.object())) {
             let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
             if !may_change && templates.is_empty() {
                 continue;
@@ -193,7 +206,7 @@ impl Manager {
             let mut failures = self.render_volume(after, volume).await?;
             failures.retain(|failure| may_change || templates.contains(&failure.grant.object));
             // A template that is already broken must not block other changes.
-            let old_failures = match before.services().get(id.object()) {
+            let old_failures = match before.services().get(volume.id.object()) {
                 Some(previous) if !failures.is_empty() => {
                     self.render_volume(before, previous).await?
                 }
@@ -234,10 +247,28 @@ impl Manager {
             slot: 0,
             team: String::new(),
         };
+        let contents = Arc::clone(&volume.spec.task);
         let task = TaskId::from_entropy(entropy::random());
         Ok(blocking_or_never(move || {
             let _turn = turn;
-            let mut failures = Vec::new();
+            let variables = inputs
+                .iter()
+                .filter(|input| !input.is_template && is_checked_variable(&input.grant));
+            let mut failures: Vec<_> = variables
+                .filter_map(|input| {
+                    let reason = contents
+                        .environment
+                        .check(&input.grant, input.content.expose())
+                        .err()?
+                        .to_string();
+                    Some(RenderFailure {
+                        grant: input.grant.clone(),
+                        version: input.version,
+                        reason,
+                        missing_file: None,
+                    })
+                })
+                .collect();
             for node in nodes {
                 let subject = Subject {
                     task,
@@ -285,19 +316,27 @@ impl Manager {
     }
 }
 
-/// Returns the volumes with templates whose files an action changes.
+/// Returns whether a grant is a variable whose value can fail its volume. For other variables,
+/// `State::apply` can tell a bad value without decrypting it, and holds it back.
+fn is_checked_variable(grant: &Grant) -> bool {
+    grant.variable.as_ref().is_some_and(|name| !grant.is_followed() || name.as_str() == STAGE)
+}
+
+/// Returns the volumes with templates or checked variables whose files an action changes.
 fn volumes_to_render<'a>(state: &'a State, action: &Action) -> BTreeMap<ServiceId, &'a Service> {
     let objects = action.objects();
     let changed: Vec<&Service> = match action {
         Action::Secret(_) => objects.iter().flat_map(|id| state.readers_of(*id)).collect(),
         _ => objects.iter().filter_map(|id| Some(state.services().get(*id)?.as_ref())).collect(),
     };
-    let is_template =
-        |grant: &Grant| state.any_value(grant.object).is_some_and(|object| object.is_template);
+    let can_fail = |grant: &Grant| {
+        is_checked_variable(grant)
+            || state.any_value(grant.object).is_some_and(|object| object.is_template)
+    };
     let mut volumes: BTreeMap<_, _> =
         changed.into_iter().map(|volume| (volume.id, volume)).collect();
     volumes.retain(|_, volume| {
-        volume.spec.is_volume() && volume.spec.task.grants.iter().any(is_template)
+        volume.spec.is_volume() && volume.spec.task.grants.iter().any(can_fail)
     });
     volumes
 }
@@ -356,6 +395,12 @@ impl RenderFailure {
         let file =
             self.missing_file.as_ref().filter(|_| rights.may(Verb::Read, *class, name.as_str()));
         let file = file.map(|file| format!(": {file}")).unwrap_or_default();
+        if let Some(variable) = &self.grant.variable {
+            return format!(
+                "volume {volume} cannot set {variable} from {class} {name}: {}{file}",
+                self.reason
+            );
+        }
         format!("volume {volume} cannot render {class} {name}: {}{file}", self.reason)
     }
 }

@@ -14,16 +14,17 @@ use coffer_core::labels::Labels;
 use coffer_core::secret::{Class, VersionLimit, VersionRef};
 use coffer_core::state::command::outcome_cache::RequestId;
 use coffer_core::state::command::{
-    Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction, NodeAction,
-    RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange, TaskReport,
-    UpdateObject, UseEpoch,
+    Action, Actor, Batch, ClusterAction, Command, CreateCluster, DestroyVersion, KeysAction,
+    NodeAction, RaiseLevel, Resealed, SealedAt, SecretAction, ServiceAction, TaskChange,
+    TaskReport, UpdateObject, UseEpoch,
 };
 use coffer_core::time::Timestamp;
 use coffer_pki::client::Holder;
 use coffer_pki::rotation::Generation;
-use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
+use coffer_proto::{bound, stored};
 use coffer_service_spec::volume_report::{decode_held, encode_held};
+use prost::Message as _;
 
 use super::common::{
     decode_class, decode_role, decode_sealed, decode_state, decode_status, decode_versions,
@@ -141,6 +142,7 @@ fn encode_secret_action(action: &SecretAction) -> Stored {
         SecretAction::Remove(class, id) => {
             Stored::Remove(stored::SecretId { class: encode_class(*class), id: id.to_string() })
         }
+        SecretAction::Batch(batch) => Stored::Batch(encode_batch(batch)),
         SecretAction::Purge(id) => Stored::PurgeSecret(id.to_string()),
         SecretAction::Trash(change) => trash::encode_change(change),
         SecretAction::Rename(id, name) => trash::encode_rename(*id, name),
@@ -163,6 +165,29 @@ fn encode_secret_action(action: &SecretAction) -> Stored {
         SecretAction::Update(class, update) => Stored::Update(encode_update(*class, update)),
         SecretAction::Read(versions) => Stored::Read(encode_versions(versions)),
     }
+}
+
+fn encode_batch(batch: &Batch) -> stored::Batch {
+    let encode = |step| {
+        stored::Command { action: Some(encode_action(step)), ..Default::default() }.encode_to_vec()
+    };
+    stored::Batch {
+        expected: batch.expected.iter().map(|(id, index)| (id.to_string(), *index)).collect(),
+        steps: batch.steps.iter().map(encode).collect(),
+    }
+}
+
+fn decode_batch(stored: &stored::Batch, supported: Level) -> Result<Action, CodecError> {
+    let mut batch = Batch::default();
+    for (id, index) in &stored.expected {
+        batch.expected.insert(ObjectId::parse(id)?, *index);
+    }
+    for bytes in &stored.steps {
+        let command: stored::Command = bound::decode_stored(bytes.as_slice())?;
+        let step = command.action.filter(|step| !matches!(step, Stored::Batch(_)));
+        batch.steps.push(decode_action(step.ok_or(CodecError::UnknownAction)?, supported)?);
+    }
+    Ok(Action::Secret(SecretAction::Batch(Box::new(batch))))
 }
 
 fn encode_service_action(action: &ServiceAction) -> Stored {
@@ -372,6 +397,7 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             decode_class(removal.class)?,
             ObjectId::parse(&removal.id)?,
         )),
+        Stored::Batch(batch) => decode_batch(&batch, supported)?,
         Stored::PurgeSecret(id) => Action::Secret(SecretAction::Purge(ObjectId::parse(&id)?)),
         Stored::ChangeTrash(change) => Action::Secret(trash::decode_change(change)?),
         Stored::RenameSecret(rename) => Action::Secret(trash::decode_rename(&rename)?),

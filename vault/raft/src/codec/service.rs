@@ -33,6 +33,7 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
         update: service.update.as_ref().map(encode_status),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
         authors: service.authors.iter().map(ToString::to_string).collect(),
+        approvers: service.approvers.iter().map(ToString::to_string).collect(),
         changed_by: service.changed_by.as_ref().map(ToString::to_string),
     }
 }
@@ -57,6 +58,7 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
             .transpose()
             .map_err(|_| CodecError::Range { field: "team" })?,
         authors: super::access::decode_subjects(&service.authors)?,
+        approvers: super::access::decode_subjects(&service.approvers)?,
         changed_by: service
             .changed_by
             .as_deref()

@@ -79,6 +79,11 @@ impl VolumeUser {
     pub fn is_delivery_only(&self) -> bool {
         self.labels.get("coffer.wait-for").is_some_and(|label| label == "delivery")
     }
+
+    /// Returns whether the container has declared that it needs only its volumes' files.
+    pub fn declines_variables(&self) -> bool {
+        self.labels.get("coffer.env").is_some_and(|label| label == "false")
+    }
 }
 
 /// A client for the Docker Engine's API.

@@ -48,6 +48,7 @@ pub struct InspectedContainer {
     host_config: HostConfig,
     /// How often its restart policy has restarted it since it was last started on request.
     pub restart_count: u64,
+    mounts: Option<Vec<MountPoint>>,
 }
 
 /// The state of a container's current or most recent run.
@@ -85,9 +86,24 @@ struct Probe {
 struct HostConfig {
     restart_policy: Named,
     auto_remove: bool,
+    init: Option<bool>,
+    pid_mode: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct MountPoint {
+    destination: String,
 }
 
 impl InspectedContainer {
+    /// Returns whether it starts through a program that it mounts in place of Docker's init.
+    pub fn has_own_init(&self) -> bool {
+        self.host_config.init == Some(true)
+            && self.host_config.pid_mode.is_empty()
+            && self.mounts.iter().flatten().any(|mount| mount.destination == "/sbin/docker-init")
+    }
+
     pub fn pid(&self) -> Option<u64> {
         Some(self.state.pid).filter(|pid| *pid != 0)
     }

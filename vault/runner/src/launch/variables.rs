@@ -2,8 +2,10 @@
 //! user, just before the command starts, so they never pass through a message, an argument or
 //! another environment.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -34,9 +36,10 @@ enum VariableError {
 
 /// Adds the secrets to a command's environment.
 pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result<(), Failure> {
-    for SecretVariable { name, secret, file } in variables {
+    for SecretVariable { name, secret, file, keeps_newlines } in variables {
         let added = read(file).and_then(|bytes| {
-            command.env(name, parse_value(name, &bytes)?);
+            let trimmed = parse_value(name, &bytes)?.as_bytes();
+            command.env(name, OsStr::from_bytes(if *keeps_newlines { &bytes } else { trimmed }));
             Ok(())
         });
         added.map_err(|error| {

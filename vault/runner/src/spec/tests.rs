@@ -17,7 +17,12 @@ fn minimal_spec() -> LaunchSpec {
 }
 
 fn secret(name: &str, file: &str) -> SecretVariable {
-    SecretVariable { name: name.into(), secret: "db".into(), file: file.into() }
+    SecretVariable {
+        name: name.into(),
+        secret: "db".into(),
+        file: file.into(),
+        keeps_newlines: false,
+    }
 }
 
 #[test]

@@ -133,6 +133,7 @@ async fn rotate(
     // After a double click, the value is already current. The request ID handles that case.
     let is_form_current = version.expected == value.version_index;
     let request = v1::RotateSecretsRequest {
+        batch: None,
         force: false,
         versions: vec![version],
         keep_pending: form.delivery != Delivery::Now,

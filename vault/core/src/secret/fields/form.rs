@@ -1,10 +1,11 @@
 //! The form of a version: the part of a value's structure that is known without decrypting it.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use ring::digest;
 
 use super::{FIELDS_MAX, FieldName, FieldsError, parse_members};
+use crate::environment::parse_value;
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 
@@ -13,12 +14,12 @@ const OVERHEAD_BYTES: u64 = 64;
 
 type NameDigest = [u8; 8];
 
-/// Either raw bytes (the default) or a JSON object with certain fields.
+/// Either text (the default), other raw bytes, or a JSON object with certain fields.
 ///
 /// It holds digests of the field names, salted with the secret's ID, so that `State::apply` can
 /// protect a granted field. They confirm a guessed name, but reveal nothing about its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Form(Option<Arc<Digests>>);
+pub struct Form(Option<Arc<Structure>>);
 
 /// The digest of a field's name, which identifies the field within one secret or config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,15 +31,24 @@ impl FieldDigest {
     }
 }
 
-/// Sorted digests. The extra indirection keeps `Form` one word long.
+/// Any form but text. The extra indirection keeps `Form` one word long.
 #[derive(Debug, PartialEq, Eq)]
-struct Digests(Box<[NameDigest]>);
+enum Structure {
+    /// Raw bytes that cannot be an environment variable.
+    Binary,
+    /// A JSON object, with the sorted digests of its fields.
+    Object(Box<[NameDigest]>),
+}
+
+static BINARY: LazyLock<Form> = LazyLock::new(|| Form(Some(Arc::new(Structure::Binary))));
 
 impl Form {
     /// Returns the form of a value. An object must come from `parse_object` or `merge`.
     pub fn of(id: ObjectId, is_object: bool, value: &Plaintext) -> Result<Self, FieldsError> {
         if !is_object {
-            return Ok(Self::default());
+            return Ok(
+                parse_value(value.expose()).map_or_else(|_| BINARY.clone(), |_| Self::default())
+            );
         }
         let digests =
             parse_members(value.expose())?.keys().map(|name| name_digest(id, name)).collect();
@@ -50,33 +60,43 @@ impl Form {
         match stored.map(<[u8]>::as_chunks) {
             None => Some(Self::default()),
             Some((digests, [])) => Self::of_digests(digests.into()),
+            Some(([], [0])) => Some(BINARY.clone()),
             Some(_) => None,
         }
     }
 
-    /// Returns an object's concatenated digests, or `None` for raw bytes.
+    /// Returns an object's concatenated digests, `None` for text, and a zero for other raw bytes.
     pub fn to_stored(&self) -> Option<Vec<u8>> {
-        self.0.as_ref().map(|digests| digests.0.concat())
+        (!self.is_text()).then(|| self.digests().map_or_else(|| vec![0], <[_]>::concat))
     }
 
     pub fn is_object(&self) -> bool {
-        self.0.is_some()
+        self.digests().is_some()
+    }
+
+    /// Returns whether the value is raw text that fits in an environment variable.
+    pub fn is_text(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn digests(&self) -> Option<&[NameDigest]> {
+        if let Structure::Object(digests) = self.0.as_deref()? { Some(digests) } else { None }
     }
 
     /// Returns whether the value is an object with this field. `id` is the secret's ID.
     pub fn has(&self, id: ObjectId, field: &FieldName) -> bool {
-        let Some(digests) = &self.0 else { return false };
-        digests.0.binary_search(&name_digest(id, field.as_str())).is_ok()
+        let Some(digests) = self.digests() else { return false };
+        digests.binary_search(&name_digest(id, field.as_str())).is_ok()
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let Some(digests) = &self.0 else { return 0 };
-        u64::try_from(size_of_val(&*digests.0)).unwrap_or(u64::MAX).saturating_add(OVERHEAD_BYTES)
+        let Some(digests) = self.digests() else { return 0 };
+        u64::try_from(size_of_val(digests)).unwrap_or(u64::MAX).saturating_add(OVERHEAD_BYTES)
     }
 
     fn of_digests(mut digests: Box<[NameDigest]>) -> Option<Self> {
         digests.sort_unstable();
-        (digests.len() <= FIELDS_MAX).then(|| Self(Some(Arc::new(Digests(digests)))))
+        (digests.len() <= FIELDS_MAX).then(|| Self(Some(Arc::new(Structure::Object(digests)))))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
 use crate::state::command::{
     Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction,
 };
+use crate::state::service::folders::on_folders;
 use crate::state::{State, Transfer};
 use crate::time::Timestamp;
 
@@ -91,6 +92,9 @@ impl State {
                 object_right.into_iter().chain(self.need_for_api_secret(version.id)).collect()
             }
             SecretAction::Rotation(action) => self.needs_of_rotation(action),
+            SecretAction::Batch(batch) => {
+                batch.steps.iter().flat_map(|step| self.required_rights(step, self.clock)).collect()
+            }
             SecretAction::EndCanary(_) => on_cluster(),
         }
     }
@@ -116,6 +120,7 @@ impl State {
                 let grants = on_grants(Verb::Use, &spec.task.grants).chain(on_certificates(spec));
                 [service_right]
                     .into_iter()
+                    .chain(on_folders(spec))
                     .chain(grants)
                     .chain(on_networks(&[], &spec.task))
                     .collect()
@@ -175,8 +180,9 @@ impl State {
             for spec in specs
                 .filter(|spec| spec.grants.iter().any(|grant| templates.contains(&grant.object)))
             {
-                let required =
-                    on_grants(Verb::Use, &spec.grants).chain([on_service(Verb::Read, service)]);
+                let required = on_grants(Verb::Use, &spec.grants)
+                    .chain(on_folders(&service.spec))
+                    .chain([on_service(Verb::Read, service)]);
                 needs.extend(required.map(|need| need.with_action(TO_WRITE_TEMPLATE)));
             }
         }
@@ -204,7 +210,7 @@ impl State {
                     after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
-            needs.extend(on_grants(Verb::Use, after));
+            needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
             // With the ID, a refusal does not name a secret that is hidden in a volume.
             needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
                 RequiredRight { id: service.spec.is_volume().then_some(grant.object), ..need }

@@ -1,5 +1,8 @@
 //! The actions that a command can carry, grouped by the part of the state that they change.
 
+use std::collections::BTreeMap;
+use std::iter::repeat;
+
 use super::{
     CreateCluster, DestroyVersion, Issued, ManagerDescription, NewObject, NewVersion, NodeUpdate,
     RaiseLevel, Resealed, TaskChange, TaskReport, UpdateObject, UpdateService, UseEpoch,
@@ -78,6 +81,16 @@ pub enum SecretAction {
     /// Records a read of these secret versions in the log. The caller receives the values once the
     /// entry is applied.
     Read(Vec<(ObjectId, u32)>),
+    Batch(Box<Batch>),
+}
+
+/// Changes to several secrets, which are applied together or not at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// The version indexes that secrets must still have.
+    pub expected: BTreeMap<ObjectId, u64>,
+    /// No two steps may refer to the same secret, because all are authorized before the first.
+    pub steps: Vec<Action>,
 }
 
 /// A change to services, tasks or volumes.
@@ -189,6 +202,17 @@ pub enum ClusterAction {
 }
 
 impl Action {
+    /// Returns the spec with which the action creates or updates a service or volume.
+    pub fn new_spec(&self) -> Option<&ServiceSpec> {
+        let Self::Service(
+            ServiceAction::Create(_, spec) | ServiceAction::Update(UpdateService { spec, .. }),
+        ) = self
+        else {
+            return None;
+        };
+        Some(spec)
+    }
+
     /// Returns the version number that the action specifies for each of its
     /// [objects](Self::objects). The list is empty if the action does not specify version numbers.
     pub fn versions(&self) -> Vec<u32> {
@@ -224,6 +248,12 @@ impl SecretAction {
             |versions: &[(ObjectId, u32)]| versions.iter().map(|(_, number)| *number).collect();
         match self {
             Self::Rotate(_, versions) => versions.iter().map(|version| version.number).collect(),
+            Self::Batch(batch) => {
+                let padded = |step: &Action| {
+                    step.versions().into_iter().chain(repeat(0)).take(step.objects().len())
+                };
+                batch.steps.iter().flat_map(padded).collect()
+            }
             Self::Copy((_, number), _) => vec![*number, 1],
             Self::Read(versions) => numbers(versions),
             Self::EndCanary(decision) => numbers(&decision.targets),
@@ -255,6 +285,7 @@ impl SecretAction {
             Self::Read(versions) => versions.iter().map(|(id, _)| *id).collect(),
             Self::EndCanary(decision) => decision.targets.iter().map(|(id, _)| *id).collect(),
             Self::Remove(_, id) | Self::Purge(id) | Self::Rename(id, _) => vec![*id],
+            Self::Batch(batch) => batch.steps.iter().flat_map(Action::objects).collect(),
             Self::Trash(change) => change.ids.clone(),
             Self::Copy((source, _), copy) => vec![*source, copy.id],
             Self::DestroyVersion(_, version) => vec![version.id],

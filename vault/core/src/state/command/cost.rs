@@ -34,6 +34,14 @@ impl State {
         };
         let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
         let units = match action {
+            // Each follower examines its whole folder.
+            Action::Secret(SecretAction::Create(_, objects))
+                if objects
+                    .iter()
+                    .any(|object| self.followers_of(object.name.as_str()).next().is_some()) =>
+            {
+                usize::MAX
+            }
             Action::Secret(SecretAction::Create(_, objects)) => {
                 objects.len().saturating_add(bytes())
             }
@@ -82,7 +90,10 @@ impl State {
                 sum(held_counts.map(|count| (count / ITEMS_PER_UNIT).max(1)))
             }
             Action::Secret(
-                SecretAction::Update(..) | SecretAction::Rename(..) | SecretAction::Rotation(_),
+                SecretAction::Batch(_)
+                | SecretAction::Update(..)
+                | SecretAction::Rename(..)
+                | SecretAction::Rotation(_),
             )
             | Action::Node(NodeAction::Update(_))
             | Action::Service(

@@ -79,6 +79,9 @@ impl State {
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         let sum = |sizes: &mut dyn Iterator<Item = u64>| memory(sizes.fold(0, u64::saturating_add));
+        let new_bytes = |object: &NewObject| {
+            object.memory_bytes().saturating_add(self.follower_bytes(object.name.as_str()))
+        };
         // New labels replace the old ones, so only the difference in size counts.
         let label_growth = |new: Option<&Labels>, old: Option<&Labels>| {
             let old = old.map_or(0, Labels::memory_bytes);
@@ -86,10 +89,15 @@ impl State {
         };
         match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
-                sum(&mut objects.iter().map(NewObject::memory_bytes))
+                sum(&mut objects.iter().map(new_bytes))
             }
-            Action::Secret(SecretAction::Copy(_, copy)) => memory(copy.memory_bytes()),
-            Action::Secret(SecretAction::Rename(id, name)) => memory(self.rename_bytes(*id, name)),
+            Action::Secret(SecretAction::Copy(_, copy)) => memory(new_bytes(copy)),
+            Action::Secret(SecretAction::Batch(batch)) => {
+                sum(&mut batch.steps.iter().map(|step| self.growth(step).memory_bytes))
+            }
+            Action::Secret(SecretAction::Rename(id, name)) => memory(
+                self.rename_bytes(*id, name).saturating_add(self.follower_bytes(name.as_str())),
+            ),
             Action::Secret(SecretAction::Rotate(_, versions)) => {
                 sum(&mut versions.iter().map(NewVersion::memory_bytes))
             }
@@ -136,6 +144,9 @@ impl State {
     /// this spec.
     fn growth_of(&self, id: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
+        let has_folders = !spec.task.environment.folders.is_empty();
+        let expanded = has_folders.then(|| self.expand(spec, &[], true).spec);
+        let spec = expanded.as_ref().unwrap_or(spec);
         let existing = id.and_then(|id| self.services().get(id.object()));
         let before = existing.map_or(0, |service| tasks_of_service(service, nodes));
         let new_tasks = tasks_of(spec, nodes);

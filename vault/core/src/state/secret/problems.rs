@@ -40,6 +40,11 @@ pub struct DeliveryProblems {
     pub unplaced_volumes: Vec<String>,
     pub failed_volumes: Vec<String>,
     pub retained_volumes: Vec<String>,
+    /// The volumes and the services that do not have everything in their folders.
+    pub incomplete_volumes: Vec<String>,
+    pub incomplete_services: Vec<String>,
+    /// The volumes for variables that a container mounts without getting them.
+    pub unused_variables: Vec<String>,
     /// The nodes whose volume driver is off, although containers use it.
     pub driverless_nodes: Vec<String>,
     /// The workers that have not returned since a restore.
@@ -146,7 +151,7 @@ impl State {
         };
         let describe_copy = |grant: &Grant| {
             if grant.object == object {
-                grant.variable.as_ref()?;
+                grant.variable.as_ref().filter(|_| !is_volume)?;
                 return Some(format!(
                     "{name} receives the value in an environment variable, so reads are not recorded"
                 ));
@@ -248,6 +253,21 @@ impl State {
     }
 
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
+        let followers =
+            self.services.iter().filter(|service| !service.spec.live_folders().is_empty());
+        for service in followers.filter(|service| !self.folder_problems(service).is_empty()) {
+            let list = if service.spec.is_volume() {
+                &mut problems.incomplete_volumes
+            } else {
+                &mut problems.incomplete_services
+            };
+            list.push(service.spec.name.to_string());
+        }
+        let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
+        let unused =
+            uses.filter(|usage| usage.consumers.iter().any(|consumer| consumer.lacks_variables));
+        problems.unused_variables =
+            Vec::from_iter(unused.map(|usage| usage.volume.clone()).collect::<BTreeSet<_>>());
         for volume in self.volumes() {
             let copies = self.copies(volume);
             let has = |state| copies.iter().any(|(actual, ..)| *actual == state);

@@ -354,10 +354,8 @@ impl State {
             .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
         let mut worst = BTreeMap::new();
         for (node, usage) in self.volume_uses(name) {
-            worst.extend(usage.consumers.iter().map(|consumer| {
-                let evidence = self.consumer_evidence(node, usage, consumer, false, false);
-                ((node, consumer.name.clone()), evidence.assess(&Desired::default()))
-            }));
+            let recipients = self.assess_names(volume, node, usage);
+            worst.extend(recipients.map(|recipient| ((node, recipient.name.clone()), recipient)));
         }
         for recipient in groups.flat_map(|group| group.recipients).chain(certified) {
             if let Some(existing) = worst.get_mut(&(recipient.node, recipient.name.clone()))
@@ -369,6 +367,45 @@ impl State {
             }
         }
         worst
+    }
+
+    /// Assesses a node's consumers by what no single secret shows: that a folder has gained or lost
+    /// a name.
+    fn assess_names(
+        &self,
+        volume: &Service,
+        node: NodeId,
+        usage: &VolumeUse,
+    ) -> impl Iterator<Item = Recipient> {
+        let objects = |versions: &[HeldVersion]| -> BTreeSet<_> {
+            versions.iter().map(|held| held.object).filter(|id| *id != volume.id.object()).collect()
+        };
+        let shown = objects(&usage.shown);
+        let mut copies = self
+            .tasks
+            .of_service(volume.id)
+            .filter(|task| task.node == node && !task.status.state.has_ended());
+        let is_report_late = !volume.spec.live_folders().is_empty()
+            && !shown.is_empty()
+            && copies.any(|task| objects(&task.held) != shown);
+        let is_paused = self.are_restarts_paused(usage);
+        usage.consumers.iter().map(move |consumer| {
+            let is_outdated =
+                consumer.has_old_variables && consumer.on_rotation == OnRotation::Restart;
+            let mut evidence =
+                self.consumer_evidence(node, usage, consumer, is_outdated, is_paused);
+            evidence.delay = evidence.delay.or_else(|| is_report_late.then_some(Cause::Delivering));
+            let mut recipient = evidence.assess(&Desired::default());
+            if consumer.has_old_variables
+                && recipient.state == HolderState::Delivered
+                && !consumer.is_delivery_only
+            {
+                recipient.state = HolderState::Stale;
+                recipient.cause =
+                    recipient.cause.filter(|_| is_outdated).or(Some(Cause::NotNotified));
+            }
+            recipient
+        })
     }
 
     /// Counts the holders in each state. A program counts once for each object and certificate.

@@ -130,7 +130,7 @@ impl State {
         volume: Service,
         spec: ServiceSpec,
     ) -> Result<Outcome, Refusal> {
-        let spec = self.resolve_grants(spec)?;
+        let spec = self.resolve_grants(self.resolve_folders(stamp, Some(&volume), spec)?)?;
         if spec.task.certificates != volume.spec.task.certificates {
             self.require_certifiable(&spec)?;
             // Reports identify a certificate by its position, so the nodes send them again.

@@ -346,6 +346,12 @@ impl State {
             object.is_some_and(|object| service.expects(object, held))
                 || is_lost && self.restore.keeps_newer()
         };
+        let mut followed = service.spec.task.grants.iter().filter(|grant| grant.is_followed());
+        let lacks_name =
+            followed.any(|grant| HeldVersion::of_object(&usage.shown, grant.object).is_empty());
+        if lacks_name && !usage.shown.is_empty() && !usage.is_truncated {
+            return false;
+        }
         // Certificates are exempt, because each node may have its own.
         usage.shown.iter().filter(|held| held.object != service.id.object()).all(is_expected)
     }

@@ -157,6 +157,8 @@ pub(super) fn add_consumers(
     status.blind_spots = state.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
     let recipients = state.volume_recipients(service, state.clock().secs());
+    let has_certificates =
+        service.spec.task.has_roots || !service.spec.task.certificates.is_empty();
     let mut versions = 0;
     let certified = state
         .task_certificates(service)
@@ -182,8 +184,11 @@ pub(super) fn add_consumers(
         let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
             in_use.iter().partition(|held| held.object == service.id.object());
         let recipient = recipients.get(&(node, consumer.name.clone()));
-        let certificates = match certificates.iter().all(|held| published.contains(held)) {
-            _ if certificates.is_empty() => "",
+        // The list of variables is reported like a certificate.
+        let is_published =
+            consumer.has_old_variables || certificates.iter().all(|held| published.contains(held));
+        let certificates = match is_published {
+            _ if certificates.is_empty() || !has_certificates => "",
             true if !stale_certificates.contains(&(node, consumer.name.clone())) => "current",
             _ => "outdated",
         };
@@ -192,10 +197,19 @@ pub(super) fn add_consumers(
         };
         let outdated =
             held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
+        if consumer.lacks_variables {
+            status.warnings.push(format!(
+                "container {} on {} started without the variables: add 'runtime: coffer' (in a Swarm, the init helper), or the label coffer.env=false if it needs only the files",
+                consumer.name,
+                state.node_name(node)
+            ));
+        }
         status.consumers.push(v1::VolumeConsumer {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
             state: recipient.map_or("", |recipient| recipient.state.as_str()).to_owned(),
             reason: recipient.map(Recipient::reason).unwrap_or_default(),
+            is_pending: recipient.is_some_and(Recipient::is_pending),
+            has_failed: recipient.is_some_and(Recipient::has_failed),
             node_hostname: state.node_name(node),
             kind: consumer.kind.to_string(),
             name: consumer.name.clone(),

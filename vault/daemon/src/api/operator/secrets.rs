@@ -2,6 +2,7 @@
 //! secrets also handle configs, depending on `class`.
 
 use coffer_core::access::{RequiredRight, Rights, Verb};
+use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
@@ -10,11 +11,12 @@ use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::rotation::RotationChange;
 use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
-use coffer_core::state::{State, Transfer};
+use coffer_core::state::{FolderNotices, State, Transfer};
 use coffer_core::template;
 use coffer_manager::controllers::secret_drivers;
 use coffer_manager::{
     Changed, GuessCharge, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
+    SecretChanges,
 };
 use coffer_proto::v1;
 use tonic::{Request, Response, Status};
@@ -42,9 +44,39 @@ fn check_batch_size<T>(values: Vec<T>) -> Result<Vec<T>, RequestError> {
     }
 }
 
-fn parse_value(class: Class, is_object: bool, value: Plaintext) -> Result<Plaintext, RequestError> {
-    let value = value.checked(class)?;
+fn parse_value(
+    class: Class,
+    name: &str,
+    is_object: bool,
+    value: Plaintext,
+) -> Result<Plaintext, RequestError> {
+    // A path may be empty, like a variable. Plain names follow Swarm's rule.
+    let may_be_empty = class.is_secret() && name.contains('/');
+    let value =
+        if may_be_empty && value.expose().is_empty() { value } else { value.checked(class)? };
     Ok(if is_object { fields::parse_object(value.expose())? } else { value })
+}
+
+fn parse_draft(class: Class, value: v1::NewValue) -> Result<NewSecret, RequestError> {
+    let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
+    // Wrap the value first, so that it is wiped on every path.
+    let value = Plaintext::new(value);
+    let spec = required_field("spec", spec)?;
+    let is_template = template::is_template_driver(&spec.template_driver)?;
+    let driver = driver_of(&spec)?;
+    let (name, labels) = convert::value_spec(spec)?;
+    let value = parse_value(class, name.as_str(), is_object, value)?;
+    let limit = VersionLimit::from_setting(version_limit)?;
+    Ok(NewSecret {
+        name,
+        labels,
+        limit,
+        is_template,
+        driver,
+        expiry: expiry::parse_change(class, expiry)?,
+        value,
+        is_object,
+    })
 }
 
 pub(in crate::api) async fn create_secrets(
@@ -63,34 +95,15 @@ pub(in crate::api) async fn create_secrets(
     for value in &mut values {
         fetch_first_value(daemon, class, value).await?;
     }
-    let parse_draft = |value: v1::NewValue| {
-        let v1::NewValue { spec, value, version_limit, is_object, expiry } = value;
-        // Wrap the value first, so that it is wiped on every path.
-        let value = Plaintext::new(value);
-        let spec = required_field("spec", spec)?;
-        let is_template = template::is_template_driver(&spec.template_driver)?;
-        let driver = driver_of(&spec)?;
-        let (name, labels) = convert::value_spec(spec)?;
-        let value = parse_value(class, is_object, value)?;
-        let limit = VersionLimit::from_setting(version_limit)?;
-        Ok::<_, RequestError>(NewSecret {
-            name,
-            labels,
-            limit,
-            is_template,
-            driver,
-            expiry: expiry::parse_change(class, expiry)?,
-            value,
-            is_object,
-        })
-    };
-    let drafts: Result<Vec<_>, _> =
-        check_batch_size(values).and_then(|values| values.into_iter().map(parse_draft).collect());
+    let drafts: Result<Vec<_>, _> = check_batch_size(values)
+        .and_then(|values| values.into_iter().map(|value| parse_draft(class, value)).collect());
     let (context, drafts) = context.and_then(|context| Ok((context, drafts?)))?;
     let manager = daemon.manager()?;
-    let Changed { index, objects, .. } = manager.create_secrets(context, class, drafts).await?;
+    let Changed { index, objects, .. } =
+        manager.create_secrets(context.clone(), class, drafts).await?;
+    let notices = folder_notices(&manager, &context, &objects);
     let ids = objects.iter().map(ToString::to_string).collect();
-    Ok(convert::response_for_objects(v1::CreateSecretsResponse { ids, index }, objects))
+    Ok(convert::response_for_objects(v1::CreateSecretsResponse { ids, index, notices }, objects))
 }
 
 /// Returns the plugin that supplies a new secret's values, if any.
@@ -223,6 +236,9 @@ pub(in crate::api) async fn inspect_secret(
     value.certificate_expires_at = manager.metrics().stored_certificates.expires_at(class, object);
     if class == Class::Config {
         value.data = convert::data(&manager, &rights, object)?;
+    } else {
+        value.followers =
+            rights.followers(&view.state, [object.name.as_str()]).map(|(name, _)| name).collect();
     }
     let index = view.state.index();
     let response = v1::InspectSecretResponse { value: Some(value), index };
@@ -243,7 +259,7 @@ pub(in crate::api) async fn remove_secret(
 
 fn parse_version(class: Class, version: v1::NewVersion) -> Result<NextVersion, RequestError> {
     let v1::NewVersion { reference, value, expected, is_object, expires } = version;
-    let value = parse_value(class, is_object, Plaintext::new(value))?;
+    let value = parse_value(class, &reference, is_object, Plaintext::new(value))?;
     Ok(NextVersion {
         reference,
         value,
@@ -260,6 +276,9 @@ pub(in crate::api) async fn rotate_secrets(
 ) -> Result<Response<v1::RotateSecretsResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
     let context = context.map(|context| context.forced_if(request.get_ref().force));
+    if request.get_ref().batch.is_some() {
+        return Box::pin(change_secrets(daemon, context?, class, request.into_inner())).await;
+    }
     let v1::RotateSecretsRequest { versions, only_changed, .. } = request.get_ref();
     let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
     let needs_view = *only_changed || versions.iter().any(has_driver);
@@ -314,17 +333,18 @@ pub(in crate::api) async fn rotate_secrets(
     }
     let changed = match versions.first().filter(|_| merge) {
         Some(patch) => {
-            Box::pin(manager.patch_secret(context, class, patch, readers, label)).await?
+            Box::pin(manager.patch_secret(context.clone(), class, patch, readers, label)).await?
         }
-        None => manager.rotate_secrets(context, class, versions, readers, label).await?,
+        None => manager.rotate_secrets(context.clone(), class, versions, readers, label).await?,
     };
     guess.into_iter().for_each(GuessCharge::refund);
-    Ok(rotate_response(&manager, changed, is_stored))
+    Ok(rotate_response(&manager, &context, changed, is_stored))
 }
 
 /// Builds the response to a rotation. `is_stored` says which of the requested values were stored.
 fn rotate_response(
     manager: &Manager,
+    context: &RequestContext,
     changed: Changed,
     is_stored: Vec<bool>,
 ) -> Response<v1::RotateSecretsResponse> {
@@ -335,8 +355,92 @@ fn rotate_response(
     let number = |is_new| if is_new { new_numbers.next().unwrap_or(0) } else { 0 };
     let numbers = is_stored.into_iter().map(number).collect();
     let untested = schedules::untested_secret_names(manager, &objects);
-    let response = v1::RotateSecretsResponse { numbers, index, replaces_dated, untested };
+    let notices = folder_notices(manager, context, &objects);
+    let response = v1::RotateSecretsResponse { numbers, index, replaces_dated, untested, notices };
     convert::response_for_objects(response, objects)
+}
+
+/// Describes the effect of written secrets on those who follow their folders.
+fn folder_notices(
+    manager: &Manager,
+    context: &RequestContext,
+    objects: &[ObjectId],
+) -> Option<v1::FolderNotices> {
+    let state =
+        manager.consensus().with_state(|state| state.has_followers().then(|| state.clone()))?;
+    let names = objects.iter().filter_map(|id| Some(state.secrets().get(*id)?.name.as_str()));
+    Some(encode_notices(manager.rights(&state, context).folder_notices(&state, &names.collect())))
+}
+
+fn encode_notices(
+    FolderNotices { followers, warnings, volumes }: FolderNotices,
+) -> v1::FolderNotices {
+    let volumes = volumes.iter().map(ToString::to_string).collect();
+    v1::FolderNotices { followers, warnings, volumes }
+}
+
+async fn change_secrets(
+    daemon: &Daemon,
+    context: RequestContext,
+    class: Class,
+    request: v1::RotateSecretsRequest,
+) -> Result<Response<v1::RotateSecretsResponse>, Status> {
+    let v1::RotateSecretsRequest {
+        versions,
+        keep_pending,
+        label,
+        canary,
+        only_changed,
+        merge,
+        batch,
+        ..
+    } = request;
+    let v1::SecretBatch { created, removed, restored, moved, copied, dry_run } =
+        batch.unwrap_or_default();
+    let count = versions.len()
+        + created.len()
+        + removed.len()
+        + restored.len()
+        + moved.len()
+        + copied.len();
+    if !(1..=READ_VALUES_MAX).contains(&count) {
+        return Err(Status::invalid_argument(format!(
+            "one change can have 1 to {READ_VALUES_MAX} secrets, not {count}"
+        )));
+    }
+    let transfers = [(Transfer::Move, moved), (Transfer::Copy, copied)].into_iter().flat_map(
+        |(transfer, pairs)| {
+            pairs
+                .into_iter()
+                .map(move |pair| Ok((transfer, pair.source, SecretName::parse(&pair.target)?)))
+        },
+    );
+    let changes = SecretChanges {
+        created: created
+            .into_iter()
+            .map(|value| parse_draft(class, value))
+            .collect::<Result<_, _>>()?,
+        rotated: versions
+            .into_iter()
+            .map(|version| parse_version(class, version))
+            .collect::<Result<_, _>>()?,
+        removed,
+        restored,
+        transfers: transfers.collect::<Result<_, RequestError>>()?,
+        is_dry_run: dry_run,
+    };
+    let has_options = keep_pending || only_changed || merge || canary > 0 || !label.is_empty();
+    if has_options
+        || !class.is_secret()
+        || changes.created.iter().any(|draft| draft.driver.is_some())
+    {
+        return Err(Status::invalid_argument(
+            "a batch is only for secrets without a driver, and takes no option but force",
+        ));
+    }
+    let (index, notices) = daemon.manager()?.change_secrets(context, &changes).await?;
+    let notices = Some(encode_notices(notices));
+    Ok(Response::new(v1::RotateSecretsResponse { index, notices, ..Default::default() }))
 }
 
 /// Returns whether a value or a merge patch would change the current version.
@@ -544,7 +648,7 @@ serve! {
 
     async fn start_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {
         let change = if request.get_ref().force { RotationChange::Force } else { RotationChange::Start };
-schedules::change(self, change, request).await
+        schedules::change(self, change, request).await
     }
 
     async fn cancel_round(&self, request: Request<v1::ScheduledSecretRequest>) -> ChangeResult {

@@ -44,6 +44,7 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
             completed,
             failed,
         }),
+        warnings: rights.folder_warnings(state, service),
         blocker: placement_blocker(state, service).unwrap_or_default(),
     }
 }

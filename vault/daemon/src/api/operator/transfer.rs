@@ -25,7 +25,9 @@ pub(super) async fn plan(
     let transfer = if is_move { Transfer::Move } else { Transfer::Copy };
     let source = rights.find_source(&view.state, transfer, &source, &target).or_status()?;
     let compare = |from, to| list_gained_rights(&view.state, &rights, [from, to], manager.now());
+    let changed = [target.as_str()].into_iter().chain(is_move.then(|| source.name.as_str()));
     let plan = v1::TransferPlan {
+        followers: rights.followers(&view.state, changed).map(|(name, _)| name).collect(),
         id: source.id.to_string(),
         gains: compare(&source.name, &target),
         losses: if is_move { compare(&target, &source.name) } else { Vec::new() },

@@ -229,6 +229,7 @@ fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
             held: holders::held_versions(state, rights, held),
         });
     }
+    message.warnings = rights.folder_warnings(state, volume);
     holders::add_consumers(state, rights, volume, &mut message);
     message
 }

@@ -42,7 +42,23 @@ impl Manager {
         let rights = self.rights(&state, &context);
         let source = rights.find_source(&state, Transfer::Copy, reference, &name);
         let source = source.map_err(CallError::from)?;
-        let version = readable_current(&state, source, self.now())?;
+        for _ in 0..SEAL_ATTEMPTS {
+            let action = self.plan_copy(&state, source, name.clone())?;
+            match self.act_for(context.clone(), Action::Secret(action)).await {
+                Err(CallError::Refused(Refusal::OldKey)) => {}
+                other => return Ok(other?),
+            }
+        }
+        Err(CallError::from(Refusal::OldKey).into())
+    }
+
+    pub(super) fn plan_copy(
+        &self,
+        state: &State,
+        source: &Secret,
+        name: SecretName,
+    ) -> Result<SecretAction, AccessError> {
+        let version = readable_current(state, source, self.now())?;
         let value = self.open_version(Class::Secret, source.id, version)?;
         let value = Plaintext::new(value.expose().to_vec());
         let mut labels = source.labels.as_map().clone();
@@ -50,15 +66,8 @@ impl Manager {
         let labels = Labels::parse(labels).map_err(CallError::from)?;
         let drafts =
             [NewSecret { name, labels, ..new_secret_from_version(source, version, value) }];
-        for _ in 0..SEAL_ATTEMPTS {
-            let copy = self.seal_first(Class::Secret, &drafts)?.pop().expect("there is one draft");
-            let action = SecretAction::Copy((source.id, version.number), Box::new(copy));
-            match self.act_for(context.clone(), Action::Secret(action)).await {
-                Err(CallError::Refused(Refusal::OldKey)) => {}
-                other => return Ok(other?),
-            }
-        }
-        Err(CallError::from(Refusal::OldKey).into())
+        let copy = self.seal_first(Class::Secret, &drafts)?.pop().expect("there is one draft");
+        Ok(SecretAction::Copy((source.id, version.number), Box::new(copy)))
     }
 
     /// Makes the values that these secrets have in a backup current, and returns their new version
@@ -174,6 +183,6 @@ fn new_secret_from_version(secret: &Secret, version: &Version, value: Plaintext)
     }
 }
 
-fn invalid(text: String) -> AccessError {
+pub(super) fn invalid(text: String) -> AccessError {
     CallError::Refused(RefusalKind::Invalid.with_message(text).into()).into()
 }

@@ -20,6 +20,8 @@ fn report() -> VolumeReport {
         is_unobserved: true,
         is_delivery_only: true,
         is_settling: true,
+        has_old_variables: true,
+        lacks_variables: true,
         failure: Some(ConsumerFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
     };
     let kinds = [

@@ -276,6 +276,7 @@ fn largest_valid_service_round_trips() {
         earlier_specs: previous_tasks.collect(),
         previous: Some(Arc::new(largest.clone())),
         team: coffer_core::access::Names::parse("shop-*").ok(),
+        approvers: Vec::new(),
         changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, largest)
     };

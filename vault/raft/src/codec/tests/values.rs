@@ -4,7 +4,7 @@ use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::trash::{TrashChange, TrashStep};
-use coffer_core::state::command::{ClusterAction, SecretAction};
+use coffer_core::state::command::{Batch, ClusterAction, SecretAction};
 
 use super::*;
 
@@ -85,11 +85,14 @@ fn driver_is_kept_until_its_secret_is_removed() {
 }
 
 /// Returns the actions that undelete, purge, rename and copy secrets.
-pub(super) fn trash_actions() -> [(&'static str, Action); 7] {
+pub(super) fn trash_actions() -> [(&'static str, Action); 8] {
     let id = ObjectId::from_entropy([4; 17]);
     let trash = |step| SecretAction::Trash(TrashChange { ids: vec![id], seen: 7, step });
     let writer = coffer_core::access::SubjectName::parse("alice").ok();
+    let steps = [SecretAction::Remove(Class::Secret, id), trash(TrashStep::Undelete)];
+    let batch = Batch { expected: [(id, 7)].into(), steps: steps.map(Action::Secret).into() };
     [
+        ("batch", SecretAction::Batch(Box::new(batch))),
         ("purge", SecretAction::Purge(id)),
         ("trash-undelete", trash(TrashStep::Undelete)),
         ("trash-purge", trash(TrashStep::Purge)),

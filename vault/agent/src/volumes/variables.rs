@@ -1,0 +1,209 @@
+//! Makes a volume's files into variables, at the moment that a container or unit starts.
+//!
+//! The container runtime sends a line `CONTAINER_ID VOLUME` to a root-only socket. The response, like
+//! the systemd credential, is JSON: `{"Ok": {NAME: VALUE}}`, `{"Ok": null}` or `{"Err": REASON}`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::io;
+use std::sync::Arc;
+
+use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path};
+use coffer_core::environment::{INDEX_FILE, SOCKET, TOTAL_BYTES_MAX, parse_value};
+use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
+use coffer_core::service::TaskSpec;
+use coffer_core::service::task::HeldVersion;
+use coffer_fusefs::File;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::containers::parse_container_id;
+use super::ledger::Record;
+use super::plugin::{ListenerGuard, accept, listen};
+use super::{DRIVER, Source, VolumeError, Volumes};
+use crate::certificates::{public_file, version_of};
+use crate::opens::Opened;
+
+const CONNECTIONS_MAX: usize = 64;
+const REQUEST_BYTES_MAX: u64 = 256;
+
+/// The variables that one start of a program gets.
+pub(super) struct Launch {
+    pub json: Zeroizing<Vec<u8>>,
+    pub opens: Vec<OpenDetails>,
+    pub opened: Opened,
+}
+
+fn encode(response: &Result<Option<BTreeMap<&str, &str>>, String>) -> Zeroizing<Vec<u8>> {
+    Zeroizing::new(serde_json::to_vec(response).expect("the keys are strings"))
+}
+
+impl Source {
+    fn index(&self) -> Option<&File> {
+        self.files.iter().rfind(|file| file.name.as_str() == INDEX_FILE)
+    }
+
+    pub(super) fn index_version(&self) -> Option<HeldVersion> {
+        self.version_of(self.index()?)
+    }
+
+    fn files_by_path(&self) -> BTreeMap<&str, &File> {
+        self.files.iter().map(|file| (file.name.as_str(), file)).collect()
+    }
+
+    /// Returns the file of each variable, or `None` if the volume is not meant for variables.
+    fn variables(&self) -> Option<BTreeMap<&str, &File>> {
+        let index = str::from_utf8(self.index()?.content.expose()).ok()?;
+        let files = self.files_by_path();
+        let entries = index.lines().filter_map(|line| line.split_once('='));
+        Some(entries.filter_map(|(name, path)| Some((name, *files.get(path)?))).collect())
+    }
+
+    /// Checks the variables, and adds the file that lists them. Its version covers their names and
+    /// values, so that consumers also restart for a renamed or added one.
+    pub(crate) fn add_index(
+        &mut self,
+        spec: &TaskSpec,
+        previous: Option<&Self>,
+    ) -> Result<(), String> {
+        let mut variables = previous.and_then(Self::variables).unwrap_or_default();
+        variables.retain(|_, file| self.restore.ungranted.contains(file.name.as_str()));
+        if !spec.environment.has_variables && variables.is_empty() {
+            return Ok(());
+        }
+        let files = self.files_by_path();
+        for grant in &spec.grants {
+            let file = grant.name_in_directory().and_then(|path| files.get(path));
+            let Some((name, file)) = grant.variable.as_ref().zip(file) else { continue };
+            let checked = spec.environment.check(grant, file.content.expose());
+            checked.map_err(|reason| format!("cannot set {name} from {}: {reason}", grant.name))?;
+            variables.insert(name.as_str(), file);
+        }
+        let values = variables
+            .iter()
+            .filter_map(|(name, file)| Some((*name, parse_value(file.content.expose()).ok()?)));
+        if encode(&Ok(Some(values.collect()))).len() > TOTAL_BYTES_MAX {
+            return Err(format!("the variables total more than {} KiB", TOTAL_BYTES_MAX >> 10));
+        }
+        let mut text = String::new();
+        let mut revisions = String::new();
+        for (name, file) in variables {
+            writeln!(text, "{name}={}", file.name.as_str()).ok();
+            // A restore can renumber a version, but does not change its time.
+            writeln!(revisions, "{name} {} {} {}", file.object, file.modified_ns, file.inputs_hash)
+                .ok();
+        }
+        let index =
+            public_file(self.service, INDEX_FILE, &text).map_err(|error| error.to_string())?;
+        self.files.push(File { version: version_of(&revisions).into(), ..index });
+        Ok(())
+    }
+
+    /// Returns the versions that a program gets through the variables.
+    pub(super) fn variable_versions(&self) -> Option<Vec<HeldVersion>> {
+        let tracked =
+            self.variables()?.into_values().filter_map(|file| self.file_set().track(file));
+        let versions = tracked.flat_map(|file| file.versions).chain(self.index_version());
+        Some(Vec::from_iter(versions.collect::<BTreeSet<_>>()))
+    }
+
+    pub(super) fn launch(&self) -> Launch {
+        let variables = self.variables();
+        let files = || variables.iter().flat_map(BTreeMap::values);
+        let values = variables.as_ref().map(|variables| {
+            let values = variables.iter().map(|(name, file)| {
+                let value = parse_value(file.content.expose());
+                Ok((*name, value.map_err(|reason| format!("cannot set {name}: {reason}"))?))
+            });
+            values.collect()
+        });
+        Launch {
+            json: encode(&values.transpose()),
+            opens: files().filter_map(|file| self.open_details(file)).collect(),
+            opened: files().filter_map(|file| self.file_set().track(file)).collect(),
+        }
+    }
+}
+
+pub(super) fn serve(volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
+    let path = volumes.mount_dir.with_file_name(SOCKET);
+    let socket = listen(&path)?;
+    let handler = move |stream| {
+        let volumes = Arc::clone(&volumes);
+        async move {
+            if let Err(error) = respond(stream, &volumes).await {
+                tracing::warn!(%error, "cannot give a container its variables");
+            }
+        }
+    };
+    let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, handler)).abort_handle();
+    Ok(ListenerGuard { accepting, path })
+}
+
+async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
+    let peer = stream.peer_cred()?;
+    if peer.uid() != 0 {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let mut line = String::new();
+    let mut reader = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX));
+    timeout(ENGINE_RESPONSE_TIMEOUT, reader.read_line(&mut line)).await??;
+    let request =
+        line.trim_end().split_once(' ').filter(|(id, _)| parse_container_id(id) == Some(id));
+    let (id, volume) = request.ok_or(io::ErrorKind::InvalidData)?;
+    let json = match volumes.launch_container(id, volume) {
+        Some(launch) => {
+            volumes
+                .audit_launch(id, volume, peer.pid().unwrap_or(0).cast_unsigned(), launch.opens)
+                .await;
+            launch.json
+        }
+        None => encode(&Err(VolumeError::NotYet(volume.to_owned()).to_string())),
+    };
+    volumes.save_ledger();
+    volumes.changed.notify_one();
+    timeout(ENGINE_RESPONSE_TIMEOUT, stream.write_all(&json)).await?
+}
+
+impl Volumes {
+    /// Returns a container's variables. It holds these versions until its next start.
+    fn launch_container(&self, id: &str, volume: &str) -> Option<Launch> {
+        let inner = &mut *self.inner.lock();
+        let source = inner.sources.get(volume)?;
+        let launch = source.launch();
+        let key = (id.to_owned(), volume.to_owned());
+        if source.index().is_some() {
+            let record =
+                Record { held: source.held(), opened: launch.opened.clone(), ..Record::default() };
+            inner.ledger.launches.insert(key, record);
+        } else {
+            inner.ledger.launches.remove(&key);
+        }
+        Some(launch)
+    }
+
+    /// Records the opens before the container starts, because it may be gone soon after. Unlike an
+    /// inspection, a listing does not wait for the start.
+    async fn audit_launch(&self, id: &str, volume: &str, pid: u32, opens: Vec<OpenDetails>) {
+        let names = [volume.to_owned()];
+        let users =
+            timeout(ENGINE_RESPONSE_TIMEOUT, self.engine.list_volume_users(DRIVER, &names)).await;
+        let user = users.into_iter().flatten().flatten().find(|user| user.id == id);
+        let reader = format!(
+            "container {}",
+            user.map_or_else(|| id.to_owned(), |user| sanitize_program_path(&user.name))
+        );
+        let program = program_of(pid);
+        for details in opens {
+            self.opens.record(OpenDetails {
+                pid,
+                uid: 0,
+                program: program.clone(),
+                reader: reader.clone(),
+                ..details
+            });
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Turns the folders of a spec into grants. Whoever can write to a folder chooses its names and
+//! values, so a secret that does not fit is left out, and never displaces one that was delivered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::environment::{
+    Folder, INDEX_FILE, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, is_dangerous, variable_for,
+};
+use crate::id::ObjectId;
+use crate::limits::{GRANTS_MAX, TARGET_DEPTH_MAX};
+use crate::name::{Folded, SecretName, Target, VariableName};
+use crate::secret::{Class, Secret, VersionLabel, VersionRef};
+use crate::service::{Grant, Purpose, ServiceSpec, TaskSpec};
+use crate::state::State;
+
+const PUBLIC_MODE: u32 = 0o444;
+/// The number of secrets that are examined for one spec, including overridden ones.
+const EXAMINED_MAX: usize = 4 * GRANTS_MAX;
+
+/// The reason that a volume or service differs from its folders.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FolderProblem {
+    #[error("{0} is left out: {1}")]
+    LeftOut(SecretName, Omission),
+    #[error("{0} stays at version {1}: {unfit}", unfit = Omission::Value)]
+    HeldBack(SecretName, u32),
+    #[error(
+        "its folders are too large: the limits are {GRANTS_MAX} files, and {} KiB of variables", TOTAL_BYTES_MAX >> 10
+    )]
+    Outgrown,
+    #[error(
+        "it gets no new names, because {0} approved its folders and lost the right to use them. Anyone who has that right takes over by updating it"
+    )]
+    Unapproved(String),
+}
+
+impl FolderProblem {
+    /// Returns whether the problem affects one of these secrets, or the whole folder.
+    pub(super) fn affects(&self, names: &BTreeSet<&str>) -> bool {
+        match self {
+            Self::LeftOut(name, _) | Self::HeldBack(name, _) => names.contains(name.as_str()),
+            Self::Outgrown | Self::Unapproved(_) => true,
+        }
+    }
+}
+
+/// The reason that a secret in a followed folder is not delivered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Omission {
+    #[error("its name does not make a valid variable; rename it")]
+    Name,
+    #[error("its path is too long, or conflicts with another file; rename it")]
+    Path,
+    #[error("{1} also sets {0}; rename one of them")]
+    Ambiguous(VariableName, SecretName),
+    #[error("{0} can run code in the app; to accept that, pass --allow {0}")]
+    Dangerous(VariableName),
+    #[error(
+        "a variable must be UTF-8 text of at most {} KiB, without NUL bytes", VALUE_BYTES_MAX >> 10
+    )]
+    Value,
+    #[error("it has fields; grant them by name, with source=SECRET,field=FIELD")]
+    Fields,
+    #[error("it is a template, which must be granted by name")]
+    Template,
+}
+
+/// A spec with the grants of its folders.
+pub(in crate::state) struct Expansion {
+    pub spec: ServiceSpec,
+    pub problems: Vec<FolderProblem>,
+}
+
+/// The grants chosen so far, which take precedence over the remaining secrets.
+struct Selection<'a> {
+    spec: &'a ServiceSpec,
+    /// The followed grants from before the change.
+    delivered: BTreeMap<(ObjectId, &'a str), &'a Grant>,
+    /// The paths of those that remain. A later folder may override one, but not crowd it out.
+    reserved: BTreeSet<String>,
+    paths: BTreeSet<String>,
+    variables: BTreeSet<VariableName>,
+    grants: Vec<Grant>,
+    problems: Vec<FolderProblem>,
+}
+
+impl State {
+    pub(in crate::state) fn secrets_in<'a>(
+        &'a self,
+        folder: &'a Folder,
+    ) -> impl Iterator<Item = &'a Secret> {
+        let entries = self.secrets().named_from(&Folded::of(folder.as_str()), None);
+        entries.map_while(|(name, secret)| folder.relative(name.as_str()).map(|_| secret.as_ref()))
+    }
+
+    /// Replaces a spec's followed grants. Unless `may_add`, only `present` ones are considered.
+    pub(in crate::state) fn expand(
+        &self,
+        spec: &ServiceSpec,
+        present: &[Grant],
+        may_add: bool,
+    ) -> Expansion {
+        let folders = &spec.task.environment.folders;
+        let mut named = spec.clone();
+        let grants = spec.task.grants.iter().filter(|grant| !grant.is_followed());
+        let grants = grants.cloned().collect();
+        named.task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
+        self.name_variables(&mut named);
+        let mut selection = Selection::new(self, &named, present);
+        let mut all = folders.iter().flat_map(|folder| self.secrets_in(folder));
+        let is_crowded = may_add && all.nth(EXAMINED_MAX).is_some();
+        for folder in folders.iter().rev().filter(|_| !is_crowded) {
+            let secrets = if may_add {
+                self.secrets_in(folder).collect()
+            } else {
+                selection.delivered_from(self, folder)
+            };
+            selection.add_folder(self, folder, secrets);
+        }
+        let Selection { mut grants, problems, .. } = selection;
+        grants.sort_by(|a, b| a.target.cmp(&b.target));
+        let task = Arc::make_mut(&mut named.task);
+        task.grants.extend(grants);
+        if may_add && (is_crowded || !self.fits(task)) {
+            let mut kept = self.expand(spec, present, false);
+            kept.problems.insert(0, FolderProblem::Outgrown);
+            return kept;
+        }
+        Expansion { spec: named, problems }
+    }
+
+    fn fits(&self, task: &TaskSpec) -> bool {
+        let sizes = task.grants.iter().filter(|grant| grant.field.is_none()).filter_map(|grant| {
+            let version = self.any_value(grant.object)?.resolve(&grant.version)?;
+            Some(grant.variable.as_ref()?.as_str().len().saturating_add(version.sealed.text.len()))
+        });
+        task.grants.len() <= GRANTS_MAX && sizes.sum::<usize>() <= TOTAL_BYTES_MAX
+    }
+
+    /// Makes variables of the plain secrets that a volume for variables grants by name.
+    fn name_variables(&self, spec: &mut ServiceSpec) {
+        if !spec.is_volume() || !spec.task.environment.has_variables {
+            return;
+        }
+        for grant in &mut Arc::make_mut(&mut spec.task).grants {
+            let secret = self.secrets().get(grant.object).filter(|secret| !secret.is_template);
+            let version = secret.and_then(|secret| secret.resolve(&grant.version));
+            if version.is_some_and(|version| grant.field.is_some() || version.form.is_text())
+                && (grant.uid, grant.gid, grant.mode) == (None, None, PUBLIC_MODE)
+                && grant.variable.is_none()
+            {
+                grant.variable = grant.name_in_directory().and_then(variable_for);
+            }
+        }
+    }
+}
+
+impl<'a> Selection<'a> {
+    fn new(state: &State, spec: &'a ServiceSpec, present: &'a [Grant]) -> Self {
+        let followed = present.iter().filter(|grant| grant.is_followed());
+        let literals = spec
+            .task
+            .env
+            .iter()
+            .filter_map(|entry| VariableName::parse(entry.split('=').next()?).ok());
+        let variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
+        let remaining = followed.clone().filter(|grant| {
+            let mut folders = spec.task.environment.folders.iter();
+            state.secrets().get(grant.object).is_some()
+                && folders.any(|folder| {
+                    folder.relative(grant.name.as_str()) == Some(grant.target.as_str())
+                })
+        });
+        Self {
+            spec,
+            reserved: remaining.map(|grant| grant.target.to_string()).collect(),
+            delivered: followed
+                .map(|grant| ((grant.object, grant.target.as_str()), grant))
+                .collect(),
+            paths: spec.paths().chain([INDEX_FILE]).map(str::to_owned).collect(),
+            variables: variables.chain(literals).collect(),
+            grants: Vec::new(),
+            problems: Vec::new(),
+        }
+    }
+
+    /// Returns the delivered secrets that are still at their paths in a folder.
+    fn delivered_from(&self, state: &'a State, folder: &Folder) -> Vec<&'a Secret> {
+        let remaining = self.delivered.keys().filter_map(|(id, path)| {
+            let secret = state.secrets().get(*id)?.as_ref();
+            (folder.relative(secret.name.as_str()) == Some(path)).then_some(secret)
+        });
+        remaining.collect()
+    }
+
+    fn add_folder(&mut self, state: &State, folder: &Folder, secrets: Vec<&'a Secret>) {
+        let named: BTreeSet<_> = self.spec.task.grants.iter().map(|grant| grant.object).collect();
+        let fixed = &self.spec.task.environment.fixed_names;
+        let mut candidates: Vec<_> = secrets
+            .into_iter()
+            .filter(|secret| !named.contains(&secret.id))
+            .filter(|secret| state.refuse_deleted(secret, secret.current(), state.clock).is_ok())
+            .filter_map(|secret| Some((secret, folder.relative(secret.name.as_str())?)))
+            .filter(|(_, path)| {
+                fixed.is_empty() || Target::parse(path).is_ok_and(|path| fixed.contains(&path))
+            })
+            .collect();
+        candidates.sort_by_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
+        let mut sources = BTreeMap::new();
+        for (secret, path) in candidates {
+            match self.grant_for(state, secret, path, &sources) {
+                Ok(Some(grant)) => {
+                    self.paths.insert(path.to_owned());
+                    sources.extend(
+                        grant.variable.clone().map(|variable| (variable, secret.name.clone())),
+                    );
+                    self.grants.push(grant);
+                }
+                Ok(None) => {}
+                Err(reason) => {
+                    self.problems.push(FolderProblem::LeftOut(secret.name.clone(), reason));
+                }
+            }
+        }
+        self.variables.extend(sources.into_keys());
+    }
+
+    /// Returns `None` for a secret that is overridden. `sources` are its own folder's variables.
+    fn grant_for(
+        &mut self,
+        state: &State,
+        secret: &Secret,
+        path: &'a str,
+        sources: &BTreeMap<VariableName, SecretName>,
+    ) -> Result<Option<Grant>, Omission> {
+        if self.paths.contains(path) || secret.current_version().is_none() {
+            return Ok(None);
+        }
+        if secret.is_template {
+            return Err(Omission::Template);
+        }
+        let target = Target::parse(path).ok().filter(|_| self.has_room_for(path));
+        let mut grant = Grant {
+            class: Class::Secret,
+            object: secret.id,
+            version: VersionRef::Label(VersionLabel::current()),
+            name: secret.name.clone(),
+            target: target.ok_or(Omission::Path)?,
+            uid: None,
+            gid: None,
+            mode: PUBLIC_MODE,
+            purpose: Purpose::Followed,
+            variable: None,
+            field: None,
+            is_delivery_only: false,
+        };
+        let environment = &self.spec.task.environment;
+        if !environment.has_variables {
+            return Ok(Some(grant));
+        }
+        let variable = variable_for(path).ok_or(Omission::Name)?;
+        if self.variables.contains(&variable) {
+            return Ok(None);
+        }
+        if let Some(other) = sources.get(&variable) {
+            return Err(Omission::Ambiguous(variable, other.clone()));
+        }
+        if is_dangerous(&variable) && !environment.allowed.contains(&variable) {
+            return Err(Omission::Dangerous(variable));
+        }
+        if let Some(number) = self.last_good_version(state, secret, path)? {
+            grant.version = VersionRef::Number(number);
+            self.problems.push(FolderProblem::HeldBack(secret.name.clone(), number));
+        }
+        Ok(Some(Grant { variable: Some(variable), ..grant }))
+    }
+
+    /// Returns the version that a variable keeps, if its current one cannot be delivered.
+    fn last_good_version(
+        &self,
+        state: &State,
+        secret: &Secret,
+        path: &'a str,
+    ) -> Result<Option<u32>, Omission> {
+        let omission = match secret.current_version() {
+            Some(current) if current.form.is_text() => return Ok(None),
+            Some(current) if current.form.is_object() => Omission::Fields,
+            _ => Omission::Value,
+        };
+        let Some(delivered) = self.delivered.get(&(secret.id, path)) else { return Err(omission) };
+        let previous = VersionRef::Label(VersionLabel::previous());
+        let recent = [&delivered.version, &previous]
+            .into_iter()
+            .filter_map(|version| secret.resolve(version));
+        let held = state.holders(secret.id).filter_map(|holder| secret.version(holder.version));
+        let good = recent.chain(held).find(|version| version.form.is_text());
+        good.map(|version| Some(version.number)).ok_or(omission)
+    }
+
+    /// Returns whether a path is neither above nor below another file.
+    fn has_room_for(&self, path: &str) -> bool {
+        let directory = format!("{path}/");
+        let conflicts = |paths: &BTreeSet<String>| {
+            let mut parents = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
+            parents.any(|parent| paths.contains(parent))
+                || paths
+                    .range(directory.clone()..)
+                    .next()
+                    .is_some_and(|next| next.starts_with(&directory))
+        };
+        path.matches('/').count() <= TARGET_DEPTH_MAX
+            && !conflicts(&self.paths)
+            && !conflicts(&self.reserved)
+    }
+}

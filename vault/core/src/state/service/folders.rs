@@ -1,0 +1,305 @@
+//! Keeps the grants of volumes and services in line with the folders that they follow. This happens
+//! in the log entry that changes a folder, so a change to several secrets switches the files once.
+
+use std::collections::BTreeSet;
+use std::iter::repeat;
+
+use super::expansion::{Expansion, FolderProblem, Omission};
+use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, SubjectName, Verb};
+use crate::environment::{Environment, FOLLOWERS_MAX, Folder};
+use crate::id::{ObjectId, ServiceId};
+use crate::secret::{Meta, VersionRef};
+use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
+use crate::state::command::{Action, ObjectKind, Refusal, ServiceAction};
+use crate::state::event::{Event, EventAction};
+use crate::state::{Stamp, State};
+
+const NOTICES_MAX: usize = 100;
+
+/// The effect of a write on the volumes and services that follow its folders.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FolderNotices {
+    pub followers: Vec<String>,
+    pub warnings: Vec<String>,
+    /// The followers that are volumes, and that the caller may see.
+    pub volumes: Vec<ServiceId>,
+}
+
+/// Returns the rights required to follow a spec's folders. Following lasts, so the right must too.
+pub(in crate::state) fn on_folders(spec: &ServiceSpec) -> impl Iterator<Item = RequiredRight> {
+    spec.task.environment.folders.iter().map(|folder| RequiredRight {
+        until: FOREVER,
+        ..RequiredRight::new(Verb::Use, Kind::Secret, format!("{folder}*"))
+    })
+}
+
+impl ServiceSpec {
+    /// Returns the folders whose changes apply at once. A job or a pinned service reads its folders
+    /// only when it is created or updated.
+    pub(in crate::state) fn live_folders(&self) -> &[Folder] {
+        let is_live = !self.is_job() && self.task.follow != Follow::Pinned;
+        if is_live { &self.task.environment.folders } else { &[] }
+    }
+
+    /// Returns whether removing a secret only takes it from a followed folder.
+    pub(in crate::state) fn only_follows(&self, secret: ObjectId) -> bool {
+        !self.live_folders().is_empty()
+            && self.task.grants.iter().all(|grant| grant.object != secret || grant.is_followed())
+    }
+}
+
+impl Rights {
+    /// Returns the followers of these names' folders, each after its description for the caller.
+    pub fn followers<'a>(
+        &self,
+        state: &'a State,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> impl Iterator<Item = (String, &'a Service)> {
+        let ids: BTreeSet<_> =
+            names.into_iter().flat_map(|name| state.followers_of(name)).collect();
+        ids.into_iter().take(FOLLOWERS_MAX).filter_map(|id| {
+            let service = state.services.get(id.object())?.as_ref();
+            let kind = service.spec.kind();
+            let description = if self.may(Verb::See, Kind::Service, service.spec.name.as_str()) {
+                format!("{kind} {}", service.spec.name)
+            } else {
+                format!("a {kind} that is hidden from you")
+            };
+            Some((description, service))
+        })
+    }
+
+    /// Describes who follows the folders of these names, and which of the names they do not get.
+    pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
+        let mut notices = FolderNotices::default();
+        for (follower, service) in self.followers(state, names.iter().copied()) {
+            for problem in
+                state.folder_problems(service).iter().filter(|problem| problem.affects(names))
+            {
+                let description = self.describe_problem(service, problem);
+                notices.warnings.push(format!("{follower}: {description}"));
+            }
+            notices.warnings.truncate(NOTICES_MAX);
+            notices.followers.push(follower);
+            if service.spec.is_volume()
+                && self.may(Verb::See, Kind::Service, service.spec.name.as_str())
+            {
+                notices.volumes.push(service.id);
+            }
+        }
+        notices.followers.sort();
+        notices
+    }
+
+    /// Describes a problem, without any name that the caller may not see.
+    fn describe_problem(&self, service: &Service, problem: &FolderProblem) -> String {
+        match problem {
+            _ if self.may_see_contents(service) => problem.to_string(),
+            FolderProblem::LeftOut(name, Omission::Ambiguous(variable, _)) => {
+                format!("{name} is left out: another secret also sets {variable}")
+            }
+            FolderProblem::Unapproved(_) => "it gets no new names".to_owned(),
+            FolderProblem::LeftOut(..) | FolderProblem::HeldBack(..) | FolderProblem::Outgrown => {
+                problem.to_string()
+            }
+        }
+    }
+
+    /// Lists the ways in which a volume or service differs from its folders.
+    pub fn folder_warnings(&self, state: &State, service: &Service) -> Vec<String> {
+        let problems = self.may_see_contents(service).then(|| state.folder_problems(service));
+        problems.iter().flatten().take(NOTICES_MAX).map(ToString::to_string).collect()
+    }
+}
+
+impl State {
+    pub fn has_followers(&self) -> bool {
+        !self.followed.is_empty()
+    }
+
+    /// Returns the volumes and services that follow a folder above this name.
+    pub fn followers_of(&self, name: &str) -> impl Iterator<Item = ServiceId> {
+        Folder::parents_of(name).take_while(|_| self.has_followers()).flat_map(|folder| {
+            let entries = self.followed.range((folder.clone(), ServiceId::from(ObjectId::MIN))..);
+            entries.map_while(move |(followed, id)| (*followed == folder).then_some(*id))
+        })
+    }
+
+    /// Returns the memory of the grants that a new name adds.
+    pub(in crate::state) fn follower_bytes(&self, name: &str) -> u64 {
+        let grant = name.len().saturating_mul(3).saturating_add(size_of::<Grant>());
+        self.followers_of(name).count().saturating_mul(grant).try_into().unwrap_or(u64::MAX)
+    }
+
+    pub fn folder_problems(&self, service: &Service) -> Vec<FolderProblem> {
+        if service.spec.task.environment.folders.is_empty() {
+            return Vec::new();
+        }
+        let Expansion { spec, mut problems } =
+            self.expand(&service.spec, &service.spec.task.grants, true);
+        // The approver may have regained the right after names were missed.
+        let has_missed_names = !spec.live_folders().is_empty() && spec != service.spec;
+        if has_missed_names || !self.is_approved(service, &spec) {
+            let approver = service.approvers.first().map(ToString::to_string);
+            problems.splice(..0, approver.map(FolderProblem::Unapproved));
+        }
+        problems
+    }
+
+    fn is_approved(&self, service: &Service, spec: &ServiceSpec) -> bool {
+        let Some(person) = service.approvers.first() else { return true };
+        let identity = self.policy.identity(person.as_str());
+        let is_active = identity
+            .map_or_else(|| person.is_built_in(), |identity| identity.is_active(self.clock));
+        is_active
+            && on_folders(spec)
+                .all(|need| service.approvers.iter().any(|name| self.gives(name, &need)))
+    }
+
+    fn gives(&self, subject: &SubjectName, need: &RequiredRight) -> bool {
+        self.policy.rights_of_subject(subject, self.clock).binding_for(need).is_some()
+    }
+
+    /// Returns the value for `Service::approvers`, if an action sets a spec whose folders the caller
+    /// may follow.
+    pub(in crate::state) fn approvers_of(
+        &self,
+        rights: &Rights,
+        action: &Action,
+    ) -> Option<Vec<SubjectName>> {
+        let spec = if let Action::Service(ServiceAction::Rollback(id, _)) = action {
+            self.services.get(id.object())?.previous.as_deref()?
+        } else {
+            action.new_spec()?
+        };
+        let needs: Vec<_> = on_folders(spec).collect();
+        if needs.is_empty() || needs.iter().any(|need| rights.require(need).is_err()) {
+            return None;
+        }
+        let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
+        let mut approvers = Vec::from_iter(subjects.next());
+        let groups: Vec<_> = subjects.collect();
+        for need in &needs {
+            if !approvers.iter().any(|name| self.gives(name, need)) {
+                approvers.extend(groups.iter().find(|group| self.gives(group, need)).cloned());
+            }
+        }
+        Some(approvers)
+    }
+
+    /// Gives a requested spec the grants of its folders.
+    pub(super) fn resolve_folders(
+        &self,
+        stamp: &Stamp,
+        existing: Option<&Service>,
+        spec: ServiceSpec,
+    ) -> Result<ServiceSpec, Refusal> {
+        let task = &spec.task;
+        if task.environment == Environment::default() && !task.grants.iter().any(Grant::is_followed)
+        {
+            return Ok(spec);
+        }
+        let before = existing.map(|service| &service.spec.task);
+        let invalid = |text: String| Refusal::from(RefusalKind::Invalid.with_message(text));
+        let is_new =
+            |folder: &&Folder| before.is_none_or(|task| !task.environment.folders.contains(folder));
+        for folder in task.environment.folders.iter().filter(is_new) {
+            if self.secrets_in(folder).next().is_none() {
+                return Err(invalid(format!(
+                    "the folder {folder} has no secrets: check its spelling with 'coffer secret ls', or fill it first"
+                )));
+            }
+        }
+        for folder in spec.live_folders() {
+            let others = self
+                .followed
+                .iter()
+                .filter(|(_, id)| existing.is_none_or(|service| service.id != *id));
+            let is_followed =
+                existing.is_some_and(|service| service.spec.live_folders().contains(folder));
+            if !is_followed
+                && others.filter(|(other, _)| other.overlaps(folder)).count() >= FOLLOWERS_MAX
+            {
+                return Err(invalid(format!(
+                    "{FOLLOWERS_MAX} volumes and services already follow {folder}, which is the limit: grant its secrets by name"
+                )));
+            }
+        }
+        // Scaling or restarting a pinned service keeps its versions.
+        let is_kept = before.is_some_and(|before| {
+            task.follow == Follow::Pinned
+                && **before == TaskSpec { forced: before.forced, ..TaskSpec::clone(task) }
+        });
+        if is_kept {
+            return Ok(spec);
+        }
+        let may_add = stamp.approvers.is_some()
+            || existing.is_some_and(|service| self.is_approved(service, &spec));
+        let expansion = self.expand(&spec, before.map_or(&[], |task| &task.grants), may_add);
+        let is_changed = before.is_none_or(|before| before.environment != task.environment);
+        if is_changed && expansion.problems.contains(&FolderProblem::Outgrown) {
+            return Err(invalid(format!(
+                "{} {}: {}",
+                spec.kind(),
+                spec.name,
+                FolderProblem::Outgrown
+            )));
+        }
+        expansion.spec.checked().map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Updates the followers of the secrets that this log entry has changed.
+    pub(in crate::state) fn follow_folders(&mut self, stamp: &mut Stamp) {
+        let mut ids = BTreeSet::new();
+        let events = stamp.events.iter().filter(|event| event.kind == ObjectKind::Secret);
+        for (id, event) in
+            events.flat_map(|event| self.followers_of(&event.name).zip(repeat(event)))
+        {
+            if !ids.contains(&id) && !self.is_plain_rotation(event, id) {
+                ids.insert(id);
+            }
+        }
+        // The writer does not become an author of the followers.
+        let caller = stamp.caller.take();
+        for id in ids {
+            let Some(service) = self.services.get(id.object()) else { continue };
+            let may_add = self.is_approved(service, &service.spec);
+            let Expansion { spec, .. } =
+                self.expand(&service.spec, &service.spec.task.grants, may_add);
+            if spec == service.spec {
+                continue;
+            }
+            let meta = Meta { created_at: service.meta.created_at, ..stamp.meta() };
+            let service = Service { meta, ..Service::clone(service) };
+            self.restore.record_removals(&service, Some(&spec));
+            let changed = if spec.is_volume() {
+                Service { spec, ..service }
+            } else {
+                self.with_resolved_spec(
+                    stamp,
+                    service,
+                    spec,
+                    Cause::Values,
+                    "a folder changed".to_owned(),
+                )
+            };
+            self.put_service(stamp, EventAction::Update, changed);
+        }
+        stamp.caller = caller;
+    }
+
+    /// Returns whether an event leaves a follower's grants as they are.
+    fn is_plain_rotation(&self, event: &Event, follower: ServiceId) -> bool {
+        let current = self.secrets().get(event.id).and_then(|secret| secret.current_version());
+        let mut grants = self
+            .services
+            .get(follower.object())
+            .into_iter()
+            .flat_map(|service| &service.spec.task.grants);
+        event.action == EventAction::Update
+            && current.is_some_and(|version| version.form.is_text())
+            && grants.any(|grant| {
+                grant.object == event.id && matches!(grant.version, VersionRef::Label(_))
+            })
+    }
+}

@@ -1,0 +1,153 @@
+//! Turns changes to several secrets into one command.
+
+use std::collections::BTreeMap;
+
+use coffer_core::access::{RefusalKind, Rights};
+use coffer_core::limits::REQUEST_BYTES_MAX;
+use coffer_core::name::SecretName;
+use coffer_core::secret::trash::{TrashChange, TrashStep};
+use coffer_core::secret::{Class, VersionRef};
+use coffer_core::state::command::{Action, Batch, Refusal, SecretAction};
+use coffer_core::state::{FolderNotices, State, Transfer};
+
+use super::{NewSecret, NextVersion, Readers, check_template};
+use crate::manager::{AccessError, CallError, Manager, RequestContext, SEAL_ATTEMPTS};
+
+/// The changes of a batch, as `SecretBatch` in the API describes them.
+pub struct SecretChanges {
+    pub created: Vec<NewSecret>,
+    pub rotated: Vec<NextVersion>,
+    pub removed: BTreeMap<String, u64>,
+    pub restored: BTreeMap<String, u32>,
+    pub transfers: Vec<(Transfer, String, SecretName)>,
+    pub is_dry_run: bool,
+}
+
+impl Manager {
+    /// Applies all changes or none. Returns the log index, and the effect on followers.
+    pub async fn change_secrets(
+        &self,
+        context: RequestContext,
+        changes: &SecretChanges,
+    ) -> Result<(u64, FolderNotices), AccessError> {
+        for _ in 0..SEAL_ATTEMPTS {
+            let before = self.read().await?.state;
+            if let Some(outcome) = context.request.and_then(|id| before.requests().outcome(id)) {
+                let retried = super::Changed::from_outcome(before.index(), outcome.clone())?;
+                return Ok((retried.index, FolderNotices::default()));
+            }
+            let rights = self.rights(&before, &context);
+            let mut batch = self.plan_writes(&before, &context, changes)?;
+            batch.steps.extend(self.plan_transfers(&before, &rights, changes)?);
+            let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
+            let objects = action.objects();
+            let (index, after) = if changes.is_dry_run {
+                (before.index(), self.simulate(&before, &context, action).map_err(CallError::from)?)
+            } else {
+                match self.act_for(context.clone(), action).await {
+                    Err(CallError::Refused(refusal)) if refusal.needs_reseal() => continue,
+                    result => (result?.index, self.consensus.with_state(State::clone)),
+                }
+            };
+            // The source of a copy does not change.
+            let pairs = objects.iter().map(|id| [before.any_value(*id), after.any_value(*id)]);
+            let changed =
+                pairs.filter(|[old, new]| old.map(|old| old.meta) != new.map(|new| new.meta));
+            let names = changed.flatten().flatten().map(|secret| secret.name.as_str()).collect();
+            return Ok((index, rights.folder_notices(&after, &names)));
+        }
+        Err(CallError::from(Refusal::NumberTaken).into())
+    }
+
+    fn plan_writes(
+        &self,
+        state: &State,
+        context: &RequestContext,
+        changes: &SecretChanges,
+    ) -> Result<Batch, CallError> {
+        let class = Class::Secret;
+        let rights = self.rights(state, context);
+        let mut expected = BTreeMap::new();
+        let mut steps = Vec::new();
+        for (reference, index) in &changes.removed {
+            let id = rights.find_secret(state, class, reference)?.id;
+            expected.extend((*index != 0).then_some((id, *index)));
+            steps.push(SecretAction::Remove(class, id));
+        }
+        for (name, number) in &changes.restored {
+            steps.push(plan_restore(state, &rights, name, *number)?);
+        }
+        for draft in &changes.created {
+            check_template(draft.is_template, &draft.value)?;
+        }
+        steps.push(SecretAction::Create(class, self.seal_first(class, &changes.created)?));
+        let versions =
+            self.seal_next(state, context, class, &changes.rotated, Readers::All, None)?;
+        expected
+            .extend(versions.iter().filter_map(|version| Some((version.id, version.expected?))));
+        steps.push(SecretAction::Rotate(class, versions));
+        Ok(Batch { expected, steps: steps.into_iter().map(Action::Secret).collect() })
+    }
+
+    fn plan_transfers(
+        &self,
+        state: &State,
+        rights: &Rights,
+        changes: &SecretChanges,
+    ) -> Result<Vec<Action>, AccessError> {
+        let mut steps = Vec::new();
+        let mut bytes = 0;
+        for (transfer, reference, name) in &changes.transfers {
+            let source =
+                rights.find_source(state, *transfer, reference, name).map_err(CallError::from)?;
+            let step = Action::Secret(match transfer {
+                Transfer::Move => SecretAction::Rename(source.id, name.clone()),
+                Transfer::Copy => self.plan_copy(state, source, name.clone())?,
+            });
+            if let Action::Secret(SecretAction::Copy(_, copy)) = &step {
+                bytes += copy.sealed.text.len()
+                    + usize::try_from(copy.labels.memory_bytes()).unwrap_or_default();
+            }
+            if bytes > REQUEST_BYTES_MAX / 2 {
+                let text = format!(
+                    "these secrets total more than {} bytes: copy fewer at a time",
+                    REQUEST_BYTES_MAX / 2
+                );
+                return Err(super::transfer::invalid(text));
+            }
+            steps.push(step);
+        }
+        Ok(steps)
+    }
+}
+
+fn plan_restore(
+    state: &State,
+    rights: &Rights,
+    name: &str,
+    number: u32,
+) -> Result<SecretAction, Refusal> {
+    let class = Class::Secret;
+    let Ok(secret) = rights.find_secret(state, class, name) else {
+        let ids = rights.find_deleted(state, name, 1)?;
+        if ids
+            .iter()
+            .filter_map(|id| state.trash().get(*id))
+            .any(|deleted| deleted.secret.current() != number)
+        {
+            let text =
+                format!("{name} was removed with another version than {number}: undelete it first");
+            return Err(RefusalKind::Invalid.with_message(text).into());
+        }
+        return Ok(SecretAction::Trash(TrashChange {
+            ids,
+            seen: state.index(),
+            step: TrashStep::Undelete,
+        }));
+    };
+    Ok(if number == secret.current() || state.rollback_targets(secret).contains(&number) {
+        SecretAction::Rollback(class, vec![secret.id], vec![number])
+    } else {
+        SecretAction::Activate(class, vec![(secret.id, VersionRef::Number(number))], 0)
+    })
+}
