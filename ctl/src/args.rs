@@ -13,6 +13,7 @@ mod container_values;
 mod duration;
 pub(crate) mod expiry;
 mod external;
+pub(crate) mod folders;
 mod groups;
 mod import;
 mod join;
@@ -66,7 +67,7 @@ pub(crate) use join::JoinArgs;
 pub(crate) use login::{CanIArgs, ContextCommand, LoginArgs, LoginCommand};
 pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
-pub(crate) use reading::{ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
+pub(crate) use reading::{DiffArgs, ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
 pub(crate) use root::RootArgs;
 pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand, WaitFor};
 pub(crate) use service::{
@@ -77,7 +78,8 @@ pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
 pub(crate) use stream::{EventsArgs, Since};
 pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
 pub(crate) use volume::{
-    CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs,
+    CreateVolumeArgs, SetupDockerArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs,
+    VolumeWaitArgs,
 };
 pub(crate) use words::{Words, parse as parse_words};
 
@@ -141,9 +143,9 @@ pub(crate) enum Command {
     /// Manage secret volumes for containers run outside Coffer
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Run a one-off command with secrets mounted as files
+    /// Run a one-off command on a cluster node, with secrets as files
     #[command(
-        after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to.\nExits with the command's exit code, or with 125 if it could not be started.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
+        after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to, not on your machine. To run a local command with secrets as variables, use 'coffer exec'.\nExits with the command's exit code, or with 125 if it could not be started.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
     )]
     Run(Box<RunArgs>),
     /// Stream events from the cluster

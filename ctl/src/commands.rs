@@ -16,6 +16,7 @@ pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod events;
 mod export;
+mod following;
 mod for_each;
 mod import;
 pub(crate) mod keys;
@@ -36,7 +37,7 @@ pub(crate) mod tasks;
 mod time;
 mod token;
 mod version;
-mod volume;
+pub(crate) mod volume;
 mod webhook;
 
 use coffer_core::secret::Class;
@@ -44,7 +45,7 @@ use coffer_core::state::Transfer;
 
 use crate::args::{
     BackupCommand, ClusterCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand,
-    SecretCommand, ServiceCommand,
+    SecretCommand, ServiceCommand, VolumeCommand,
 };
 use crate::commands::tasks::TaskScope;
 use crate::dialect::Dialect;
@@ -66,6 +67,9 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Secret(SecretCommand::Undelete { prefix, version, references }) => {
             Box::pin(secret::trash::undelete(&host()?, prefix, version, &references)).await
         }
+        Command::Secret(SecretCommand::Diff(args)) => {
+            Box::pin(secret::folder::diff(&host()?, args)).await
+        }
         Command::Secret(SecretCommand::Mv(args)) => {
             Box::pin(secret::transfer::run(&host()?, Transfer::Move, args)).await
         }
@@ -73,7 +77,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
             Box::pin(secret::transfer::run(&host()?, Transfer::Copy, args)).await
         }
         Command::Export(args) => Box::pin(export::run(&host()?, args)).await,
-        Command::Exec(args) => read::exec(&host()?, args).await,
+        Command::Exec(args) => Box::pin(read::exec(selection, args)).await,
         Command::Access(command) => Box::pin(access::run(selection, command)).await,
         Command::Session(command) => Box::pin(login_command(selection, command)).await,
         Command::Config(command) => secret::run(&host()?, Class::Config, command).await,
@@ -121,6 +125,7 @@ fn is_local_only(command: &Command) -> bool {
         Command::Cluster(Init { .. } | Join(_) | Leave { .. } | Unlock)
             | Command::Swarm(Init { .. } | Join(_) | Leave { .. } | Unlock)
             | Command::Backup(_)
+            | Command::Volume(VolumeCommand::SetupDocker(_))
     )
 }
 

@@ -72,8 +72,6 @@ pub(crate) enum GrantError {
     FieldAsTarget(FieldName),
     #[error(transparent)]
     Variable(#[from] VariableNameError),
-    #[error("volumes cannot set environment variables: remove env={0}")]
-    VariableOfVolume(VariableName),
 }
 
 /// The error for two grants with the same target file.
@@ -91,15 +89,6 @@ pub(crate) fn parse(text: &str) -> Result<GrantRequest, GrantError> {
 /// Parses a `--config` value, which has the same syntax as `--secret`.
 pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
     parse_for_class(Class::Config, text)
-}
-
-/// Parses a volume's `--secret` value.
-pub(crate) fn parse_for_volume(text: &str) -> Result<GrantRequest, GrantError> {
-    let request = parse(text)?;
-    match request.variable {
-        Some(variable) => Err(GrantError::VariableOfVolume(variable)),
-        None => Ok(request),
-    }
 }
 
 fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError> {
@@ -151,7 +140,7 @@ fn read_field(class: Class, request: &mut GrantRequest, field: &str) -> Result<(
         "field" => request.field = Some(FieldName::parse(value)?),
         "wait-for" if value == "delivery" => request.is_delivery_only = true,
         "wait-for" => return Err(GrantError::WaitFor(value.to_owned())),
-        "env" if class.is_secret() => request.variable = Some(VariableName::parse(value)?),
+        "env" => request.variable = Some(VariableName::parse(value)?),
         _ => return Err(GrantError::UnknownField(class, key)),
     }
     Ok(())

@@ -10,6 +10,7 @@ mod complete;
 mod compose;
 mod context;
 mod dialect;
+mod dotenv;
 mod environment;
 mod exit;
 mod filter;
@@ -31,6 +32,8 @@ mod private_file;
 mod progress;
 mod prompt;
 mod random;
+#[cfg(target_os = "linux")]
+mod runtime;
 mod session;
 mod signals;
 mod table;
@@ -43,6 +46,13 @@ use crate::exit::Failure;
 
 /// Runs the command in this process's arguments.
 pub fn main() -> ExitCode {
+    #[cfg(target_os = "linux")]
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == commands::volume::setup::RUNTIME_COMMAND)
+    {
+        return runtime::main(&std::env::args_os().skip(2).collect::<Vec<_>>());
+    }
     let (command, choice) = match args::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
         Err(error) => return exit::handle_clap_error(error),

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::human::os_error;
 use crate::limits::{ECHOED_BYTES_MAX, READ_LIMIT_FACTOR, value_bytes_max};
 use crate::prompt::{self, PromptError};
-use crate::random;
+use crate::{out, random};
 
 /// The bytes of a value. Deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub(crate) struct Plaintext(Zeroizing<Vec<u8>>);
@@ -63,6 +63,10 @@ impl Plaintext {
         } else {
             Self::read(class, &file_name, || File::open(path))
         };
+        if matches!(value, Err(ReadError::Empty(_))) && class.is_secret() && name.contains('/') {
+            out::error_line(format_args!("warning: the value of {name} is empty"));
+            return Ok(Self::none());
+        }
         value.map_err(|error| match (class, &error) {
             (Class::Secret, _) | (_, ReadError::TooLarge(_)) => error,
             (Class::Config, _) => ReadError::Config { file: file_name, error: Box::new(error) },

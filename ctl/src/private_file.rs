@@ -46,3 +46,10 @@ pub(crate) fn create_dir(path: &Path) -> Result<(), WriteError> {
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))
         .map_err(|error| WriteError::new(path, &error))
 }
+
+/// Returns whether a directory is on a tmpfs or ramfs.
+pub(crate) fn is_in_memory(dir: &Path) -> bool {
+    const MAGIC_NUMBERS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+    // The type of `f_type` differs between systems.
+    rustix::fs::statfs(dir).is_ok_and(|stats| MAGIC_NUMBERS.contains(&i128::from(stats.f_type)))
+}

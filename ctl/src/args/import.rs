@@ -4,17 +4,20 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::folders::ChangeWaitArgs;
 use super::parse_label;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {
     /// Import each variable in a .env file as a secret
     #[command(
-        after_help = "The file is parsed as in Docker Compose, except that variable references are not expanded. The report lists any that it finds.\n\nExamples:\n  coffer import env --dry-run .env\n  coffer import env --prefix shop- .env"
+        after_help = "The file is parsed as in Docker Compose, except that variable references are not expanded. The report lists any that it finds. All variables are saved as one change.\n\nExamples:\n  coffer import env --dry-run .env\n  coffer import env --prefix prod/shop/ .env"
     )]
     Env {
         #[command(flatten)]
         import: ImportArgs,
+        #[command(flatten)]
+        wait: ChangeWaitArgs,
         /// File to import, or '-' for standard input
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
@@ -53,7 +56,7 @@ pub(crate) struct ImportArgs {
     /// Rotate existing secrets whose value differs, instead of skipping them
     #[arg(long)]
     pub(crate) rotate: bool,
-    /// Prefix to add to every name, such as 'shop-'
+    /// Prefix to add to every name, such as 'prod/shop/'
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// Label to set on new secrets and configs

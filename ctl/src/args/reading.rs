@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use coffer_core::access::Names;
+use coffer_core::environment::Folder;
 use coffer_core::name::VariableName;
 use coffer_core::secret::fields::FieldName;
 
@@ -45,9 +46,34 @@ pub(crate) enum SecretCommand {
     Cp(TransferArgs),
     /// Write a secret's value to a pipe or file
     #[command(
-        after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read db-password --show      # print to the terminal"
+        after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read prod/shop/ --format json | jq keys\n  coffer secret read db-password --show      # print to the terminal"
     )]
     Read(ReadSecretArgs),
+    /// Compare two folders
+    #[command(
+        after_help = "Comparing values requires 'read' on both, and is recorded in the audit log.\n\nExample:\n  coffer secret diff staging/shop/ prod/shop/"
+    )]
+    Diff(DiffArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DiffArgs {
+    /// Compare only the names
+    #[arg(long)]
+    pub(crate) names: bool,
+    /// Print the values that differ
+    #[arg(long, conflicts_with = "names")]
+    pub(crate) show: bool,
+    /// Exit with 1 if the folders differ
+    #[arg(long)]
+    pub(crate) exit_code: bool,
+    /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}'
+    #[arg(long)]
+    pub(crate) format: Option<String>,
+    #[arg(value_name = "FIRST/", value_parser = Folder::parse)]
+    pub(crate) first: Folder,
+    #[arg(value_name = "SECOND/", value_parser = Folder::parse)]
+    pub(crate) second: Folder,
 }
 
 #[derive(Debug, Args)]
@@ -61,25 +87,36 @@ pub(crate) struct ReadSecretArgs {
     /// Read only this field of a JSON object
     #[arg(long, value_parser = FieldName::parse)]
     pub(crate) field: Option<FieldName>,
-    /// Secret to read, with an optional version number or label
+    /// Write a folder as a .env file (the default) or as JSON
+    #[arg(long, value_parser = ["env", "json"], conflicts_with = "field")]
+    pub(crate) format: Option<String>,
+    /// Secret to read, with an optional version number or label, or a folder
     #[arg(value_name = "SECRET[@VERSION]", value_parser = parse_version)]
     pub(crate) secret: String,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The command replaces the coffer process, so you get its exit code. The code is 126 if it cannot be run, or 127 if it is not found.\nChild processes inherit the variables, and other processes running as your user can read them.\n\nExamples:\n  coffer exec --prefix prod/shop/ -- ./server      # prod/shop/api-key becomes API_KEY\n  coffer exec --secret PGPASSWORD=shop-db -- psql -h db shop"
+    after_help = "Without --prefix or --secret, the folders come from the nearest file .coffer.yml, such as 'folders: [dev/shop/]'. You are asked to approve them whenever they change.\n\nThe command replaces the coffer process, so you get its exit code. The code is 126 if it cannot be run, or 127 if it is not found.\nChild processes inherit the variables, and other processes running as your user can read them.\n\nExamples:\n  coffer exec -e PORT=4000 -- npm start\n  coffer exec --prefix prod/shop/ -- ./server      # prod/shop/api-key becomes API_KEY\n  coffer exec --secret PGPASSWORD=shop-db -- psql -h db shop"
 )]
 pub(crate) struct ExecArgs {
     /// Set an environment variable to a secret's value (repeatable). Append ,field=FIELD to use
     /// one field of a JSON object
     #[arg(long = "secret", value_name = "VARIABLE=SECRET[@VERSION]")]
-    #[arg(required_unless_present = "prefixes", value_parser = parse_variable)]
+    #[arg(value_parser = parse_variable)]
     pub(crate) variables: Vec<(VariableName, String)>,
-    /// Set a variable for each secret and field under a prefix, or for each field of one secret
-    /// (repeatable)
-    #[arg(long = "prefix", value_name = "PREFIX", value_parser = parse_prefix)]
+    /// Set a variable for each secret and field in a folder or under a prefix, or for each field of
+    /// one secret. Later ones override earlier ones (repeatable)
+    #[arg(long = "prefix", visible_alias = "folder", value_name = "PREFIX", value_parser = parse_prefix)]
     pub(crate) prefixes: Vec<Names>,
+    /// Let the folders set these variables, although they can run code
+    #[arg(long, value_name = "VARIABLE,...", value_delimiter = ',', value_parser = VariableName::parse)]
+    pub(crate) allow: Vec<VariableName>,
+    #[command(flatten)]
+    pub(crate) overrides: super::service::EnvArgs,
+    /// In a systemd unit, use the variables of the credential coffer.env
+    #[arg(long, conflicts_with_all = ["prefixes", "variables", "allow"])]
+    pub(crate) systemd: bool,
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<OsString>,
 }

@@ -11,6 +11,7 @@ use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
 use super::backup::parse_secs;
 use super::expiry::{self, ExpiryArgs};
+use super::folders::ChangeWaitArgs;
 use super::schedule::{self, ScheduleArgs};
 use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
 
@@ -18,13 +19,13 @@ use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
 const LENGTH_DEFAULT: &str = "32";
 
 /// The part of the `edit` help that does not apply to configs.
-const SECRET_EDIT_HELP: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
+const SECRET_EDIT_HELP: &str = "A folder, such as prod/shop/, opens as a .env file, and is saved as one change.\n\nRequires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
 
 /// The part of the `ls` help that does not apply to configs.
 const SECRET_LS_HELP: &str = "The filter 'expires=30d' or 'expires=DATE' lists secrets that expire by then. It also accepts 'soon' (those that cause a warning), 'past', 'any' and 'never'.\n\n";
 
 /// The part of the `rm` help that does not apply to configs.
-const SECRET_RM_HELP: &str = "The name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer cluster update --keep-deleted'.\n\n";
+const SECRET_RM_HELP: &str = "A name that ends with '/' removes a whole folder.\n\nThe name is free at once. 'coffer secret undelete' can restore the secret for seven days, or as set by 'coffer cluster update --keep-deleted'.\n\n";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SharedCommand {
@@ -75,6 +76,9 @@ pub(crate) enum SharedCommand {
         /// name
         #[arg(long)]
         purge: bool,
+        /// Do not ask before removing a folder, or a secret in a followed folder
+        #[arg(id = "folder_yes", long = "yes", short = 'y')]
+        yes: bool,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
@@ -88,6 +92,11 @@ pub(crate) enum SharedCommand {
     /// Edit a secret, and rotate it if it changed
     #[command(after_help = format!("Uses $VISUAL or $EDITOR, or vi if neither is set.\n\n{SECRET_EDIT_HELP}Example:\n  coffer secret edit db-password"))]
     Edit {
+        /// Save the changes to a folder without asking
+        #[arg(id = "folder_yes", long = "yes", short = 'y')]
+        yes: bool,
+        #[command(flatten)]
+        wait: ChangeWaitArgs,
         #[arg(value_name = "SECRET")]
         reference: String,
     },
@@ -128,18 +137,16 @@ pub(crate) enum SharedCommand {
         after_help = "Each rollback goes one step further back, and skips versions that were rolled back. If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password"
     )]
     Rollback {
+        /// Undo a change to a folder. Each argument is then NAME@VERSION under this prefix, or
+        /// NAME@none to remove the secret
+        #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "to")]
+        changed_prefix: Option<String>,
         /// The version to go back to, once for each secret. Without a terminal, a rollback that
         /// follows a rollback needs this
         #[arg(long, value_name = "VERSION", value_parser = |text: &str| text.trim_start_matches('v').parse::<u32>())]
         to: Vec<u32>,
-        /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
-        /// if one is failing
-        #[arg(long, value_name = "delivered|opened", hide_possible_values = true)]
-        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]
-        wait: Option<WaitFor>,
-        /// Timeout for --wait
-        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
-        timeout: u64,
+        #[command(flatten)]
+        wait: ChangeWaitArgs,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
@@ -407,7 +414,8 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
             if let Some(help) = arg.get_help().map(reword) {
                 arg = arg.help(help);
             }
-            if ["generate", "deleted", "purge"].contains(&arg.get_id().as_str())
+            if ["generate", "deleted", "purge", "folder_yes", "changed_prefix"]
+                .contains(&arg.get_id().as_str())
                 || expiry::FLAGS.contains(&arg.get_id().as_str())
             {
                 arg = arg.hide(true);

@@ -8,6 +8,7 @@ use coffer_core::service::Mode;
 
 use super::cert_grant::{CertGrantArgs, ChangeCertGrantArgs};
 use super::container::{ChangeContainerArgs, ContainerArgs};
+use super::folders::{FolderArgs, UnfollowArgs};
 use super::moment::{self, Moment};
 use super::settings::SettingArgs;
 use super::word::word_with_help;
@@ -127,6 +128,11 @@ pub(crate) struct CreateServiceArgs {
     pub(crate) name: String,
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse, help = SECRET_HELP)]
     pub(crate) secrets: Vec<GrantRequest>,
+    #[command(flatten)]
+    pub(crate) follow: FolderArgs,
+    /// Also give the command the folders' secrets as variables
+    #[arg(long, requires = "folders")]
+    pub(crate) folder_env: bool,
     /// Config to expose under /run/configs (same syntax as --secret)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
@@ -245,6 +251,14 @@ pub(crate) struct WaitArgs {
 /// Arguments for `coffer service update`.
 #[derive(Debug, Args)]
 pub(crate) struct UpdateServiceArgs {
+    #[command(flatten)]
+    pub(crate) follow: FolderArgs,
+    #[command(flatten)]
+    pub(crate) unfollow: UnfollowArgs,
+    /// Also give the command the folders' secrets as variables
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    pub(crate) folder_env: Option<bool>,
     #[command(flatten)]
     pub(crate) settings: SettingArgs,
     #[command(flatten)]

@@ -10,9 +10,10 @@ pub(crate) struct TransferArgs {
     /// Only show who would gain or lose access
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,
+    /// A secret, or a folder such as prod/shop/
     #[arg(value_name = "SECRET")]
     pub(crate) source: String,
-    /// New name, which must not be in use
+    /// A new name that is not in use, or a folder
     #[arg(value_name = "NAME")]
     pub(crate) target: String,
 }

@@ -1,9 +1,12 @@
 //! Arguments for `coffer volume`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use coffer_core::service::CertificateGrant;
 
 use super::cert_grant::{self, ChangeCertGrantArgs};
+use super::folders::{FolderArgs, UnfollowArgs};
 use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
@@ -14,7 +17,7 @@ pub(crate) enum VolumeCommand {
     /// Anyone with root or Docker access on one of them can read the volume. For Docker, enable the
     /// driver there with 'coffer cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1.
     #[command(
-        after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
+        after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
     )]
     Create(CreateVolumeArgs),
     /// Change a volume's files or nodes
@@ -44,6 +47,11 @@ pub(crate) enum VolumeCommand {
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },
+    /// Let this host's Docker Engine give containers their variables
+    #[command(
+        after_help = "Shows the change, adds the runtime 'coffer' to the engine's settings, and reloads them. The default runtime stays, and nothing restarts. Requires root.\n\nExample:\n  coffer volume setup-docker"
+    )]
+    SetupDocker(SetupDockerArgs),
     /// List volumes
     #[command(visible_alias = "list", after_help = "Example:\n  coffer volume ls")]
     Ls {
@@ -84,10 +92,15 @@ pub(crate) struct CreateVolumeArgs {
     /// Name of the volume. A systemd unit reads the volume that has its name
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Secret to include (same syntax as for services, without env=; repeatable)
-    #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse_for_volume)]
-    #[arg(required_unless_present_any = ["configs", "certificates", "ca"])]
+    /// Secret to include (same syntax as for services; repeatable)
+    #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse)]
+    #[arg(required_unless_present_any = ["configs", "certificates", "ca", "folders"])]
     pub(crate) secrets: Vec<GrantRequest>,
+    #[command(flatten)]
+    pub(crate) follow: FolderArgs,
+    /// Make the secrets into environment variables when a container or unit starts
+    #[arg(long)]
+    pub(crate) env: bool,
     /// Config to include alongside the secrets (repeatable)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
@@ -107,11 +120,19 @@ pub(crate) struct CreateVolumeArgs {
 #[derive(Debug, Args)]
 pub(crate) struct UpdateVolumeArgs {
     /// Add a secret (same syntax as 'create --secret')
-    #[arg(long, value_name = "SECRET", value_parser = grant::parse_for_volume)]
+    #[arg(long, value_name = "SECRET", value_parser = grant::parse)]
     pub(crate) secret_add: Vec<GrantRequest>,
     /// Remove a secret. Applied before --secret-add, so a new secret can reuse its target
     #[arg(long, value_name = "SECRET")]
     pub(crate) secret_rm: Vec<String>,
+    #[command(flatten)]
+    pub(crate) follow: FolderArgs,
+    #[command(flatten)]
+    pub(crate) unfollow: UnfollowArgs,
+    /// Make the secrets into environment variables when a container or unit starts
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    pub(crate) env: Option<bool>,
     /// Add a config
     #[arg(long, value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) config_add: Vec<GrantRequest>,
@@ -159,4 +180,20 @@ pub(crate) struct VolumeWaitArgs {
     /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupDockerArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Only show the change
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+    /// The engine's settings
+    #[arg(long, value_name = "FILE", default_value = "/etc/docker/daemon.json")]
+    pub(crate) config_file: PathBuf,
+    /// The file that holds the engine's process ID
+    #[arg(long, value_name = "FILE", default_value = "/var/run/docker.pid")]
+    pub(crate) pid_file: PathBuf,
 }

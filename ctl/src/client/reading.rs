@@ -14,6 +14,7 @@ use crate::plaintext::Plaintext;
 pub(crate) struct ReadSecret {
     /// The secret's name. It has been validated, because it may be used as a file name.
     pub(crate) name: SecretName,
+    pub(crate) number: u32,
     pub(crate) version_index: u64,
     pub(crate) value: Plaintext,
     pub(crate) is_object: bool,
@@ -35,7 +36,13 @@ impl Client {
         let mut secrets = SecretsClient::new(self.channel.clone());
         let response = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
         let into_wiped = |wire: v1::PlainValue| {
-            (wire.name, wire.version_index, wire.is_object, Plaintext::from_response(wire.value))
+            (
+                wire.name,
+                wire.number,
+                wire.version_index,
+                wire.is_object,
+                Plaintext::from_response(wire.value),
+            )
         };
         let received: Vec<_> = response.values.into_iter().map(into_wiped).collect();
         if !(1..=requested).contains(&received.len()) {
@@ -44,11 +51,12 @@ impl Client {
                 received.len()
             )));
         }
-        let secrets = received.into_iter().map(|(name, version_index, is_object, value)| {
-            let name =
-                SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
-            Ok(ReadSecret { name, version_index, value, is_object })
-        });
+        let secrets =
+            received.into_iter().map(|(name, number, version_index, is_object, value)| {
+                let name =
+                    SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
+                Ok(ReadSecret { name, number, version_index, value, is_object })
+            });
         secrets.collect()
     }
 

@@ -6,6 +6,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 
 use coffer_core::secret::Class;
+use coffer_core::words::truncated_list;
 use coffer_proto::client;
 use coffer_proto::codec::{Decode, Encode};
 use coffer_proto::v1::{self, Holder};
@@ -103,7 +104,33 @@ fn merge_holders(mut holders: Vec<Holder>) -> Vec<Holder> {
     holders
 }
 
+/// Says who follows the folders of a change, and which secrets they do not get.
+pub(crate) fn print_notices(v1::FolderNotices { followers, warnings, .. }: &v1::FolderNotices) {
+    if !followers.is_empty() {
+        out::notice(
+            "",
+            &format!(
+                "This changes a folder that is followed by {}.",
+                truncated_list(followers, 10)
+            ),
+        );
+    }
+    for warning in warnings {
+        out::notice("warning: ", warning);
+    }
+}
+
 impl Client {
+    pub(crate) async fn change_secrets(
+        &self,
+        mut request: Wiped<v1::RotateSecretsRequest>,
+    ) -> Result<v1::FolderNotices, CallError> {
+        request.0.request_id = random::bytes::<16>().to_vec();
+        let response: v1::RotateSecretsResponse =
+            self.send(Class::Secret, "Rotate", request).await?;
+        Ok(response.notices.unwrap_or_default())
+    }
+
     /// Creates the objects atomically and returns their IDs in order.
     pub(crate) async fn create_secrets(
         &self,
@@ -130,6 +157,7 @@ impl Client {
             request_id: random::bytes::<16>().to_vec(),
         });
         let response: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
+        response.notices.iter().for_each(print_notices);
         if response.ids.len() == count && !response.ids.iter().any(String::is_empty) {
             Ok(response.ids)
         } else {
@@ -166,6 +194,9 @@ impl Client {
             request_id: random::bytes::<16>().to_vec(),
         });
         let response: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
+        for warning in response.notices.iter().flat_map(|notices| &notices.warnings) {
+            out::notice("warning: ", warning);
+        }
         for name in response.untested.iter().map(|name| out::printable(name)) {
             out::error_line(format_args!(
                 "the rotation job of {name} has not set or tested this value; if the server does not accept it yet, run the job: coffer service update --force JOB"
@@ -346,5 +377,9 @@ impl Wipe for v1::CreateSecretsRequest {
 impl Wipe for v1::RotateSecretsRequest {
     fn wipe(&mut self) {
         self.versions.iter_mut().for_each(|version| version.value.zeroize());
+        self.batch
+            .iter_mut()
+            .flat_map(|batch| &mut batch.created)
+            .for_each(|value| value.value.zeroize());
     }
 }

@@ -8,9 +8,11 @@ mod production;
 
 use std::path::Path;
 
+use coffer_core::environment::SOCKET;
 use serde_json::json;
 
 use crate::args::DoctorArgs;
+use crate::commands::volume::setup;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
@@ -89,7 +91,12 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
     let findings = if args.production {
         production::check(host, &args.ignore).await?
     } else {
-        [run_checks(host.path(), args), cluster::check(host).await].concat()
+        [
+            run_checks(host.path(), args),
+            Vec::from_iter(check_runtime(host).await),
+            cluster::check(host).await,
+        ]
+        .concat()
     };
     if is_json {
         out::text(findings_to_json(&findings))?;
@@ -115,6 +122,27 @@ fn run_checks(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
     findings.push(findings::state_dir(&args.state_dir, probe::file_info(&args.state_dir)));
     findings.push(findings::socket(socket, probe::file_info(socket), probe::may_connect(socket)));
     findings
+}
+
+/// Checks that Docker can give containers variables, if this node serves volumes to it.
+async fn check_runtime(host: &Host) -> Option<Finding> {
+    const CHECK: &str = "docker runtime";
+    const HINT: &str = "run as root: coffer volume setup-docker";
+    host.path().with_file_name(SOCKET).metadata().ok()?;
+    Some(match setup::registered_program().await {
+        Ok(Some(program)) if program.is_file() => {
+            Finding::fine(CHECK, "containers can get variables")
+        }
+        Ok(Some(program)) => Finding::bad(
+            CHECK,
+            format!("{} is missing, so its containers cannot start or stop", program.display()),
+            HINT,
+        ),
+        Ok(None) => {
+            Finding::poor(CHECK, "not set up, so containers get files but no variables", HINT)
+        }
+        Err(error) => Finding::unseen(CHECK, error.to_string()),
+    })
 }
 
 fn findings_to_json(findings: &[Finding]) -> String {

@@ -158,8 +158,11 @@ mod tests {
         for name in &names {
             let name = SecretName::parse(name).unwrap();
             let value = Plaintext::sample("x");
-            append(&mut bytes, &ReadSecret { name, version_index: 0, value, is_object: false })
-                .unwrap();
+            append(
+                &mut bytes,
+                &ReadSecret { number: 1, name, version_index: 0, value, is_object: false },
+            )
+            .unwrap();
         }
         let mut archive = tar::Archive::new(bytes.as_slice());
         let paths =

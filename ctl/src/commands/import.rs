@@ -6,7 +6,6 @@
 
 mod dir;
 mod docker;
-mod dotenv;
 mod engine;
 mod env;
 mod history;
@@ -30,7 +29,9 @@ use crate::plaintext::{Plaintext, ReadError};
 /// Runs a `coffer import` subcommand.
 pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failure> {
     match command {
-        ImportCommand::Env { import, file } => Box::pin(env::import(host, &import, &file)).await,
+        ImportCommand::Env { import, wait, file } => {
+            Box::pin(env::import(host, &import, wait, &file)).await
+        }
         ImportCommand::Dir { import, recursive, directory } => {
             Box::pin(dir::import(host, &import, &directory, recursive)).await
         }

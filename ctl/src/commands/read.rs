@@ -1,6 +1,7 @@
 //! `coffer secret read` and `coffer exec`: deliver values to a pipe, a file or a local command.
 
 mod prefix;
+mod project;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -9,6 +10,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use coffer_core::access::Names;
+use coffer_core::environment::{
+    CREDENTIAL, Folder, VALUE_BYTES_MAX, has_dangerous_value, is_dangerous, parse_value,
+};
 use coffer_core::name::VariableName;
 use coffer_core::secret::fields::{self, FieldName, FieldsError};
 use coffer_proto::v1;
@@ -16,10 +21,10 @@ use coffer_proto::v1;
 use crate::args::{ExecArgs, ReadSecretArgs};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
-use crate::host::Host;
+use crate::host::{Host, HostSelection};
 use crate::human::os_error;
 use crate::plaintext::Plaintext;
-use crate::{grant, out, private_file};
+use crate::{context, dotenv, environment, grant, out, private_file};
 
 /// The exit codes that shells use for a command that cannot be run or is not found.
 const CODE_CANNOT_RUN: u8 = 126;
@@ -42,8 +47,22 @@ enum DeliveryError {
         "the value of {0} contains a NUL byte and cannot be an environment variable; write it to a file with 'coffer secret read -o FILE'"
     )]
     ZeroByte(String),
-    #[error("both {1} and {2} would set the variable {0}; rename one, or use a longer prefix")]
-    Collision(VariableName, String, String),
+    #[error(
+        "the value of {0} is too large for an environment variable; write it to a file with 'coffer secret read -o FILE'"
+    )]
+    TooLarge(String),
+    #[error(
+        "refusing to set {0}, because anyone who can write there could run code on this machine; to accept that, pass --allow {0}"
+    )]
+    Dangerous(String),
+    #[error(
+        "--format is only for a folder, such as prod/shop/, and --field is only for one secret"
+    )]
+    Format,
+    #[error(
+        "this unit has no credential {CREDENTIAL}; add LoadCredential={CREDENTIAL}:/run/coffer/credentials.sock"
+    )]
+    NoCredential,
 }
 
 /// An environment variable for `coffer exec`.
@@ -61,9 +80,19 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     if is_terminal && !args.show {
         return Err(DeliveryError::Terminal.into());
     }
-    let mut secret = Client::connect(host).await?.read_secret(&args.secret).await?;
-    select(&mut secret, args.field.as_ref())?;
-    let value = secret.value.expose();
+    let client = Client::connect(host).await?;
+    let content = match Folder::parse(&args.secret) {
+        Ok(folder) if args.field.is_none() => {
+            read_folder(&client, &folder, args.format.as_deref() == Some("json")).await?
+        }
+        Err(_) if args.format.is_none() => {
+            let mut secret = client.read_secret(&args.secret).await?;
+            select(&mut secret, args.field.as_ref())?;
+            secret.value
+        }
+        _ => return Err(DeliveryError::Format.into()),
+    };
+    let value = content.expose();
     match &args.output {
         Some(file) => Ok(private_file::replace(file, value)?),
         None if is_terminal => {
@@ -75,34 +104,100 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     }
 }
 
+async fn read_folder(
+    client: &Client,
+    folder: &Folder,
+    is_json: bool,
+) -> Result<Plaintext, Failure> {
+    let variables = prefix::variables(client, &Names::parse(&format!("{folder}*"))?).await?;
+    let mut values = BTreeMap::new();
+    for Variable { name, source, value } in &variables {
+        let text = parse_value(value.expose()).map_err(|reason| {
+            Failure::new(format_args!("{source} cannot be a variable: {reason}"))
+        })?;
+        values.insert(name.as_str(), text);
+    }
+    let mut text = String::new();
+    if is_json {
+        text = serde_json::to_string_pretty(&values)? + "\n";
+    } else {
+        for (name, value) in values {
+            dotenv::append(&mut text, name, value);
+        }
+    }
+    Ok(Plaintext::from_response(text.into_bytes()))
+}
+
 /// Replaces this process with the command, with the values in its environment. Returns only on
 /// failure.
-pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
-    let (variables, secrets): (Vec<_>, Vec<_>) = args.variables.into_iter().unzip();
-    let is_duplicate = |name| variables.iter().filter(|other| *other == name).count() > 1;
-    if let Some(duplicate) = variables.iter().find(|name| is_duplicate(*name)) {
-        return Err(DeliveryError::Twice(duplicate.as_str().to_owned()).into());
-    }
-    let (secrets, fields): (Vec<_>, Vec<_>) =
-        secrets.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
-    let client = Client::connect(host).await?;
-    let mut env = Vec::new();
-    for names in &args.prefixes {
-        env.extend(prefix::variables(&client, names).await?);
-    }
-    let values = client.read_all(&secrets).await?;
-    for ((name, mut secret), field) in variables.into_iter().zip(values).zip(&fields) {
-        select(&mut secret, field.as_ref())?;
-        env.push(Variable { name, source: secret.name.to_string(), value: secret.value });
-    }
+pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<(), Failure> {
+    let entries = args.overrides.resolve()?;
+    let overrides: BTreeMap<_, _> =
+        entries.iter().filter_map(|entry| entry.split_once('=')).collect();
     let (program, arguments) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);
-    set_variables(&mut command, &env)?;
-    let error = command.args(arguments).exec();
+    if args.systemd {
+        let json = context::env_dir("CREDENTIALS_DIRECTORY")
+            .and_then(|dir| std::fs::read(dir.join(CREDENTIAL)).ok());
+        let variables = environment::decode_variables(&json.ok_or(DeliveryError::NoCredential)?);
+        command.envs(variables.map_err(Failure::new)?.unwrap_or_default());
+    } else {
+        for Variable { name, source, value } in
+            fetch_variables(&selection.host()?, &args, &overrides).await?
+        {
+            if value.expose().contains(&0) {
+                return Err(DeliveryError::ZeroByte(source).into());
+            }
+            if value.size_bytes() > VALUE_BYTES_MAX {
+                return Err(DeliveryError::TooLarge(source).into());
+            }
+            command.env(name.as_str(), OsStr::from_bytes(value.expose()));
+        }
+    }
+    let error = command.envs(overrides).args(arguments).exec();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let failure =
         Failure::new(format_args!("cannot run {}: {}", program.display(), os_error(&error)));
     Err(failure.with_code(if is_missing { CODE_NOT_FOUND } else { CODE_CANNOT_RUN }))
+}
+
+async fn fetch_variables(
+    host: &Host,
+    args: &ExecArgs,
+    overrides: &BTreeMap<&str, &str>,
+) -> Result<Vec<Variable>, Failure> {
+    let (names, secrets): (Vec<_>, Vec<_>) = args.variables.iter().cloned().unzip();
+    let is_duplicate = |name| names.iter().filter(|other| *other == name).count() > 1;
+    if let Some(duplicate) = names.iter().find(|name| is_duplicate(*name)) {
+        return Err(DeliveryError::Twice(duplicate.as_str().to_owned()).into());
+    }
+    let (secrets, fields): (Vec<_>, Vec<_>) =
+        secrets.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
+    let has_flags = !args.prefixes.is_empty() || !names.is_empty();
+    let prefixes = if has_flags { args.prefixes.clone() } else { project::approved_folders(host)? };
+    let client = Client::connect(host).await?;
+    let mut env = BTreeMap::new();
+    for pattern in &prefixes {
+        let variables = prefix::variables(&client, pattern).await?;
+        env.extend(variables.into_iter().map(|variable| (variable.name.clone(), variable)));
+    }
+    env.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
+    // Anyone who can write to a folder chooses its names.
+    let unapproved = env.values().filter(|Variable { name, value, .. }| {
+        (is_dangerous(name) || has_dangerous_value(name, value.expose()))
+            && !args.allow.contains(name)
+    });
+    let unapproved: Vec<_> = unapproved.map(|variable| variable.name.as_str()).collect();
+    if !unapproved.is_empty() {
+        return Err(DeliveryError::Dangerous(unapproved.join(",")).into());
+    }
+    let mut variables = env.into_values().collect::<Vec<_>>();
+    let values = client.read_all(&secrets).await?;
+    for ((name, mut secret), field) in names.into_iter().zip(values).zip(&fields) {
+        select(&mut secret, field.as_ref())?;
+        variables.push(Variable { name, source: secret.name.to_string(), value: secret.value });
+    }
+    Ok(variables)
 }
 
 /// Returns a reference to the current version of each secret, and warns about those without one.
@@ -116,20 +211,6 @@ pub(super) fn current_versions(secrets: &[v1::Secret]) -> Vec<String> {
         ));
     }
     readable.iter().map(|secret| format!("{}@current", secret.spec().name)).collect()
-}
-
-fn set_variables(command: &mut Command, variables: &[Variable]) -> Result<(), DeliveryError> {
-    let mut sources = BTreeMap::new();
-    for Variable { name, source, value } in variables {
-        if let Some(other) = sources.insert(name.as_str(), source) {
-            return Err(DeliveryError::Collision(name.clone(), other.clone(), source.clone()));
-        }
-        if value.expose().contains(&0) {
-            return Err(DeliveryError::ZeroByte(source.clone()));
-        }
-        command.env(name.as_str(), OsStr::from_bytes(value.expose()));
-    }
-    Ok(())
 }
 
 /// Parses `SECRET[@VERSION][,field=FIELD]`.

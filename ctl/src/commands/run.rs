@@ -50,6 +50,14 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
     let env = args.env.resolve()?;
     let client = Client::connect(host).await?;
+    if host.context().is_some() {
+        out::notice(
+            "",
+            &format!(
+                "This runs on a node of {host}. To run a command on this machine, use 'coffer exec'."
+            ),
+        );
+    }
     let mut constraints = args.constraints;
     if constraints.is_empty() {
         constraints.push(format!("node.id=={}", client.status().await?.node_id));

@@ -3,11 +3,13 @@
 //! A `Class` argument selects secrets or configs. `secret read` is in the `read` module, because
 //! configs have no such subcommand.
 
+pub(crate) mod batch;
 mod change;
 pub(crate) mod confirm;
 mod edit;
 mod expiry;
 mod fields;
+pub(crate) mod folder;
 mod holders;
 mod inspect;
 mod list;
@@ -22,6 +24,7 @@ mod wait;
 
 use std::path::Path;
 
+use coffer_core::environment::Folder;
 use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
@@ -30,8 +33,8 @@ use crate::args::{CreateArgs, ListArgs, SharedCommand};
 use crate::client::{Client, CreateOptions};
 use crate::exit::Failure;
 use crate::host::Host;
+use crate::out;
 use crate::plaintext::Plaintext;
-use crate::{folder, out};
 
 /// A client-side error from a secret or config command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,19 +89,38 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             let host = &host.with_consistency(read);
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
-        SharedCommand::Rm { purge: true, references } if class.is_secret() => {
-            trash::purge(host, &references).await
+        SharedCommand::Rm { purge, yes, references } if class.is_secret() => {
+            if Box::pin(folder::remove(host, &references, purge, yes)).await? {
+                Ok(())
+            } else if purge {
+                trash::purge(host, &references).await
+            } else {
+                change::remove(host, class, &references).await
+            }
         }
         SharedCommand::Rm { references, .. } => change::remove(host, class, &references).await,
         SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,
         SharedCommand::Rotate(args) => rotate::rotate(host, class, args).await,
-        SharedCommand::Edit { reference } => edit::edit(host, class, &reference).await,
+        SharedCommand::Edit { yes, wait, reference } => match Folder::parse(&reference) {
+            Ok(folder) if class.is_secret() => {
+                Box::pin(edit::folder::edit(host, &folder, yes, wait)).await
+            }
+            _ => Box::pin(edit::edit_and_wait(host, class, &reference, wait)).await,
+        },
         SharedCommand::Activate { targets, force, canary, detach, wait, timeout } => {
             let goal = wait::Goal { canary: canary.is_some() && !detach, holders: wait };
             change::activate(host, class, &targets, force, canary, goal, timeout).await
         }
-        SharedCommand::Rollback { to, wait, timeout, references } => {
-            Box::pin(change::roll_back(host, class, &references, to, wait, timeout)).await
+        SharedCommand::Rollback { changed_prefix: Some(prefix), references, wait, .. } => {
+            match class {
+                Class::Secret => {
+                    Box::pin(folder::roll_back(host, &prefix, &references, wait)).await
+                }
+                Class::Config => Err(Failure::new("--prefix is only for secrets")),
+            }
+        }
+        SharedCommand::Rollback { to, wait, references, .. } => {
+            Box::pin(change::roll_back(host, class, &references, to, wait.wait, wait.timeout)).await
         }
         SharedCommand::Versions { quiet, format, read, reference } => {
             let host = &host.with_consistency(read);
@@ -161,7 +183,7 @@ fn read_values(
     file: Option<&Path>,
 ) -> Result<Vec<(String, Plaintext)>, Failure> {
     if let Some(dir) = dir {
-        return Ok(folder::read(class, dir)?);
+        return Ok(crate::folder::read(class, dir)?);
     }
     let value = Plaintext::read_or_prompt(class, &name, file)?;
     Ok(vec![(name, value)])

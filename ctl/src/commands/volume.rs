@@ -1,5 +1,6 @@
 //! `coffer volume`: provides secrets to containers and systemd units that Coffer does not run.
 
+pub(crate) mod setup;
 mod show;
 
 use std::time::Duration;
@@ -9,13 +10,13 @@ use coffer_core::secret::Class;
 use coffer_core::service::{ServiceSpec, TaskSpec};
 use coffer_proto::v1::{Volume, VolumePlacement, VolumeSpec};
 use coffer_service_spec::message::{decode_volume, encode_volume};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::args::{
-    CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs,
+    CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs, WaitFor,
 };
-use crate::client::Client;
-use crate::commands::{for_each, service};
+use crate::client::{CallError, Client, RejectionKind};
+use crate::commands::{following, for_each, service};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::progress::ProgressLine;
@@ -23,12 +24,14 @@ use crate::{grant, out};
 
 /// How long to wait for one more node to get its files. A connected node takes under a second.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+const CONSUMER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs a `coffer volume` subcommand.
 pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failure> {
     match command {
         VolumeCommand::Create(args) => Box::pin(create(host, args)).await,
         VolumeCommand::Update(args) => Box::pin(update(host, args)).await,
+        VolumeCommand::SetupDocker(args) => Box::pin(setup::run(host, &args)).await,
         VolumeCommand::Inspect { pretty, format, references } => {
             show::inspect(host, pretty, format.as_deref(), &references).await
         }
@@ -69,6 +72,8 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
     let client = Client::connect(host).await?;
     service::grant_files(&client, &mut contents, [secrets, configs]).await?;
+    following::follow(&client, &mut contents.environment, &args.follow).await?;
+    contents.environment.has_variables = args.env;
     client
         .create_volume(VolumeSpec {
             placement: placement(args.placement),
@@ -78,9 +83,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     out::line(&name)?;
     let volume = wait_for_nodes(&client, wait, &name).await?;
     if !wait.quiet && volume.total_nodes > 0 {
-        out::line(format_args!(
-            "To use it:\n  docker run --mount volume-driver=coffer,src={name},dst=/run/secrets IMAGE"
-        ))?;
+        out::line(show::usage(&volume))?;
         show::print_driver_hint(&[volume]);
     }
     Ok(())
@@ -115,6 +118,12 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     service::change_files(&client, &mut contents, [&args.secret_rm, &args.config_rm], added)
         .await?;
     args.certificates.apply(&mut contents.certificates, None)?;
+    following::unfollow(&mut contents.environment, &args.unfollow)?;
+    following::follow(&client, &mut contents.environment, &args.follow).await?;
+    contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
+    if args.env == Some(false) {
+        contents.grants.iter_mut().for_each(|grant| grant.variable = None);
+    }
     contents.has_roots = args.ca.unwrap_or(contents.has_roots);
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
     client.update_volume(spec, version_index, args.force).await?;
@@ -122,7 +131,11 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
         client.skip_failing_consumers(&name).await?;
     }
     out::line(&args.reference)?;
-    wait_for_nodes(&client, args.wait, &name).await.map(drop)
+    let volume = wait_for_nodes(&client, args.wait, &name).await?;
+    if args.env == Some(true) && !args.wait.quiet {
+        out::line(show::usage(&volume))?;
+    }
+    Ok(())
 }
 
 /// Waits until every node that is up has the new files, and fails if one cannot build them.
@@ -154,6 +167,9 @@ async fn wait_for_nodes(
         }
     }
     drop(progress);
+    for warning in &volume.warnings {
+        out::notice("warning: ", warning);
+    }
     if volume.total_nodes == 0 {
         out::error_line(format_args!(
             "warning: no node matches the constraints, so volume {name} is not available yet. To \
@@ -171,4 +187,56 @@ async fn wait_for_nodes(
         }
     }
     Ok(volume)
+}
+
+/// Waits until a volume's containers and units have its newest files and variables.
+pub(super) async fn wait_for_consumers(
+    client: &Client,
+    id: &str,
+    goal: WaitFor,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let mut progress = ProgressLine::on_stderr();
+    loop {
+        let awaited = match client.inspect_volume(id).await {
+            Ok(volume) => {
+                let Some(text) = first_awaited(&volume, goal)? else {
+                    drop(progress);
+                    return show::print_outcome(&volume);
+                };
+                text
+            }
+            Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
+                "the managers".to_owned()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let text = format!("waiting for {}", out::printable(&awaited));
+        if Instant::now() >= deadline {
+            return Err(Failure::new(format_args!("the change was saved, but is still {text}")));
+        }
+        progress.show(&text).ok();
+        sleep(CONSUMER_CHECK_INTERVAL).await;
+    }
+}
+
+/// Describes the first node or consumer that a change has yet to reach. Fails if it never will.
+fn first_awaited(volume: &Volume, goal: WaitFor) -> Result<Option<String>, Failure> {
+    let node_in =
+        |state| volume.nodes.iter().find(|node| node.state == state).map(show::describe_node);
+    if let Some(node) = node_in("updating") {
+        return Ok(Some(node));
+    }
+    let failed = volume.consumers.iter().find(|consumer| consumer.has_failed);
+    if let Some(text) = node_in("failed").or_else(|| failed.map(show::describe_consumer)) {
+        return Err(Failure::new(format_args!(
+            "the change was saved, but volume {} has a failure:\n  {}",
+            show::name_of(volume),
+            out::printable(&text)
+        )));
+    }
+    let awaited = volume.consumers.iter().find(|consumer| {
+        consumer.is_pending || goal == WaitFor::Opened && consumer.state == "stale"
+    });
+    Ok(awaited.map(show::describe_consumer).or_else(|| volume.blind_spots.first().cloned()))
 }

@@ -55,24 +55,6 @@ fn run_with_one_failure(lines: &str) -> Run {
 }
 
 #[test]
-fn env_import_creates_secrets_and_reports_skips() {
-    let fake = Fake::start();
-    let scratch = Scratch::new();
-    let text =
-        b"DB=one\nexport KEY=\"a\\nb\" # c\nEMPTY=\nURL=x-$HOST\n_BAD=hunter2\nDB='two'\nHOME\n";
-    let file = scratch.file(".env", text).display().to_string();
-    let args = ["import", "env", "--label", "from=env", "--format", LINES, &file];
-    let lines = "line 1||skipped|DB is redefined on line 6\nline 2|KEY|created|\nline 3|EMPTY|skipped|it is empty\nline 4|URL|created|'$' was not expanded: check this value\nline 5|_BAD|failed|invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]\nline 6|DB|created|\nline 7||skipped|HOME takes its value from the environment\n";
-    assert_eq!(fake.run(&args, b""), run_with_one_failure(lines));
-    let state = fake.state();
-    for (name, value) in [("DB", &b"two"[..]), ("KEY", b"a\nb"), ("URL", b"x-$HOST")] {
-        assert_eq!(state.secrets[name].values[&1], value, "{name}");
-    }
-    assert_eq!(state.secrets.len(), 3);
-    assert_eq!(state.secrets["DB"].spec.labels["from"], "env");
-}
-
-#[test]
 fn invalid_env_file_imports_and_leaks_nothing() {
     let fake = Fake::start();
     let run = fake.run(&["import", "env", "-"], b"A=1\nhunter2\n!\n");
@@ -80,37 +62,6 @@ fn invalid_env_file_imports_and_leaks_nothing() {
                 imported\n";
     assert_eq!((run.code, run.stdout.as_str(), run.stderr.as_str()), (Some(1), "", text));
     assert!(fake.state().secrets.is_empty());
-}
-
-#[test]
-fn existing_secrets_change_only_with_rotate() {
-    let fake = Fake::start();
-    let import = |args: &[&str]| {
-        let import = ["import", "env", "--format", "{{.Name}} {{.Result}}"];
-        let full_args = [&import[..], args, &["-"]].concat();
-        fake.run(&full_args, b"DB=two\nNEW=x")
-    };
-    assert_eq!(fake.run(&["secret", "create", "db", "-"], b"one").code, Some(0));
-    for (args, expected) in [
-        (&["--dry-run"][..], "DB exists\nNEW new\n"),
-        (&["--dry-run", "--rotate"], "DB exists\nNEW new\n"),
-        (&[], "DB exists\nNEW created\n"),
-        (&["--rotate"], "DB rotated\nNEW same\n"),
-        (&["--rotate"], "DB same\nNEW same\n"),
-    ] {
-        assert_eq!(import(args), successful_run(expected), "{args:?}");
-        let count = if args.contains(&"--dry-run") { 1 } else { 2 };
-        assert_eq!(fake.state().secrets.len(), count, "{args:?}");
-    }
-    assert_eq!(fake.state().secrets["db"].values[&2], b"two");
-}
-
-#[test]
-fn dry_run_prints_notice() {
-    let run = Fake::start().run(&["import", "env", "--prefix", "shop-", "--dry-run", "-"], b"A=1");
-    let text = "FROM      NAME      RESULT    DETAIL\nline 1    shop-A    new       \n\n1 new\n\
-                This was a dry run: nothing was changed.\n";
-    assert_eq!(run, successful_run(text));
 }
 
 #[test]

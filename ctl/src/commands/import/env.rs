@@ -1,20 +1,26 @@
-//! `import env`: imports each variable in a `.env` file as a secret.
+//! `import env`: imports the variables of a `.env` file as secrets, in one change.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use coffer_core::environment::{Folder, is_dangerous, parse_value, variable_for};
+use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::Class;
+use coffer_core::words::quoted;
 
-use super::dotenv::{self, DotenvError, Variable};
-use super::target::{SourceValue, Target};
-use super::text_to_plaintext;
+use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
-use crate::client::Labels;
+use crate::args::folders::ChangeWaitArgs;
+use crate::client::{Client, ReadSecret, print_notices};
+use crate::commands::secret::batch::Batch;
+use crate::commands::secret::folder;
+use crate::dotenv::{self, Content, DotenvError, Variable};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
-use crate::plaintext;
+use crate::listing::Format;
+use crate::{out, plaintext};
 
 /// The note for a value that Compose would have expanded.
 const VARIABLE: &str = "'$' was not expanded: check this value";
@@ -32,37 +38,146 @@ enum EnvError {
     Syntax { file: String, reason: DotenvError },
 }
 
-/// Imports a file's variables. Imports nothing if the file has a syntax error.
-pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Result<(), Failure> {
+fn read(path: &Path) -> Result<Vec<Variable>, EnvError> {
     let file = path.display().to_string();
     let bytes = plaintext::read_file(path, ENV_FILE_BYTES_MAX + 1)
         .map_err(|error| EnvError::Unreadable { file: file.clone(), reason: os_error(&error) })?;
     if bytes.len() > ENV_FILE_BYTES_MAX {
-        return Err(EnvError::TooLarge(file).into());
+        return Err(EnvError::TooLarge(file));
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| EnvError::NotText(file.clone()))?;
-    let variables =
-        dotenv::parse(text).map_err(|reason| EnvError::Syntax { file: file.clone(), reason })?;
-    // If a name appears twice, the last value wins.
-    let last_lines: BTreeMap<String, usize> =
-        variables.iter().map(|variable| (variable.name.clone(), variable.line)).collect();
-    let mut target = Target::open(host, args, &[Class::Secret]).await?;
-    for variable in variables {
-        let Variable { name, line, value } = variable;
-        let source = format!("line {line}");
-        let Some(content) = value else {
-            target.skip(source, format!("{name} takes its value from the environment"));
-            continue;
-        };
-        if let Some(last_line) = last_lines.get(&name).filter(|last_line| **last_line != line) {
-            target.skip(source, format!("{name} is redefined on line {last_line}"));
-            continue;
-        }
-        let note = if content.has_variable { VARIABLE } else { "" };
-        let value = text_to_plaintext(&source, content.text);
-        let class = Class::Secret;
-        let labels = Labels::new();
-        target.import_value(SourceValue { class, source, name, labels, value, note }).await;
+    dotenv::parse(text).map_err(|reason| EnvError::Syntax { file, reason })
+}
+
+/// Imports all of a file's variables, or none if one of them is invalid.
+pub(super) async fn import(
+    host: &Host,
+    args: &ImportArgs,
+    wait: ChangeWaitArgs,
+    path: &Path,
+) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), false)?;
+    let variables = read(path)?;
+    if variables.is_empty() {
+        return Err(Failure::new(format_args!("there is nothing to import in {}", path.display())));
     }
-    target.finish(&file)
+    let client = Client::connect(host).await?;
+    let listed = folder::list_prefix(&client, &args.prefix).await?;
+    let mut existing: BTreeMap<_, _> = listed.into_keys().map(|name| (name, None)).collect();
+    let names = variables.iter().map(|variable| format!("{}{}", args.prefix, variable.name));
+    let compared = names.filter(|name| args.rotate && existing.contains_key(&Folded::of(name)));
+    for secret in
+        client.read_all(&compared.map(|name| name + "@current").collect::<Vec<_>>()).await?
+    {
+        existing.insert(secret.name.folded(), Some(secret));
+    }
+    let (batch, report) = plan(args, &variables, &existing)?;
+    let notices =
+        if batch.is_empty() { None } else { Some(batch.send(&client, args.dry_run).await?) };
+    report.print(&format)?;
+    notices.iter().for_each(print_notices);
+    match Folder::parse(&args.prefix) {
+        _ if format != Format::Table => {}
+        _ if args.dry_run => out::line("This was a dry run: nothing was changed.")?,
+        _ if batch.is_empty() => {}
+        Ok(folder) if existing.is_empty() => out::line(next_steps(&folder, &variables))?,
+        _ => out::line(batch.undo_text())?,
+    }
+    match notices {
+        Some(notices) if !args.dry_run => batch.wait(&client, &notices, wait).await,
+        _ => Ok(()),
+    }
+}
+
+/// `existing` has the names that are in use, with their values if they may be rotated.
+fn plan(
+    args: &ImportArgs,
+    variables: &[Variable],
+    existing: &BTreeMap<Folded, Option<ReadSecret>>,
+) -> Result<(Batch, Report), Failure> {
+    let defined = variables.iter().filter(|variable| variable.value.is_some());
+    let last: BTreeMap<_, _> = defined.map(|variable| (&variable.name, variable)).collect();
+    let mut batch = Batch::new(&args.prefix);
+    batch.labels = args.labels.iter().cloned().collect();
+    let mut report = Report::default();
+    let mut errors = Vec::new();
+    let mut sources = BTreeMap::new();
+    for variable @ Variable { name, line, value } in variables {
+        let path = format!("{}{name}", args.prefix);
+        let (outcome, detail) = match value {
+            None => (Outcome::Skipped, format!("{name} takes its value from the environment")),
+            Some(_) if !std::ptr::eq(last[name], variable) => {
+                (Outcome::Skipped, format!("{name} is redefined on line {}", last[name].line))
+            }
+            Some(content) if content.text.is_empty() && !path.contains('/') => {
+                (Outcome::Skipped, format!("{name} is empty, which needs a --prefix with a '/'"))
+            }
+            Some(content) => {
+                let twin = variable_for(name).and_then(|key| sources.insert(key, name));
+                let reason = (SecretName::parse(&path).err().map(|error| error.to_string()))
+                    .or_else(|| Some(parse_value(content.text.as_bytes()).err()?.to_string()))
+                    .or_else(|| Some(format!("{} sets the same variable", twin?)));
+                errors.extend(reason.map(|reason| format!("line {line}: {name}: {reason}")));
+                add(&mut batch, args, name, content, existing.get(&Folded::of(&path)))
+            }
+        };
+        let name = if outcome == Outcome::Skipped { String::new() } else { path };
+        report.add(Line {
+            class: Class::Secret,
+            source: format!("line {line}"),
+            name,
+            outcome,
+            detail,
+        });
+    }
+    if errors.is_empty() {
+        Ok((batch, report))
+    } else {
+        Err(Failure::new(errors.join("\n")).with_note("Nothing was imported."))
+    }
+}
+
+fn add(
+    batch: &mut Batch,
+    args: &ImportArgs,
+    name: &str,
+    content: &Content,
+    existing: Option<&Option<ReadSecret>>,
+) -> (Outcome, String) {
+    if let Some(None) = existing {
+        return (Outcome::Exists, "not changed: pass --rotate to update it".to_owned());
+    }
+    let is_changed = batch.set(name, content.text.as_bytes(), existing.and_then(Option::as_ref));
+    let outcome = match (existing.is_some(), args.dry_run) {
+        _ if !is_changed => Outcome::Same,
+        (true, true) => Outcome::Differs,
+        (true, false) => Outcome::Rotated,
+        (false, true) => Outcome::New,
+        (false, false) => Outcome::Created,
+    };
+    let remark = match variable_for(name) {
+        None => Some("not a valid variable name".to_owned()),
+        Some(variable) if is_dangerous(&variable) => {
+            Some(format!("can run code: needs --allow {variable}"))
+        }
+        Some(variable) => {
+            (variable.as_str() != name).then(|| format!("becomes the variable {variable}"))
+        }
+    };
+    let notes = content.has_variable.then(|| VARIABLE.to_owned()).into_iter().chain(remark);
+    (outcome, notes.collect::<Vec<_>>().join("; "))
+}
+
+fn next_steps(folder: &Folder, variables: &[Variable]) -> String {
+    let defined = variables.iter().filter(|variable| variable.value.is_some());
+    let dangerous =
+        defined.filter_map(|variable| variable_for(&variable.name)).filter(is_dangerous);
+    let names = dangerous.map(|name| name.to_string()).collect::<Vec<_>>().join(",");
+    let allow = if names.is_empty() { names } else { format!(" --allow {names}") };
+    let folder = quoted(folder);
+    format!(
+        "To give them to containers or units:\n  coffer volume create NAME --folder {folder} --env{allow}\n\
+         To run a command here:\n  coffer exec --folder {folder}{allow} -- COMMAND\n\
+         To undo the import:\n  coffer secret rm {folder}"
+    )
 }

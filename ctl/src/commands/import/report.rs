@@ -23,6 +23,8 @@ pub(super) enum Outcome {
     /// The object would have been created, but this is a dry run.
     New,
     Created,
+    /// The object would have been rotated, but this is a dry run.
+    Differs,
     Rotated,
     /// The object already exists with the same value.
     Same,
@@ -52,6 +54,7 @@ impl Outcome {
         match self {
             Self::New => "new",
             Self::Created => "created",
+            Self::Differs => "differs",
             Self::Rotated => "rotated",
             Self::Same => "same",
             Self::Exists => "exists",

@@ -1,9 +1,9 @@
 //! `coffer exec --prefix`: derives environment variables from the names of secrets and fields.
-//!
-//! Anyone who can write under the prefix chooses these names, so variables that are known to load
-//! code or redirect a program are refused.
+
+use std::collections::BTreeMap;
 
 use coffer_core::access::Names;
+use coffer_core::environment::variable_for;
 use coffer_core::limits::READ_VALUES_MAX;
 use coffer_core::name::VariableName;
 use coffer_core::secret::{Class, fields};
@@ -11,18 +11,6 @@ use coffer_core::secret::{Class, fields};
 use super::{Variable, current_versions};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
-
-/// The variables that a prefix may not set. A `*` at either end matches any text.
-const PROTECTED: &str = "PATH LD_* DYLD_* GCONV_PATH GLIBC_TUNABLES MALLOC_* LOCPATH NLSPATH \
-    HOSTALIASES LOCALDOMAIN RES_OPTIONS RESOLV_HOST_CONF TZDIR TERMINFO* TERMCAP HOME TMPDIR XDG_* \
-    SHELL SHELLOPTS BASHOPTS BASH_* ENV IFS CDPATH FPATH GLOBIGNORE PS0 PS1 PS2 PS3 PS4 \
-    PROMPT_COMMAND ZDOTDIR *EDITOR VISUAL *PAGER BROWSER LESSOPEN LESSCLOSE VIMINIT *ASKPASS \
-    PYTHON* PERL* RUBY* GEM_HOME GEM_PATH BUNDLE_GEMFILE NODE_OPTIONS NODE_PATH NPM_CONFIG_* PIP_* \
-    CLASSPATH JAVA_* *JAVA_OPTIONS LUA_* PHPRC PHP_INI_SCAN_DIR DOTNET_STARTUP_HOOKS CORECLR_* \
-    CC CXX MAKEFLAGS MAKEFILES GOFLAGS GOPROXY RUSTC* RUSTFLAGS TAR_OPTIONS PSQLRC GIT_* \
-    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE NODE_EXTRA_CA_CERTS \
-    NODE_TLS_REJECT_UNAUTHORIZED *_PROXY SSH_AUTH_SOCK KUBECONFIG DOCKER_HOST DOCKER_CONFIG \
-    VAULT_* BAO_* COFFER_*";
 
 /// An error from turning a prefix into variables.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,10 +25,8 @@ enum PrefixError {
         "{0} does not map to a valid variable name; rename it, or use a longer prefix and --secret"
     )]
     Invalid(String),
-    #[error(
-        "refusing to set {1} from {0}, because it controls how programs run; rename it, or use a longer prefix and --secret"
-    )]
-    Protected(String, VariableName),
+    #[error("both {1} and {2} would set the variable {0}; rename one, or use a longer prefix")]
+    Collision(VariableName, String, String),
 }
 
 /// Reads the matching secrets, and returns one variable for each raw value and each field.
@@ -51,8 +37,11 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
         if !secret.is_object {
             let source = secret.name.to_string();
             let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
+            // Only paths are case-sensitive.
+            let text =
+                if secret.name.is_path() { text.to_owned() } else { text.to_ascii_uppercase() };
             variables.push(Variable {
-                name: to_variable_name(text, &source)?,
+                name: to_variable_name(&text, &source)?,
                 source,
                 value: secret.value,
             });
@@ -62,10 +51,16 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
             let source = format!("{} (field {})", secret.name, field.escape_debug());
             let text = if rest.is_empty() { field } else { format!("{rest}_{field}") };
             variables.push(Variable {
-                name: to_variable_name(&text, &source)?,
+                name: to_variable_name(&text.to_ascii_uppercase(), &source)?,
                 source,
                 value: value.into(),
             });
+        }
+    }
+    let mut sources = BTreeMap::new();
+    for Variable { name, source, .. } in &variables {
+        if let Some(other) = sources.insert(name, source) {
+            return Err(PrefixError::Collision(name.clone(), other.clone(), source.clone()).into());
         }
     }
     Ok(variables)
@@ -83,14 +78,6 @@ async fn read_matching(client: &Client, names: &Names) -> Result<Vec<ReadSecret>
     }
 }
 
-/// Converts `text` to uppercase and replaces its punctuation with `_`.
 fn to_variable_name(text: &str, source: &str) -> Result<VariableName, PrefixError> {
-    let text = text.to_ascii_uppercase().replace(|c: char| !c.is_alphanumeric(), "_");
-    let name = VariableName::parse(&text).map_err(|_| PrefixError::Invalid(source.to_owned()))?;
-    let is_protected = PROTECTED.split(' ').any(|pattern| {
-        pattern == text
-            || pattern.strip_suffix('*').is_some_and(|start| text.starts_with(start))
-            || pattern.strip_prefix('*').is_some_and(|end| text.ends_with(end))
-    });
-    if is_protected { Err(PrefixError::Protected(source.to_owned(), name)) } else { Ok(name) }
+    variable_for(text).ok_or_else(|| PrefixError::Invalid(source.to_owned()))
 }

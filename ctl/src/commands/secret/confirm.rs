@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal};
 
 use super::SecretError;
+use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::CONFIRMATION_BYTES_MAX;
 use crate::out;
@@ -13,6 +14,18 @@ pub(crate) fn ask(host: &Host, question: &str) -> Result<(), SecretError> {
         return Err(SecretError::ConfirmationRequired);
     }
     if is_confirmed(host, question) { Ok(()) } else { Err(SecretError::Cancelled) }
+}
+
+/// Asks whether to go on, unless `yes`. Without a terminal, `effect` explains why it must be passed.
+pub(crate) fn proceed(host: &Host, yes: bool, effect: &str) -> Result<(), Failure> {
+    if !yes && !io::stdin().is_terminal() {
+        return Err(Failure::new(format_args!("{effect}; pass --yes to confirm")));
+    }
+    if yes || is_confirmed(host, "Continue?") {
+        Ok(())
+    } else {
+        Err(Failure::new("canceled; nothing was changed"))
+    }
 }
 
 /// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case

@@ -1,6 +1,7 @@
 //! `coffer config edit`: opens the value in an editor and saves any change as a new version. The
 //! `secret` submodule handles secrets.
 
+pub(super) mod folder;
 mod secret;
 
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -9,6 +10,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use coffer_core::name::SecretName;
 use coffer_core::secret::{Class, fields};
@@ -16,6 +18,8 @@ use coffer_core::words::quoted;
 use zeroize::Zeroizing;
 
 use super::rotate;
+use super::wait::{self, Goal};
+use crate::args::folders::ChangeWaitArgs;
 use crate::client::{Client, Content, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
@@ -48,7 +52,7 @@ pub(crate) enum EditError {
 }
 
 /// Edits a config and prints its new version number. If saving fails, the edited file is kept.
-pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
+async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
     match class {
         Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
@@ -82,6 +86,22 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let number =
         stored.await.map_err(|failure| failure.with_note(draft.keep(name.as_str(), is_object)))?;
     Ok(out::text(rotate::format_result(name.as_str(), number))?)
+}
+
+pub(super) async fn edit_and_wait(
+    host: &Host,
+    class: Class,
+    reference: &str,
+    args: ChangeWaitArgs,
+) -> Result<(), Failure> {
+    edit(host, class, reference).await?;
+    if args.wait.is_some() {
+        let client = Client::connect(host).await?;
+        let goal = Goal { canary: false, holders: args.wait };
+        wait::until(&client, class, &[(reference, 0)], goal, Duration::from_nanos(args.timeout))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Stores `value` as a new version, unless the object has changed since version index `expected`.

@@ -1,47 +1,94 @@
-//! `secret mv` and `secret cp`: show whose access changes, and then rename or copy a secret.
+//! `secret mv` and `secret cp`: show whose access changes, and then rename or copy secrets.
 
-use std::io::{self, IsTerminal};
+use std::collections::BTreeSet;
 
+use coffer_core::environment::Folder;
 use coffer_core::state::Transfer;
-use coffer_proto::v1::TransferEffect;
+use coffer_proto::v1::{FolderNotices, TransferEffect, TransferPlan};
 
-use super::confirm;
+use super::batch::Batch;
+use super::{confirm, folder};
 use crate::args::transfer::TransferArgs;
-use crate::client::Client;
+use crate::client::{Client, print_notices};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
+
+const EFFECT: &str = "this changes who has access";
 
 pub(crate) async fn run(
     host: &Host,
     transfer: Transfer,
     args: TransferArgs,
 ) -> Result<(), Failure> {
-    let TransferArgs { yes, dry_run, source, target } = args;
     let client = Client::connect(host).await?;
+    if args.source.ends_with('/') {
+        return transfer_folder(host, &client, transfer, &args).await;
+    }
+    let TransferArgs { yes, dry_run, source, mut target } = args;
+    if target.ends_with('/') {
+        target.extend(source.rsplit('/').next());
+    }
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
-    if plan.gains.is_empty() {
-        out::progress("No one gains access.")?;
-    }
-    for (heading, effects) in [("Gains", &plan.gains), ("Loses", &plan.losses)] {
-        for effect in effects {
-            out::progress(format!("{heading} {}: {}", effect.verbs.join(", "), subjects(effect)))?;
-        }
-    }
+    let changes_access = show_effects(std::slice::from_ref(&plan))?;
+    print_notices(&FolderNotices { followers: plan.followers, ..Default::default() });
     if dry_run {
         return Ok(());
     }
-    let changes_access = !plan.gains.is_empty() || !plan.losses.is_empty();
-    if changes_access && !yes {
-        if !io::stdin().is_terminal() {
-            return Err(Failure::new("this changes who has access; pass --yes to confirm"));
-        }
-        if !confirm::is_confirmed(host, "Continue?") {
-            return Err(Failure::new("canceled; nothing was changed"));
-        }
-    }
+    confirm::proceed(host, yes || !changes_access, EFFECT)?;
     client.transfer_secret(transfer, plan.id, target.clone()).await?;
     Ok(out::line(target)?)
+}
+
+async fn transfer_folder(
+    host: &Host,
+    client: &Client,
+    transfer: Transfer,
+    args: &TransferArgs,
+) -> Result<(), Failure> {
+    let source = Folder::parse(&args.source)?;
+    let target = Folder::parse(&args.target)?;
+    if source.overlaps(&target) {
+        return Err(Failure::new("one of these folders contains the other"));
+    }
+    // Otherwise moving the folder back would not undo this.
+    if transfer == Transfer::Move && !folder::list_prefix(client, target.as_str()).await?.is_empty()
+    {
+        return Err(Failure::new(format_args!(
+            "{target} already has secrets; to merge folders, use 'cp' and then 'rm'"
+        )));
+    }
+    let mut batch = Batch::new(target.as_str());
+    let mut plans = Vec::new();
+    for (name, secret) in folder::list(client, &source).await? {
+        plans.push(client.plan_transfer(transfer, secret.id, format!("{target}{name}")).await?);
+        batch.transfer(transfer, source.as_str(), &name);
+    }
+    batch.preview(client).await?;
+    let changes_access = show_effects(&plans)?;
+    if args.dry_run {
+        return Ok(());
+    }
+    confirm::proceed(host, args.yes || !changes_access, EFFECT)?;
+    batch.apply(client, None).await
+}
+
+/// Prints who gains or loses access, and returns whether any person or follower does.
+fn show_effects(plans: &[TransferPlan]) -> Result<bool, Failure> {
+    let is_followed = plans.iter().any(|plan| !plan.followers.is_empty());
+    if !is_followed && plans.iter().all(|plan| plan.gains.is_empty()) {
+        out::progress("No one gains access.")?;
+    }
+    let mut shown = BTreeSet::new();
+    for (heading, effects) in
+        plans.iter().flat_map(|plan| [("Gains", &plan.gains), ("Loses", &plan.losses)])
+    {
+        let lines = effects
+            .iter()
+            .map(|effect| format!("{heading} {}: {}", effect.verbs.join(", "), subjects(effect)));
+        lines.filter(|line| shown.insert(line.clone())).try_for_each(out::progress)?;
+    }
+    Ok(is_followed || !shown.is_empty())
 }
 
 fn subjects(effect: &TransferEffect) -> String {

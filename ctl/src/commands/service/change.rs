@@ -15,6 +15,7 @@ use coffer_proto::v1;
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::converge;
+use crate::commands::following;
 use crate::commands::service::error::ServiceError;
 use crate::environment::{self, variable_name};
 use crate::exit::Failure;
@@ -66,11 +67,14 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, registry).await?;
     grant_files(&client, task, [args.secrets, args.configs]).await?;
+    following::follow(&client, &mut task.environment, &args.follow).await?;
+    task.environment.has_variables = args.folder_env;
     if !has_update_policy {
         task.set_default_follow(Follow::Restart);
     }
     let id = client.create_service(&spec).await?;
     out::line(&id)?;
+    warn_about_folders(&client, &spec).await?;
     wait(&client, args.wait, &id).await
 }
 
@@ -129,6 +133,9 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
+    following::unfollow(&mut task.environment, &args.unfollow)?;
+    following::follow(&client, &mut task.environment, &args.follow).await?;
+    task.environment.has_variables = args.folder_env.unwrap_or(task.environment.has_variables);
     // If a secret is passed in an environment variable, default to restarting the task on rotation.
     // An explicit `--secret-update` is applied later and overrides this default.
     task.set_default_follow(Follow::Restart);
@@ -137,7 +144,17 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     edit(&mut spec, args)?;
     client.update_service(&service, &spec).await?;
     out::line(reference)?;
+    warn_about_folders(&client, &spec).await?;
     wait(&client, wait_args, &service.id).await
+}
+
+async fn warn_about_folders(client: &Client, spec: &ServiceSpec) -> Result<(), Failure> {
+    if !spec.task.environment.folders.is_empty() {
+        for warning in client.inspect_service(spec.name.as_str()).await?.warnings {
+            out::notice("warning: ", &warning);
+        }
+    }
+    Ok(())
 }
 
 /// Removes secrets and configs before adding new ones, so that one command can replace them.
@@ -154,7 +171,23 @@ pub(crate) async fn change_files(
                 Folded::of(name) == grant.name.folded() && (field.is_none() || field == granted)
             })
         };
-        let remaining = task.files_of(class).filter(is_kept).cloned().collect();
+        if let Some(grant) =
+            task.files_of(class).find(|grant| grant.is_followed() && !is_kept(grant))
+        {
+            return Err(Failure::new(format_args!(
+                "{} comes from a followed folder: move it out of that folder, or pass --folder-rm",
+                grant.name
+            )));
+        }
+        // The managers add the followed secrets again, unless a new grant overrides them.
+        let is_overridden = |grant: &Grant| {
+            grant.is_followed() && added.iter().any(|requests| !requests.is_empty())
+        };
+        let remaining = task
+            .files_of(class)
+            .filter(|grant| is_kept(grant) && !is_overridden(grant))
+            .cloned()
+            .collect();
         task.set_files(class, remaining);
     }
     grant_files(client, task, added).await

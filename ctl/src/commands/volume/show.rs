@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
+use coffer_proto::spec::Environment;
 use coffer_proto::v1::{HeldVersion, Volume, VolumeConsumer, VolumeNode};
 use serde_json::{Value, json};
 
@@ -46,8 +47,54 @@ const NODES_NAMED_MAX: usize = 5;
 /// The width beyond which a list in a table is replaced by a count.
 const CELL_WIDTH_MAX: usize = 24;
 
-fn name_of(volume: &Volume) -> &str {
+pub(super) fn name_of(volume: &Volume) -> &str {
     volume.spec.as_ref().map_or("", |spec| &spec.name)
+}
+
+fn environment(volume: &Volume) -> Environment {
+    volume.spec.as_ref().and_then(|spec| spec.environment.clone()).unwrap_or_default()
+}
+
+/// Explains how a container gets a volume.
+pub(super) fn usage(volume: &Volume) -> String {
+    let name = name_of(volume);
+    let Environment { folders, has_variables, fixed_names, .. } = environment(volume);
+    if !has_variables {
+        return format!(
+            "To use it:\n  docker run --mount volume-driver=coffer,src={name},dst=/run/secrets IMAGE"
+        );
+    }
+    let mut paragraphs = vec![format!(
+        "Run 'coffer volume setup-docker' once on each of its hosts.
+Then replace env_file: in compose.yml with these lines:
+
+    runtime: coffer
+    volumes: [\"{name}:/run/secrets\"]
+    labels: [coffer.on-rotation=restart]
+
+Add this at the top level:
+
+volumes:
+  {name}: {{driver: coffer, name: {name}}}"
+    )];
+    let only_files: Vec<_> = files(volume)
+        .into_iter()
+        .filter(|file| file.variable.is_empty())
+        .map(|file| file.path)
+        .collect();
+    if !only_files.is_empty() {
+        paragraphs.push(format!(
+            "These are only files, not variables: {}",
+            truncated_list(&only_files, REASONS_SHOWN)
+        ));
+    }
+    if !folders.is_empty() && fixed_names.is_empty() {
+        paragraphs.push(format!(
+            "Anyone who can write to {} may be able to run code in the app.\nTo accept no new names: coffer volume update --fixed-names {name}",
+            folders.join(" or ")
+        ));
+    }
+    paragraphs.join("\n\n")
 }
 
 async fn sorted_volumes(client: &Client) -> Result<Vec<Volume>, CallError> {
@@ -122,6 +169,7 @@ struct Entry {
     source: String,
     /// The version of a secret or config, or the profile of a certificate.
     selector: String,
+    variable: String,
 }
 
 fn files(volume: &Volume) -> Vec<Entry> {
@@ -135,18 +183,21 @@ fn files(volume: &Volume) -> Vec<Entry> {
             format!("{} (field {})", grant.name, grant.field)
         },
         selector: grant.version,
+        variable: grant.variable,
     });
     let certificates = spec.certificates.into_iter().map(|grant| Entry {
         path: format!("{}/", grant.target),
         kind: "certificate",
         source: grant.target,
         selector: grant.profile,
+        variable: String::new(),
     });
     let roots = spec.has_roots.then(|| Entry {
         path: ROOTS_FILE.to_owned(),
         kind: "roots",
         source: "workload CA".to_owned(),
         selector: "current".to_owned(),
+        variable: String::new(),
     });
     grants.chain(certificates).chain(roots).collect()
 }
@@ -175,7 +226,31 @@ pub(super) fn warn_about_nodes(volume: &Volume) {
     }
 }
 
-fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNode) -> String {
+pub(super) fn describe_consumer(
+    VolumeConsumer { name, node_hostname, reason, .. }: &VolumeConsumer,
+) -> String {
+    format!("{name} on {node_hostname}: {reason}")
+}
+
+/// Says how many consumers have a change, and which are stale.
+pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
+    let (stale, current): (Vec<_>, Vec<_>) =
+        volume.consumers.iter().partition(|consumer| consumer.state == "stale");
+    for consumer in stale.iter().take(REASONS_SHOWN) {
+        out::notice("stale: ", &describe_consumer(consumer));
+    }
+    for warning in &volume.warnings {
+        out::notice("warning: ", warning);
+    }
+    Ok(out::progress(format_args!(
+        "Volume {}: {} of {} containers and units have the change.",
+        name_of(volume),
+        current.len(),
+        volume.consumers.len()
+    ))?)
+}
+
+pub(super) fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNode) -> String {
     match state.as_str() {
         "failed" => format!("{hostname}: failed, and any files stay as they were: {error}"),
         "retained" => format!("{hostname}: retained for its consumers, but no longer updated"),
@@ -208,8 +283,8 @@ pub(super) async fn list_consumers(
         .collect();
     explained.sort_by_key(|consumer| (consumer.state != "failing", consumer.state == "delivered"));
     let mut page = Page::for_stdout();
-    for VolumeConsumer { name, node_hostname, reason, .. } in explained.iter().take(REASONS_SHOWN) {
-        page.entry(Tone::Plain, "- ", &format!("{name} on {node_hostname}: {reason}"));
+    for consumer in explained.iter().take(REASONS_SHOWN) {
+        page.entry(Tone::Plain, "- ", &describe_consumer(consumer));
     }
     page.print()?;
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
@@ -237,7 +312,7 @@ fn warnings(volume: &Volume) -> Vec<String> {
             node.hostname
         )
     });
-    volume.blind_spots.iter().cloned().chain(failure).chain(lost).collect()
+    volume.blind_spots.iter().chain(&volume.warnings).cloned().chain(failure).chain(lost).collect()
 }
 
 fn version_names(held: &[HeldVersion]) -> Vec<String> {
@@ -320,6 +395,7 @@ fn to_json(volume: &Volume) -> Value {
             "Path": file.path,
             "Kind": file.kind,
             "Source": file.source,
+            "Variable": file.variable,
             selector_name(&file): file.selector,
         })
     };
@@ -345,6 +421,7 @@ fn to_json(volume: &Volume) -> Value {
             "Certificates": consumer.certificates,
         })
     };
+    let Environment { folders, has_variables, allowed, fixed_names } = environment(volume);
     json!({
         "ID": volume.id,
         "Name": name_of(volume),
@@ -353,6 +430,10 @@ fn to_json(volume: &Volume) -> Value {
         "UpdatedAt": rfc3339_seconds(volume.updated_at),
         "State": volume.state,
         "Placement": { "Nodes": placement.nodes, "Constraints": placement.constraints },
+        "Folders": folders,
+        "Env": has_variables,
+        "Allowed": allowed,
+        "FixedNames": fixed_names,
         "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),
         "Nodes": volume.nodes.iter().map(node).collect::<Value>(),
         "Consumers": volume.consumers.iter().map(consumer).collect::<Value>(),
@@ -362,8 +443,13 @@ fn to_json(volume: &Volume) -> Value {
 
 fn pretty(volume: &Volume) -> String {
     let file = |file: Entry| {
+        let variable = if file.variable.is_empty() {
+            String::new()
+        } else {
+            format!(", variable {}", file.variable)
+        };
         format!(
-            "{}: {} {}, {} {}",
+            "{}: {} {}, {} {}{variable}",
             file.path,
             file.kind,
             file.source,
@@ -380,7 +466,10 @@ fn pretty(volume: &Volume) -> String {
         format!("State:     {}", volume.state),
         format!("Placement: {}", placement(volume).0.join(", ")),
     ];
+    let Environment { folders, allowed, fixed_names, .. } = environment(volume);
     let sections = [
+        (if fixed_names.is_empty() { "Folders:" } else { "Folders, with fixed names:" }, folders),
+        ("Allowed:", allowed),
         ("Files:", files(volume).into_iter().map(file).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
         ("Consumers:", volume.consumers.iter().map(consumer).collect()),

@@ -67,7 +67,13 @@ impl Attacker {
             0 => {
                 let lines: Vec<_> =
                     (0..10_000).map(|number| format!("S{number}={round}")).collect();
-                self.run("import env --rotate --prefix shop- -", &[], lines.join("\n").as_bytes());
+                for part in lines.chunks(1_000) {
+                    self.run(
+                        "import env --rotate --prefix shop- -",
+                        &[],
+                        part.join("\n").as_bytes(),
+                    );
+                }
             }
             1 => {
                 let value = format!("{round:0>1000}").repeat(1_000);

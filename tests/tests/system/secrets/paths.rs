@@ -128,7 +128,7 @@ fn exec_prefix_sets_only_safe_and_distinct_variables() {
     let daemon = node.start_cluster();
     create(
         &node,
-        &["p/s/api-key", "p/s/old", "p/st/x", "a/path", "b/x-y", "b/x/y", "c/1", "d-e", "d-f/g"],
+        &["p/s/api-key", "p/s/old", "p/st/x", "a/PATH", "b/x-y", "b/x/y", "c/1", "d-e", "d-f/g"],
     );
     vault_api::Client::socket(&node).delete("p/data/s/old").expect(204);
     coffer(&node, "secret create --json p/s/db -", r#"{"user":"u","port":1}"#).assert_ok();

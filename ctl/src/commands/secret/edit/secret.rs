@@ -15,16 +15,11 @@ use crate::host::Host;
 use crate::plaintext::Plaintext;
 use crate::platform::{LinuxOnly, require_linux};
 use crate::signals::Signals;
-use crate::{context, out};
-
-/// The statfs(2) magic numbers for tmpfs and ramfs.
-const MEMORY_FILE_SYSTEMS: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+use crate::{context, out, private_file};
 
 /// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
-    require_linux(LinuxOnly::SecretEdit)?;
-    let dirs = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
-    let memory_dir: PathBuf = find_in_memory_dir(dirs).ok_or(EditError::NoMemory)?;
+    let memory_dir = memory_dir()?;
     let mut before = Client::connect(host).await?.read_secret(reference).await?;
     if before.is_object {
         before.value = fields::pretty(before.value.expose())?.into();
@@ -49,6 +44,12 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         store(host, Class::Secret, name, expected, value, before.is_object).await?
     };
     Ok(out::text(rotate::format_result(name, number))?)
+}
+
+pub(super) fn memory_dir() -> Result<PathBuf, Failure> {
+    require_linux(LinuxOnly::SecretEdit)?;
+    let dirs = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
+    Ok(find_in_memory_dir(dirs).ok_or(EditError::NoMemory)?)
 }
 
 /// Keeps the editor's swap files and history off the disk where possible. By default, Vim writes
@@ -79,12 +80,7 @@ fn is_vim(editor: &str) -> bool {
 }
 
 fn find_in_memory_dir(dirs: impl IntoIterator<Item = PathBuf>) -> Option<PathBuf> {
-    let is_memory = |dir: &Path| {
-        // The type of `f_type` differs between systems.
-        let kind = rustix::fs::statfs(dir).map(|stats| i128::from(stats.f_type));
-        kind.is_ok_and(|kind| MEMORY_FILE_SYSTEMS.contains(&kind))
-    };
-    dirs.into_iter().find(|dir| is_memory(dir))
+    dirs.into_iter().find(|dir| private_file::is_in_memory(dir))
 }
 
 #[cfg(test)]

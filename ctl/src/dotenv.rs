@@ -1,28 +1,30 @@
-//! A parser for Docker Compose's `.env` syntax. Variable references are flagged but not expanded.
+//! Reads and writes Compose's `.env` syntax. Variable references are flagged but not expanded.
 //!
 //! Values are copied into fixed-capacity buffers that are wiped on drop. Errors include line
 //! numbers but never file contents.
 
+use std::fmt::Write as _;
+
 use zeroize::Zeroizing;
 
 /// A variable defined in a `.env` file.
-pub(super) struct Variable {
-    pub(super) name: String,
-    pub(super) line: usize,
+pub(crate) struct Variable {
+    pub(crate) name: String,
+    pub(crate) line: usize,
     /// The value, or `None` for a bare `NAME`, whose value Compose would take from the environment.
-    pub(super) value: Option<Content>,
+    pub(crate) value: Option<Content>,
 }
 
 /// The value after the `=`.
-pub(super) struct Content {
-    pub(super) text: Zeroizing<String>,
+pub(crate) struct Content {
+    pub(crate) text: Zeroizing<String>,
     /// Whether the value contains a reference that Compose would expand.
-    pub(super) has_variable: bool,
+    pub(crate) has_variable: bool,
 }
 
 /// A syntax error in a `.env` file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum DotenvError {
+pub(crate) enum DotenvError {
     #[error("line {0}: expected NAME=value, with letters, digits, '_', '.' and '-' in the name")]
     Name(usize),
     #[error("line {0}: unterminated quote")]
@@ -30,7 +32,7 @@ pub(super) enum DotenvError {
 }
 
 /// Parses all variables, in file order.
-pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
+pub(crate) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut rest = Cursor { text, line: 1 };
     let mut variables = Vec::new();
@@ -41,6 +43,32 @@ pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
         variables.push(Variable { name, line, value });
     }
     Ok(variables)
+}
+
+pub(crate) fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
+}
+
+/// Appends a definition, with the plainest quoting that keeps the value.
+pub(crate) fn append(text: &mut String, name: &str, value: &str) {
+    if value.chars().all(|c| c.is_alphanumeric() || "_-.,:/@+=%".contains(c)) {
+        return text.extend([name, "=", value, "\n"]);
+    }
+    if !value.contains(|c: char| "'\\".contains(c) || c.is_control() && c != '\n') {
+        return text.extend([name, "='", value, "'\n"]);
+    }
+    text.extend([name, "=\""]);
+    for c in value.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\r' | '\t' => text.extend(c.escape_default()),
+            '$' => text.push_str("$$"),
+            _ if c.is_control() => {
+                write!(text, "\\0{:03o}", u32::from(c)).expect("a string can grow");
+            }
+            _ => text.push(c),
+        }
+    }
+    text.push_str("\"\n");
 }
 
 /// The remaining input and its line number.
@@ -85,8 +113,7 @@ impl<'a> Cursor<'a> {
         let name = self.take(self.text.find(['=', ':', '\n']).unwrap_or(self.text.len())).trim();
         let has_value = self.text.starts_with(['=', ':']);
         self.take(1);
-        let is_allowed = |c: char| c.is_alphanumeric() || "_.-[]".contains(c);
-        if name.is_empty() || !name.chars().all(is_allowed) {
+        if !is_name(name) {
             return Err(DotenvError::Name(line));
         }
         Ok((name.to_owned(), has_value))
@@ -284,6 +311,23 @@ mod tests {
             let content = variables.into_iter().next().and_then(|variable| variable.value);
             let content = content.map(|content| (content.text.to_string(), content.has_variable));
             assert_eq!(content, Some((text.to_owned(), expected)), "{value}");
+        }
+    }
+
+    #[test]
+    fn written_values_parse_unchanged() {
+        let parts = [
+            "", "a", " ", "#", "$", "$B", "'", "\"", "\\", "n", "\n", "\r", "\t", "\u{1b}",
+            "\u{e9}", "1",
+        ];
+        for first in parts {
+            for value in
+                parts.iter().flat_map(|second| parts.map(|third| [first, second, third].concat()))
+            {
+                let mut text = String::new();
+                append(&mut text, "A", &value);
+                assert_eq!(read(&text), Ok(vec![("A".to_owned(), Some(value))]), "{text:?}");
+            }
         }
     }
 

@@ -1,0 +1,45 @@
+//! Applies the flags for folders to a volume or service.
+
+use coffer_core::environment::Environment;
+use coffer_core::name::Target;
+
+use super::secret::folder;
+use crate::args::folders::{FolderArgs, UnfollowArgs};
+use crate::client::Client;
+use crate::exit::Failure;
+
+pub(super) async fn follow(
+    client: &Client,
+    environment: &mut Environment,
+    args: &FolderArgs,
+) -> Result<(), Failure> {
+    if !args.folders.is_empty() {
+        environment.folders.clone_from(&args.folders);
+    }
+    if environment.folders.is_empty() && (!args.allow.is_empty() || args.fixed_names == Some(true))
+    {
+        return Err(Failure::new("--allow and --fixed-names need a --folder"));
+    }
+    environment.allowed.extend(args.allow.iter().cloned());
+    let Some(is_fixed) = args.fixed_names else { return Ok(()) };
+    environment.fixed_names.clear();
+    for followed in environment.folders.iter().filter(|_| is_fixed) {
+        for name in folder::list(client, followed).await?.keys() {
+            environment.fixed_names.insert(Target::parse(name)?);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn unfollow(environment: &mut Environment, args: &UnfollowArgs) -> Result<(), Failure> {
+    if let Some(folder) = args.folder_rm.iter().find(|folder| !environment.folders.contains(folder))
+    {
+        return Err(Failure::new(format_args!("the folder {folder} is not followed")));
+    }
+    if let Some(name) = args.allow_rm.iter().find(|name| !environment.allowed.contains(name)) {
+        return Err(Failure::new(format_args!("the variable {name} was not allowed")));
+    }
+    environment.folders.retain(|folder| !args.folder_rm.contains(folder));
+    environment.allowed.retain(|name| !args.allow_rm.contains(name));
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! The project file, which names the folders for `coffer exec`.
+//!
+//! A pull request can change it, so it can name nothing else, and the user approves each change.
+//! Approvals are kept in the user's configuration.
+
+use std::fs;
+use std::io::{self, IsTerminal as _};
+
+use coffer_core::access::Names;
+use coffer_core::environment::{FOLDERS_MAX, Folder};
+use coffer_core::words::quoted;
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA256, digest};
+use serde::Deserialize;
+
+use crate::commands::secret::confirm;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::{context, out, plaintext, private_file};
+
+const FILE: &str = ".coffer.yml";
+const FILE_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Project {
+    folders: Vec<String>,
+}
+
+fn parse(bytes: &[u8]) -> Option<Vec<Names>> {
+    let Project { folders } = serde_saphyr::from_slice(bytes).ok()?;
+    let patterns =
+        folders.iter().map(|text| Names::parse(&format!("{}*", Folder::parse(text).ok()?)).ok());
+    patterns.collect::<Option<_>>().filter(|_| (1..=FOLDERS_MAX).contains(&folders.len()))
+}
+
+/// Returns the folders of the nearest project file, once the user has approved them.
+pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
+    let dir = std::env::current_dir().map_err(Failure::startup)?;
+    let path = dir.ancestors().map(|dir| dir.join(FILE)).find(|path| path.is_file()).ok_or_else(|| {
+        Failure::new(format_args!("pass --folder or --secret, or name this project's folders: echo 'folders: [dev/shop/]' >{FILE}"))
+    })?;
+    let shown = out::printable(&path.to_string_lossy());
+    // The file may be a link to a private one, so errors do not quote it.
+    let bytes = plaintext::read_file(&path, FILE_BYTES_MAX).ok();
+    let folders = bytes.and_then(|bytes| parse(&bytes)).ok_or_else(|| {
+        Failure::new(format_args!("{shown} must contain only a list of 1 to {FOLDERS_MAX} folders, such as: folders: [dev/shop/]"))
+    })?;
+    let names: Vec<_> = folders.iter().map(|folder| quoted(folder.prefix())).collect();
+    let request = format!("{shown} asks for the secrets in {} from {host}", names.join(" and "));
+    // A context's name can be reused for another cluster.
+    let approval = format!("{request}\n{}", host.context().map_or("", |context| &context.root));
+    let approvals = context::create_contexts_dir()?.with_file_name("projects");
+    let record = approvals
+        .join(HEXLOWER.encode(digest(&SHA256, path.as_os_str().as_encoded_bytes()).as_ref()));
+    if fs::read_to_string(&record).is_ok_and(|stored| stored == approval) {
+        return Ok(folders);
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Failure::new(format_args!(
+            "{request}. Approve that once in a terminal, or pass --folder {}",
+            names.join(" --folder ")
+        )));
+    }
+    out::error_line(format_args!("{request}."));
+    confirm::proceed(host, false, "")?;
+    private_file::create_dir(&approvals)?;
+    context::write(&record, &approval)?;
+    Ok(folders)
+}

@@ -1,0 +1,104 @@
+//! `coffer secret edit FOLDER/`: edits a folder as a `.env` file, and saves it as one change.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _};
+
+use coffer_core::environment::{Folder, parse_value};
+use coffer_core::name::SecretName;
+use coffer_core::secret::Class;
+use zeroize::Zeroizing;
+
+use super::{Draft, run_editor, secret};
+use crate::args::folders::ChangeWaitArgs;
+use crate::client::{Client, ReadSecret};
+use crate::commands::secret::batch::Batch;
+use crate::commands::secret::{confirm, folder};
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::signals::Signals;
+use crate::{dotenv, out};
+
+pub(crate) async fn edit(
+    host: &Host,
+    folder: &Folder,
+    yes: bool,
+    wait: ChangeWaitArgs,
+) -> Result<(), Failure> {
+    let memory_dir = secret::memory_dir()?;
+    let mut secrets = folder::read(&Client::connect(host).await?, folder).await?;
+    let mut text = Zeroizing::new(format!(
+        "# {folder} (delete a line to remove its secret; comments are not saved)\n"
+    ));
+    secrets.retain(|name, secret| {
+        let value = parse_value(secret.value.expose())
+            .ok()
+            .filter(|_| dotenv::is_name(name) && !secret.is_object);
+        match value {
+            Some(value) => dotenv::append(&mut text, name, value),
+            None => text.extend(["# ", name, " cannot be shown here, and stays as it is\n"]),
+        }
+        value.is_some()
+    });
+    // Ignore Ctrl-C, which is meant for the editor.
+    Signals::listen().map_err(Failure::startup)?;
+    let draft = Draft::create(&memory_dir, ".env", text.as_bytes())?;
+    let is_interactive = io::stdin().is_terminal();
+    let batch = loop {
+        run_editor(&draft, Class::Secret)?;
+        match compare(folder, &secrets, &Zeroizing::new(draft.read()?)) {
+            Ok(batch) => break batch,
+            Err(reason)
+                if is_interactive
+                    && confirm::is_confirmed(host, &format!("{reason}\nEdit again?")) => {}
+            Err(reason) => return Err(Failure::new(format_args!("{reason}; nothing was changed"))),
+        }
+    };
+    drop(draft);
+    if batch.is_empty() {
+        return Ok(out::line("Nothing was changed.")?);
+    }
+    // Reconnect, since the connection may have closed while the editor was open.
+    let client = Client::connect(host).await?;
+    batch.preview(&client).await?;
+    confirm::proceed(host, yes || !is_interactive && !batch.removes(), "this removes secrets")?;
+    batch.apply(&client, Some(wait)).await
+}
+
+fn compare(
+    folder: &Folder,
+    before: &BTreeMap<String, ReadSecret>,
+    edited: &[u8],
+) -> Result<Batch, String> {
+    let text = str::from_utf8(edited).map_err(|_| "the file is not UTF-8 text")?;
+    let mut after = BTreeMap::new();
+    for dotenv::Variable { name, line, value } in
+        dotenv::parse(text).map_err(|error| error.to_string())?
+    {
+        // A line without '=' may be part of a value, so it is not quoted.
+        let content = value.ok_or_else(|| format!("line {line}: expected NAME=value"))?;
+        SecretName::parse(&format!("{folder}{name}"))
+            .map_err(|error| format!("line {line}: {error}"))?;
+        parse_value(content.text.as_bytes())
+            .map_err(|reason| format!("line {line}: cannot set {name}: {reason}"))?;
+        if content.has_variable {
+            out::notice(
+                "warning: ",
+                &format!("the '$' in {name} is stored as it is, and not expanded"),
+            );
+        }
+        after.insert(name, content.text);
+    }
+    if after.is_empty() && !before.is_empty() {
+        return Err(
+            "the file is empty (to remove a whole folder, use 'coffer secret rm')".to_owned()
+        );
+    }
+    let mut batch = Batch::new(folder.as_str());
+    for (name, value) in &after {
+        batch.set(name, value.as_bytes(), before.get(name));
+    }
+    for (name, secret) in before.iter().filter(|(name, _)| !after.contains_key(*name)) {
+        batch.remove(name, secret.number, secret.version_index);
+    }
+    Ok(batch)
+}

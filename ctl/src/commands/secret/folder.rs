@@ -1,0 +1,196 @@
+//! Commands for whole folders: `diff`, `rm`, and the rollback of a change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coffer_core::environment::Folder;
+use coffer_core::limits::READ_VALUES_MAX;
+use coffer_core::name::Folded;
+use coffer_core::secret::Class;
+use coffer_proto::v1;
+
+use super::batch::{ABSENT, Batch};
+use super::confirm;
+use crate::args::DiffArgs;
+use crate::args::folders::ChangeWaitArgs;
+use crate::client::{Client, Labels, ReadSecret, print_notices};
+use crate::commands::read::current_versions;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::{Column, Format, Listing, Row, shown};
+use crate::out;
+
+const DIFF_COLUMNS: &[Column] = &[
+    shown("Name", "NAME"),
+    shown("Difference", "DIFFERENCE"),
+    shown("First", "FIRST").hide_if_empty(),
+    shown("Second", "SECOND").hide_if_empty(),
+];
+
+/// Lists the secrets under a prefix, by their full names.
+pub(crate) async fn list_prefix(
+    client: &Client,
+    prefix: &str,
+) -> Result<BTreeMap<Folded, v1::Secret>, Failure> {
+    let filter = (!prefix.is_empty()).then(|| ("name".to_owned(), prefix.to_owned()));
+    let secrets = client.list_secrets(Class::Secret, Vec::from_iter(filter)).await?;
+    Ok(secrets.into_iter().map(|secret| (Folded::of(&secret.spec().name), secret)).collect())
+}
+
+/// Lists a folder, by the names within it. An empty folder is an error, because it is usually a typo.
+pub(crate) async fn list(
+    client: &Client,
+    folder: &Folder,
+) -> Result<BTreeMap<String, v1::Secret>, Failure> {
+    let secrets = list_prefix(client, folder.as_str()).await?.into_iter();
+    let secrets: BTreeMap<_, _> = secrets
+        .filter_map(|(name, secret)| Some((folder.relative(name.as_str())?.to_owned(), secret)))
+        .collect();
+    match secrets.len() {
+        0 => Err(Failure::new(format_args!(
+            "the folder {folder} has no secrets that you can see; check it with 'coffer secret ls', or fill it with 'coffer import env'"
+        ))),
+        1..=READ_VALUES_MAX => Ok(secrets),
+        _ => Err(Failure::new(format_args!(
+            "{folder} has more than {READ_VALUES_MAX} secrets; use its subfolders"
+        ))),
+    }
+}
+
+pub(super) async fn read(
+    client: &Client,
+    folder: &Folder,
+) -> Result<BTreeMap<String, ReadSecret>, Failure> {
+    let listed = list(client, folder).await?.into_values().collect::<Vec<_>>();
+    let secrets = client.read_all(&current_versions(&listed)).await?.into_iter();
+    Ok(secrets
+        .filter_map(|secret| Some((folder.relative(secret.name.as_str())?.to_owned(), secret)))
+        .collect())
+}
+
+pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), false)?;
+    let client = Client::connect(host).await?;
+    let folders = [&args.first, &args.second];
+    let sides = [list(&client, folders[0]).await?, list(&client, folders[1]).await?];
+    let is_shared = |name: &String| sides.iter().all(|side| side.contains_key(name));
+    let compared =
+        sides.iter().flatten().filter(|(name, _)| args.show || !args.names && is_shared(name));
+    let references =
+        current_versions(&compared.map(|(_, secret)| secret.clone()).collect::<Vec<_>>());
+    let secrets = client.read_all(&references).await.map_err(|error| {
+        Failure::from(error).with_note("To compare only the names, pass --names.")
+    })?;
+    let values: BTreeMap<_, _> =
+        secrets.iter().map(|secret| (secret.name.as_str(), secret.value.expose())).collect();
+    let mut rows = Vec::new();
+    for name in sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
+        let pair = folders.map(|folder| values.get(format!("{folder}{name}").as_str()).copied());
+        let difference = match sides.iter().position(|side| !side.contains_key(name)) {
+            Some(index) => format!("missing in {}", folders[index]),
+            None if pair[0] != pair[1] => "values differ".to_owned(),
+            None => continue,
+        };
+        let [first, second] = pair.map(|value| {
+            let value = value.filter(|_| args.show).unwrap_or_default();
+            str::from_utf8(value)
+                .map_or_else(|_| "(binary)".to_owned(), |text| text.escape_debug().to_string())
+        });
+        rows.push(Row {
+            cells: vec![name.clone(), difference, first, second],
+            labels: Labels::new(),
+            mark: "",
+        });
+    }
+    if rows.is_empty() && format == Format::Table {
+        return Ok(out::line(if args.names {
+            "The names are the same."
+        } else {
+            "The folders are the same."
+        })?);
+    }
+    let should_fail = args.exit_code && !rows.is_empty();
+    Listing { columns: DIFF_COLUMNS, rows }.print(&format)?;
+    if should_fail { Err(Failure::silent(1)) } else { Ok(()) }
+}
+
+/// Removes folders, and secrets from followed folders, as one change. Returns `false` if the caller
+/// has yet to remove the secrets.
+pub(super) async fn remove(
+    host: &Host,
+    references: &[String],
+    purge: bool,
+    yes: bool,
+) -> Result<bool, Failure> {
+    let client = Client::connect(host).await?;
+    let folders: Vec<_> = references.iter().filter_map(|text| Folder::parse(text).ok()).collect();
+    if let Some(folder) = folders.first() {
+        if purge || references.len() > 1 {
+            return Err(Failure::new("remove a folder on its own, and without --purge"));
+        }
+        let mut batch = Batch::new(folder.as_str());
+        for (name, secret) in list(&client, folder).await? {
+            batch.remove(&name, secret.current, secret.version_index);
+        }
+        batch.preview(&client).await?;
+        confirm::proceed(host, yes, "this removes a whole folder")?;
+        return batch.apply(&client, None).await.map(|()| true);
+    }
+    let mut batch = Batch::new("");
+    let mut followers = BTreeSet::new();
+    let mut first_error = None;
+    for reference in references {
+        match client.inspect_secret(Class::Secret, reference).await {
+            Ok(secret) => {
+                batch.remove(&secret.spec().name, secret.current, secret.version_index);
+                followers.extend(secret.followers);
+            }
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    if followers.is_empty() {
+        return Ok(false);
+    }
+    first_error.map_or(Ok(()), Err)?;
+    print_notices(&v1::FolderNotices {
+        followers: Vec::from_iter(followers),
+        ..Default::default()
+    });
+    confirm::proceed(host, yes, "this takes secrets from running programs")?;
+    if !purge {
+        batch.apply(&client, None).await?;
+    }
+    Ok(!purge)
+}
+
+/// Gives each of `targets`, written as `NAME@VERSION`, that version again. Repeating it is harmless.
+pub(super) async fn roll_back(
+    host: &Host,
+    prefix: &str,
+    targets: &[String],
+    wait: ChangeWaitArgs,
+) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let existing = list_prefix(&client, prefix).await?;
+    let mut batch = Batch::new(prefix);
+    batch.force();
+    for target in targets {
+        let invalid = || {
+            Failure::new(format_args!("expected NAME@NUMBER or NAME@{ABSENT}, but got {target}"))
+        };
+        let (name, version) = target.rsplit_once('@').ok_or_else(invalid)?;
+        let number =
+            (version != ABSENT).then(|| version.parse()).transpose().map_err(|_| invalid())?;
+        let secret = existing.get(&Folded::of(&format!("{prefix}{name}")));
+        let current = secret.map(|secret| secret.current);
+        match (number, secret) {
+            (Some(number), _) if current != Some(number) => batch.restore(name, number, current),
+            (None, Some(secret)) => batch.remove(name, secret.current, secret.version_index),
+            _ => {}
+        }
+    }
+    if batch.is_empty() {
+        return Ok(out::line("These versions are already current.")?);
+    }
+    batch.preview(&client).await?;
+    batch.apply(&client, Some(wait)).await
+}

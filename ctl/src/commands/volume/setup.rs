@@ -1,0 +1,123 @@
+//! `coffer volume setup-docker`: registers the container runtime with this host's engine.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use coffer_core::environment::{RUNTIME, SOCKET};
+use coffer_http::unix::{LocalError, UnixClient};
+use hyper::Method;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Map, Value, json};
+use tokio::time::{sleep, timeout};
+
+use crate::args::SetupDockerArgs;
+use crate::commands::secret::confirm;
+use crate::environment::lookup_env;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::human::os_error;
+use crate::out;
+use crate::private_file::WriteError;
+
+/// The first argument with which `coffer` acts as the runtime.
+pub(crate) const RUNTIME_COMMAND: &str = "oci-runtime";
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the program that the running engine has registered as the runtime.
+pub(crate) async fn registered_program() -> Result<Option<PathBuf>, LocalError> {
+    let host = lookup_env("DOCKER_HOST").unwrap_or_default();
+    let socket = host.strip_prefix("unix://").unwrap_or("/var/run/docker.sock");
+    let info = UnixClient::at(socket.into()).call(Method::GET, "/info", None).await?;
+    Ok(info["Runtimes"][RUNTIME]["path"].as_str().map(PathBuf::from))
+}
+
+pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failure> {
+    let program = std::env::current_exe().map_err(Failure::startup)?;
+    let run_dir = host.path().parent().unwrap_or_else(|| Path::new("/"));
+    let entry = json!({ "path": program, "runtimeArgs": [RUNTIME_COMMAND, run_dir] });
+    let path = args.config_file.canonicalize().unwrap_or_else(|_| args.config_file.clone());
+    let mut settings = read_settings(&path)?;
+    let registered = registered_program().await.map_err(|error| {
+        Failure::from(error).with_note("Start Docker, and run this command as root.")
+    })?;
+    if settings["runtimes"][RUNTIME] != entry || registered.as_ref() != Some(&program) {
+        out::line(format_args!(
+            "This adds to \"runtimes\" in {}:\n  \"{RUNTIME}\": {entry}\nThe engine then reloads its settings. Its default runtime stays, and no container restarts.",
+            path.display()
+        ))?;
+        if program.ancestors().any(|path| path.metadata().is_ok_and(|file| file.uid() != 0)) {
+            out::notice(
+                "warning: ",
+                "the engine runs this program as root, but another user can replace it: install Coffer first",
+            );
+        }
+        if args.dry_run {
+            return Ok(());
+        }
+        let engine = engine_process(&args.pid_file).ok_or_else(|| {
+            Failure::new(format_args!(
+                "{} does not name a running dockerd; pass --pid-file",
+                args.pid_file.display()
+            ))
+        })?;
+        confirm::proceed(host, args.yes, "this changes Docker's settings")?;
+        settings["runtimes"][RUNTIME] = entry;
+        write_settings(&path, &settings).map_err(|error| WriteError::new(&path, &error))?;
+        reload(engine, &program).await?;
+    }
+    if !run_dir.join(SOCKET).exists() {
+        out::notice(
+            "warning: ",
+            "cofferd does not serve volumes to Docker yet: add COFFERD_VOLUMES=1 to /etc/default/coffer, and run 'systemctl restart coffer'",
+        );
+    }
+    Ok(out::line(format_args!("Docker has the runtime {RUNTIME}."))?)
+}
+
+fn read_settings(path: &Path) -> Result<Value, Failure> {
+    let unreadable =
+        |reason: String| Failure::new(format_args!("cannot read {}: {reason}", path.display()));
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        result => result.map_err(|error| unreadable(os_error(&error)))?,
+    };
+    let text = if text.trim().is_empty() { "{}" } else { &text };
+    let settings: Map<_, _> =
+        serde_json::from_str(text).map_err(|error| unreadable(error.to_string()))?;
+    if settings.get("runtimes").is_some_and(|runtimes| !runtimes.is_object()) {
+        return Err(unreadable("\"runtimes\" is not an object".to_owned()));
+    }
+    Ok(settings.into())
+}
+
+/// Replaces the file atomically, because the engine would not start with half of it.
+fn write_settings(path: &Path, settings: &Value) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    let temp_path = path.with_added_extension("new");
+    // The copy carries over the permissions.
+    fs::copy(path, &temp_path).ok();
+    fs::write(&temp_path, format!("{settings:#}\n"))?;
+    fs::File::open(&temp_path)?.sync_all()?;
+    fs::rename(temp_path, path)
+}
+
+fn engine_process(pid_file: &Path) -> Option<Pid> {
+    let pid: i32 = fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
+    let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+    Pid::from_raw(pid).filter(|_| name.starts_with("dockerd"))
+}
+
+async fn reload(engine: Pid, program: &Path) -> Result<(), Failure> {
+    kill_process(engine, Signal::HUP)
+        .map_err(|error| Failure::new(format_args!("cannot reload Docker: {error}")))?;
+    let registered = async {
+        while registered_program().await.ok().flatten().as_deref() != Some(program) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(RELOAD_TIMEOUT, registered).await.map_err(|_| {
+        Failure::new("the settings were saved, but Docker has not loaded them. Before it next restarts, check 'journalctl -u docker'; it may use another --config-file, or --add-runtime")
+    })
+}

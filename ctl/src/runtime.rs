@@ -1,0 +1,161 @@
+//! `coffer oci-runtime RUN_DIR ARG...`: the container runtime that Docker knows as `coffer`. It adds
+//! the variables of a container's volumes, and then becomes runc.
+//!
+//! It runs as root on the host, so it trusts only the sources of the mounts, which an image cannot
+//! choose. It opens nothing inside the container.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use coffer_core::environment::SOCKET;
+use coffer_core::name::ServiceName;
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use serde_json::{Value, json};
+
+use crate::environment::{decode_variables, variable_name};
+use crate::{out, private_file};
+
+const CONFIG: &str = "config.json";
+/// The file in the bundle that holds the environment as Docker knows it.
+const ORIGINAL: &str = "coffer-original-env.json";
+/// The options before runc's command that take a value.
+const GLOBAL_OPTIONS: [&str; 5] = ["--root", "--log", "--log-format", "--criu", "--rootless"];
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) fn main(args: &[OsString]) -> ExitCode {
+    // Unlike a limit on core dumps, this is not inherited by the container.
+    set_dumpable_behavior(DumpableBehavior::NotDumpable).ok();
+    let message = format!("coffer: {}", become_runc(args));
+    // The engine shows the user only what it finds in runc's log.
+    if let Some(path) = option(args, "--log") {
+        let log = File::options().create(true).append(true).open(path);
+        log.and_then(|mut log| writeln!(log, "{}", json!({ "level": "error", "msg": message })))
+            .ok();
+    }
+    out::error_line(message);
+    ExitCode::FAILURE
+}
+
+fn become_runc(args: &[OsString]) -> io::Error {
+    let Some((run_dir, args)) = args.split_first() else {
+        return io::Error::other("only Docker runs this command; see 'coffer volume setup-docker'");
+    };
+    let mut args = args.to_vec();
+    let mut process = None;
+    match runc_command(&args) {
+        Some("create" | "run") => {
+            if let Err(error) = prepare_container(Path::new(run_dir), &args) {
+                return error;
+            }
+        }
+        // Only a container's creation may fail because of Coffer.
+        Some("exec") => process = prepare_process(&args).ok(),
+        _ => {}
+    }
+    let path = args.iter_mut().skip_while(|word| *word != "--process").nth(1);
+    if let Some((path, file)) = path.zip(process.as_ref()) {
+        *path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
+    }
+    io::Error::other(format!("cannot run runc: {}", Command::new("runc").args(args).exec()))
+}
+
+fn runc_command(args: &[OsString]) -> Option<&str> {
+    let mut words = args.iter().map(|word| word.to_str().unwrap_or_default());
+    loop {
+        let word = words.next()?;
+        if GLOBAL_OPTIONS.contains(&word) {
+            words.next();
+        } else if !word.starts_with('-') {
+            return Some(word);
+        }
+    }
+}
+
+fn option<'a>(args: &'a [OsString], name: &str) -> Option<&'a Path> {
+    args.iter().skip_while(|word| *word != name).nth(1).map(Path::new)
+}
+
+fn read_json(path: &Path) -> io::Result<Value> {
+    Ok(serde_json::from_slice(&fs::read(path)?)?)
+}
+
+fn entries(env: &Value) -> impl Iterator<Item = &str> {
+    env.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
+    let bundle = option(args, "--bundle").unwrap_or_else(|| Path::new("."));
+    if !private_file::is_in_memory(bundle) {
+        return Err(io::Error::other(format!(
+            "the engine keeps this container's settings in {}, which is not a tmpfs, so the variables would be written to disk",
+            bundle.display()
+        )));
+    }
+    let id = args.last().and_then(|id| id.to_str()).unwrap_or_default();
+    let path = bundle.join(CONFIG);
+    let mut config = read_json(&path)?;
+    let volumes_dir = run_dir.join("volumes/shown");
+    let volumes = config["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
+        let name = Path::new(mount["source"].as_str()?).strip_prefix(&volumes_dir).ok()?;
+        Some((mount["destination"].as_str()?, ServiceName::parse(name.to_str()?).ok()?))
+    });
+    let mut variables: Option<BTreeMap<_, _>> = None;
+    for volume in volumes.collect::<BTreeMap<_, _>>().values() {
+        let response = fetch(run_dir, id, volume).map_err(|error| {
+            io::Error::other(format!(
+                "volume {volume} is not available on this node: cofferd does not respond ({error})"
+            ))
+        })?;
+        if let Some(more) = decode_variables(&response).map_err(io::Error::other)? {
+            variables.get_or_insert_default().extend(more);
+        }
+    }
+    let variables = variables.ok_or_else(|| {
+        io::Error::other("this container mounts no volume that is meant for variables: see 'coffer volume update --env', or remove 'runtime: coffer'")
+    })?;
+    let original = config["process"]["env"].take();
+    let kept = entries(&original).filter(|entry| !variables.contains_key(variable_name(entry)));
+    let added = variables.iter().map(|(name, value)| format!("{name}={value}"));
+    config["process"]["env"] = kept.map(str::to_owned).chain(added).collect();
+    private_file::replace(&bundle.join(ORIGINAL), original.to_string().as_bytes())
+        .map_err(io::Error::other)?;
+    private_file::replace(&path, config.to_string().as_bytes()).map_err(io::Error::other)
+}
+
+fn fetch(run_dir: &Path, id: &str, volume: &ServiceName) -> io::Result<Vec<u8>> {
+    let mut stream = UnixStream::connect(run_dir.join(SOCKET))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    stream.write_all(format!("{id} {volume}\n").as_bytes())?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    Ok(response)
+}
+
+/// Gives a health check or `docker exec` the values that the container started with. The engine
+/// passes the process in a file on disk, so the result is a file in memory.
+fn prepare_process(args: &[OsString]) -> io::Result<File> {
+    let paths = option(args, "--log").and_then(Path::parent).zip(option(args, "--process"));
+    let (bundle, path) = paths.ok_or(io::ErrorKind::InvalidInput)?;
+    let original = read_json(&bundle.join(ORIGINAL))?;
+    let config = read_json(&bundle.join(CONFIG))?;
+    let mut process = read_json(path)?;
+    let requested = process["env"].take();
+    let is_new = |entry: &&str| entries(&original).all(|old| old != *entry);
+    // A variable that was passed to `docker exec` comes last, and so wins.
+    let overrides = entries(&config["process"]["env"]).chain(entries(&requested)).filter(is_new);
+    let merged: BTreeMap<_, _> =
+        entries(&requested).chain(overrides).map(|entry| (variable_name(entry), entry)).collect();
+    process["env"] = merged.into_values().collect();
+    let mut file = File::from(memfd_create("process", MemfdFlags::empty())?);
+    file.write_all(process.to_string().as_bytes())?;
+    Ok(file)
+}
