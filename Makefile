@@ -24,6 +24,7 @@ TARGET = $(if $(filter-out $(own),$(ARCH)),$(or $(triple_$(ARCH)),$(error ARCH m
 
 # Naming the packages leaves out the features that only tests need (see Cargo.toml).
 shipped = --package coffer-ctl --package coffer-daemon --features coffer-memory/jemalloc
+cross = $(if $(TARGET),--target $(TARGET) --config 'target.$(TARGET).linker="$(subst -unknown,,$(TARGET))-gcc"')
 built = $(or $(CARGO_TARGET_DIR),target)
 PROGRAMS = $(built)/$(if $(TARGET),$(TARGET)/)release
 # Native builds of the programs, which generate the man pages and completions.
@@ -48,8 +49,8 @@ settings = $(DESTDIR)/etc/default/coffer
 .SHELLFLAGS = -ec
 
 build:
-	cargo build --release --locked $(shipped) $(if $(TARGET),--target $(TARGET) \
-		--config 'target.$(TARGET).linker="$(subst -unknown,,$(TARGET))-gcc"')
+	cargo build --release --locked $(shipped) $(cross)
+	cargo rustc --release --locked --package coffer-init $(cross) -- -C target-feature=+crt-static
 	$(if $(TARGET),cargo build --locked)
 
 install:
@@ -59,6 +60,7 @@ install:
 	packaging/pages "$(NATIVE)" "$$made"
 	sed 's|/usr/local|$(PREFIX)|' packaging/coffer.service >"$$made/unit"
 	install -D -m 755 -t "$(bin)" "$(PROGRAMS)/coffer" "$(PROGRAMS)/cofferd"
+	[ ! -e "$(PROGRAMS)/coffer-init" ] || install -m 755 -t "$(bin)" "$(PROGRAMS)/coffer-init"
 	install -D -m 644 -t "$(man)/man1" "$$made"/*.1
 	install -D -m 644 -t "$(man)/man8" "$$made/cofferd.8"
 	install -D -m 644 "$$made/bash" "$(bash)"
@@ -76,7 +78,7 @@ uninstall:
 		echo "coffer is in use. Stop it and the tasks on this node first: systemctl disable --now coffer" >&2
 		exit 1
 	fi
-	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(unit)" "$(group)"
+	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(bin)/coffer-init" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(unit)" "$(group)"
 	for recipe in packaging/recipes/*; do rm -f "$(recipes)/$${recipe##*/}"; done
 	rmdir "$(recipes)" "$(DESTDIR)$(PREFIX)/share/coffer" 2>/dev/null || true
 	# Remove only the pages that some version of Coffer generated.

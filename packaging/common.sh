@@ -33,7 +33,7 @@ triple_of() {
 programs_of() {
 	case $1 in
 	client-*) echo coffer ;;
-	*) echo coffer cofferd ;;
+	*) echo coffer cofferd coffer-init ;;
 	esac
 }
 
@@ -66,8 +66,8 @@ check_programs() {
 		readelf --file-header "$file" | grep -qi "Machine:.*$(machine_of "$1" | tr _ -)" ||
 			fail "$file is not a program for ${1#client-}"
 		for library in $(libraries_of "$file"); do
-			case $1:${library%%.so*} in
-			client-*) fail "$file must be static, but needs $library" ;;
+			case $1:$program:${library%%.so*} in
+			client-* | *:coffer-init:*) fail "$file must be static, but needs $library" ;;
 			*:libc | *:libm | *:libdl | *:libpthread | *:librt | *:libutil | *:ld-linux-*) ;;
 			*) fail "$file needs $library, which is not part of glibc" ;;
 			esac
