@@ -55,6 +55,16 @@ pub fn install_binaries(scratch: &Scratch) -> (PathBuf, PathBuf) {
     (install(&coffer(), scratch), install(&cofferd(), scratch))
 }
 
+/// Compiles `coffer-init` into a directory. Cargo cannot link just one test binary statically.
+pub fn build_init(dir: &Path) -> PathBuf {
+    let program = dir.join("coffer-init");
+    let mut rustc = Command::new("rustc");
+    rustc.args(["--edition=2024", "-Ctarget-feature=+crt-static", "ctl/init/src/main.rs", "-o"]);
+    let status = rustc.arg(&program).current_dir(source_tree()).status();
+    assert!(status.expect("rustc should be available").success(), "cannot build coffer-init");
+    program
+}
+
 /// Copies a binary using a child process. If this process opened the copy itself, a process spawned
 /// by another test could inherit the descriptor, and a file that is open for writing cannot be
 /// executed.

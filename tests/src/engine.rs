@@ -160,6 +160,11 @@ impl Engine {
         run.assert_ok();
     }
 
+    /// Returns the directory with everything that the engine keeps on disk.
+    pub fn dir(&self) -> &Path {
+        self.scratch.dir()
+    }
+
     /// Returns the path of the engine's API socket.
     pub fn socket(&self) -> PathBuf {
         self.scratch.path("docker.sock")
@@ -263,6 +268,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
     // The package's install script would normally create this link, but we do not run it.
     let links = scratch.path("bin");
     if fs::create_dir(&links).is_ok() {
+        scratch.file("daemon.json", b"{}");
         symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
             .expect("the scratch directory should be writable");
     }
@@ -280,8 +286,8 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
         .arg(programs.join("usr/sbin/dockerd"))
         .arg("--data-root")
         .arg(scratch.path("data"))
-        .arg("--exec-root")
-        .arg(scratch.path("exec"))
+        .arg("--config-file")
+        .arg(scratch.path("daemon.json"))
         .arg("--pidfile")
         .arg(scratch.path("pid"))
         .arg("--host")

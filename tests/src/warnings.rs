@@ -262,6 +262,16 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "displaced_volume_stays_until_unused_or_evicted",
     ),
+    other(
+        "these {kind}s do not get everything in their folders",
+        &[],
+        "unfit_secrets_never_displace_a_variable",
+    ),
+    other(
+        "containers started without the variables",
+        &[],
+        "containers_without_variables_are_refused_or_reported",
+    ),
     other("the volume driver is off", &[], "driver_survives_a_rejoin_and_is_missed_when_off"),
     other(
         "these workers have not returned since the restore",

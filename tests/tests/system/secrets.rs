@@ -1,6 +1,8 @@
-//! Path names, fields and undeletion.
+//! Path names, folders, fields and undeletion.
 
+pub(crate) mod environments;
 mod fields;
+mod folders;
 mod import;
 mod moves;
 mod paths;

@@ -38,7 +38,7 @@ fn assert_refused(run: &Run, reason: &str) {
 }
 
 /// Returns the warning that contains a text, which must have a row in the table of warnings.
-fn warning(node: &Node, text: &str) -> Option<String> {
+pub(crate) fn warning(node: &Node, text: &str) -> Option<String> {
     Warning::find(text);
     let status = node.coffer(&["status"]).stdout;
     status.lines().find(|line| line.contains(text)).map(str::to_owned)

@@ -148,3 +148,31 @@ fn unit_gets_a_valid_certificate_after_a_clock_jump() {
     machine.run("printf 2 | coffer secret rotate --wait pw -");
     assert!(reads(&machine, "web").ends_with("12"), "{}", reads(&machine, "web"));
 }
+
+#[test]
+#[ignore = "needs systemd: run .ci/run"]
+fn unit_restarts_with_the_variables_of_its_folder() {
+    let machine = Machine::for_test();
+    machine.run("apt-get install -y /media/coffer.deb && coffer cluster init");
+    let import = |text: &str| {
+        machine
+            .run(&format!("printf '{text}' | coffer import env --rotate --wait --prefix prod/ -"))
+    };
+    import("A=1\nPW=hunter2");
+    machine.run("coffer volume create shop --folder prod/ --env");
+    let unit = format!(
+        "[Service]\nDynamicUser=yes\nStandardOutput=append:/run/shop.reads\n{OPT_IN}\n\
+         LoadCredential=coffer.env:/run/coffer/credentials.sock\n\
+         ExecStart=coffer exec --systemd -- sh -c 'echo $$A$$B; exec sleep infinity'"
+    );
+    machine.run(&format!("cat >/etc/systemd/system/shop.service <<'END'\n{unit}\nEND"));
+    machine.run("systemctl daemon-reload && systemctl start shop");
+    wait_until("the unit is listed", || machine.run("coffer volume ps").contains("shop.service"));
+    import("B=b");
+    import("A=2\nB=c");
+    assert_eq!(reads(&machine, "shop"), "1\n1b\n2c\n");
+    assert!(!machine.run("systemctl show shop; journalctl").contains("hunter2"));
+    wait_until("the audit names the unit", || {
+        machine.try_run("coffer audit reads prod/PW").stdout.contains("unit shop.service")
+    });
+}

@@ -10,7 +10,12 @@ use std::time::Instant;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::packages::debian_image;
+use coffer_tests::scratch::random_name;
 use coffer_tests::{Node, Run, binaries, http, wait_until_none};
+
+use super::variables::{assert_not_on_disk, set_up_runtime};
+use super::volumes::{new_compose, node_for_engine, run_script};
+use crate::secrets::environments::import;
 
 /// The packages that the entry point scripts need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
@@ -215,4 +220,37 @@ fn three_stacks_are_deployed_updated_and_removed() {
         }
     }
     daemon.stop();
+}
+
+#[test]
+#[ignore = "needs 3 GB of images: run .ci/long stacks"]
+fn wordpress_and_postgres_run_from_variables_alone() {
+    let compose = new_compose();
+    let engine = Engine::with_networks();
+    build_images(&engine);
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    set_up_runtime(&engine, &node);
+    let run = |line: &str| run_script(&node, &compose, &engine.socket(), line).assert_success();
+    let password = random_name();
+    let settings = fs::read_to_string(files().join("variables/settings.env")).unwrap();
+    let settings = settings.replace(PASSWORD, &password);
+    import(&node, "prod/", &settings);
+    run("coffer volume create shop --folder prod/ --env --allow WORDPRESS_CONFIG_EXTRA");
+    let machine = Machine { engine: &engine, node: &node, client: "docker" };
+    for stack in &STACKS[..2] {
+        let file = files().join("variables/compose.yml");
+        let project = format!("docker compose -f {} --profile {}", file.display(), stack.name);
+        let page = format!("GET {}", stack.page);
+        import(&node, "prod/", &settings);
+        run(&format!("{project} up -d --wait"));
+        if stack.name == "wordpress" {
+            machine.wait_for_response("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
+        }
+        machine.wait_for_response(&page, "", stack.expected_texts[0]);
+        import(&node, "prod/", &settings.replace("alpha", "beta"));
+        machine.wait_for_response(&page, "", stack.expected_texts[1]);
+        assert_not_on_disk(&engine, &node, &password);
+        run(&format!("{project} down"));
+    }
 }

@@ -54,13 +54,17 @@ fn documented_example() -> (String, String) {
 }
 
 /// Returns the shell command for Debian's Compose 1.29.
-fn old_compose() -> String {
+pub(super) fn old_compose() -> String {
     needs::programs(&["/usr/bin/python3"]);
     let root = debian("compose", &PACKAGES);
     let root = root.display();
     format!(
         "PYTHONPATH={root}/usr/lib/python3/dist-packages /usr/bin/python3 {root}/usr/bin/docker-compose"
     )
+}
+
+pub(super) fn new_compose() -> String {
+    conda("docker-compose", "2.40.1").join("bin/docker-compose").display().to_string()
 }
 
 /// Returns the shell commands that let an engine find a node's volume driver.
@@ -85,7 +89,7 @@ pub(crate) fn node_for_engine(engine: &Engine) -> Node {
 }
 
 /// Runs a script in the node's `shop` directory, using the given Compose and Docker socket.
-fn run_script(node: &Node, compose: &str, socket: &Path, script: &str) -> Run {
+pub(super) fn run_script(node: &Node, compose: &str, socket: &Path, script: &str) -> Run {
     // Compose is a standalone program here, so redirect `docker compose` to it.
     let prelude = format!(
         "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
@@ -222,8 +226,7 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
     run_compose_lifecycle(&node, &compose_v1);
-    let compose_v2 = conda("docker-compose", "2.40.1").join("bin/docker-compose");
-    run_compose_lifecycle(&node, compose_v2.to_str().unwrap());
+    run_compose_lifecycle(&node, &new_compose());
     daemon.stop();
 }
 

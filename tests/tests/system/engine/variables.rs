@@ -1,0 +1,297 @@
+//! Tests containers that get a volume's secrets as environment variables.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use coffer_tests::engine::Engine;
+use coffer_tests::scratch::random_name;
+use coffer_tests::{Node, Run, binaries, wait_until};
+
+use super::consumers::docker;
+use super::tutorial::{output_matches, parse_guide};
+use super::volumes::{new_compose, node_for_engine, old_compose, run_script};
+use crate::access::people::{as_root, assert_refused, words};
+use crate::secrets::environments::{QUOTED_FILE, edit, import, undo};
+use crate::volumes::warning;
+
+const MOUNT: &str = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
+const RESTART: &str = "--runtime=coffer --label=coffer.on-rotation=restart";
+/// A script that prints `A` and `B`, and fails without `A`.
+const APP: &str = r#"trap exit TERM; echo "$A$B"; test "$A" || exit 3; sleep 1000 & wait"#;
+
+/// Runs a script that can call `coffer` and `docker`.
+fn shell(engine: &Engine, node: &Node, script: &str) -> Run {
+    fs::create_dir_all(node.scratch().path("shop")).unwrap();
+    run_script(node, "false", &engine.socket(), script)
+}
+
+fn setup_command(engine: &Engine) -> String {
+    let dir = engine.dir().display();
+    format!("coffer volume setup-docker --config-file {dir}/daemon.json --pid-file {dir}/pid")
+}
+
+pub(super) fn set_up_runtime(engine: &Engine, node: &Node) {
+    shell(engine, node, &format!("{} --yes", setup_command(engine))).assert_success();
+}
+
+fn create_shop(engine: &Engine, node: &Node, text: &str) {
+    import(node, "prod/", text);
+    node.coffer(&words("volume create shop --folder prod/ --env")).assert_success();
+    set_up_runtime(engine, node);
+}
+
+fn start(engine: &Engine, node: &Node, name: &str, flags: &str) {
+    let line = format!("docker run -d --network=none --name {name} {MOUNT} {flags} box:1");
+    shell(engine, node, &format!("{line} sh -c '{APP}'")).assert_success();
+    wait_until("the container is listed", || states(node).contains(name));
+    wait_until("the app has started", || !starts(engine, name).is_empty());
+}
+
+/// Returns what `APP` printed at each start.
+fn starts(engine: &Engine, name: &str) -> Vec<String> {
+    docker(engine, &["logs", name]).stdout.lines().map(str::to_owned).collect()
+}
+
+fn states(node: &Node) -> String {
+    node.coffer(&words("volume ps --format {{.Name}}:{{.State}}")).stdout.replace('\n', " ")
+}
+
+/// Searches the engine's state and logs, the node's state, and the files that containerd puts in
+/// `/tmp`.
+#[track_caller]
+pub(super) fn assert_not_on_disk(engine: &Engine, node: &Node, value: &str) {
+    let script = r#"grep -rlsF -D skip -e "$0" "$@"; grep -lsF -D skip -d skip -e "$0" /tmp/*"#;
+    let mut search = Command::new("sh");
+    search.args(["-c", script, value]).arg(engine.dir()).arg(node.state_dir());
+    assert_eq!(String::from_utf8_lossy(&search.output().unwrap().stdout), "");
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn exec_and_health_checks_get_variables_without_the_daemon() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let daemon = node.start_cluster();
+    let password = random_name();
+    create_shop(&engine, &node, &format!("A=1\nPW={password}"));
+    let probe = "--health-interval=200ms --health-cmd='test $PW && touch /probed'";
+    start(&engine, &node, "web", &format!("--runtime=coffer -e A=0 -e B=b {probe}"));
+    let run = |script: &str| shell(&engine, &node, script);
+    wait_until("the audit names the container", || {
+        node.coffer(&words("audit reads prod/PW")).stdout.contains("container web")
+    });
+    assert!(import(&node, "prod/", "A=2").stderr.contains("docker restart web"));
+    assert!(as_root(&node, "volume ps --format {{.Secrets}}").contains("prod/A@1"));
+
+    daemon.stop();
+    let output = run("docker exec web sh -c 'busybox rm -f /probed; echo $A $PW'").assert_ok();
+    assert_eq!(output, format!("1 {password}\n"));
+    assert_eq!(run("docker exec -e A=3 web sh -c 'echo $A'").assert_ok(), "3\n");
+    wait_until("a health check passes", || run("docker exec web ls /probed").code == Some(0));
+    assert!(!run("docker inspect web").stdout.contains(&password));
+    assert_not_on_disk(&engine, &node, &password);
+    run("docker kill -s USR1 web").assert_success();
+
+    let _daemon = node.start();
+    wait_until("the container still holds the old value", || states(&node) == "web:stale ");
+    run("docker restart web").assert_success();
+    wait_until("it starts with the new value", || starts(&engine, "web") == ["1b", "2b"]);
+    wait_until("it holds the new value", || states(&node) == "web:opened ");
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn each_change_to_a_folder_causes_one_restart() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    let lines = Vec::from_iter((0..100).map(|number| format!("V{number}=1")));
+    create_shop(&engine, &node, &format!("A=1\n{}", lines.join("\n")));
+    start(&engine, &node, "web", RESTART);
+    start(&engine, &node, "plain", "--runtime=coffer");
+    import(&node, "prod/", "B=b");
+    assert_eq!(starts(&engine, "web"), ["1", "1b"]);
+    assert_eq!(states(&node), "plain:stale web:opened ");
+    node.coffer_with_input(&words("secret rotate --wait prod/V0 -"), b"\0").assert_success();
+    edit(&node, "s/=1/=2/; s/B=b/C=c/").assert_success();
+    assert_eq!(starts(&engine, "web"), ["1", "1b", "2"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn removing_a_needed_variable_stops_after_one_container() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    create_shop(&engine, &node, "A=a\nB=b");
+    let names = ["first", "second"];
+    for name in names {
+        start(&engine, &node, name, RESTART);
+    }
+    let change = edit(&node, "/^A=/d");
+    assert!(change.code == Some(1) && change.stderr.contains("has a failure"), "{change:?}");
+    undo(&node, &change, "--wait");
+    let histories = BTreeSet::from(names.map(|name| starts(&engine, name).join(" ")));
+    assert_eq!(Vec::from_iter(histories), ["ab", "ab b ab"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn containers_without_variables_are_refused_or_reported() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    let run = |script: &str| shell(&engine, &node, script);
+    let settings = engine.dir().join("daemon.json");
+    fs::write(&settings, r#"{"shutdown-timeout": 7}"#).unwrap();
+    assert_refused(run(&setup_command(&engine)), "pass --yes");
+    assert!(run("coffer doctor").stdout.contains("coffer volume setup-docker"));
+    create_shop(&engine, &node, "A=1");
+    assert!(run("coffer doctor").stdout.contains("containers can get variables"));
+    assert!(fs::read_to_string(settings).unwrap().contains("shutdown-timeout"));
+    assert_eq!(run("docker info -f {{.DefaultRuntime}}").stdout, "runc\n");
+
+    start(&engine, &node, "files", "-e A=0 --label coffer.env=false");
+    start(&engine, &node, "forgetful", "-e A=0");
+    wait_until("the status warns", || warning(&node, "containers started without").is_some());
+    let warnings = run("coffer volume ps").stderr;
+    assert!(warnings.contains("container forgetful") && !warnings.contains("container files"));
+
+    // This image has no shell, and imitates a volume whose variable is a file on the host.
+    let root = node.scratch().path("shop/root");
+    fs::create_dir_all(root.join("run/secrets/..data")).unwrap();
+    fs::write(root.join("run/secrets/..data/.coffer-variables"), "A=A").unwrap();
+    symlink("/etc/passwd", root.join("run/secrets/..data/A")).unwrap();
+    fs::copy(engine.dir().join("image/bin/busybox"), root.join("env")).unwrap();
+    let changes = r#"-c 'VOLUME /run/secrets' -c 'USER 1000' -c 'ENTRYPOINT ["/env"]'"#;
+    run(&format!("tar -cC root . | docker import {changes} - bare")).assert_success();
+    let line = "docker run --rm --network=none --read-only --runtime=coffer";
+    let refusal = run(&format!("{line} bare"));
+    assert!(refusal.stderr.contains("mounts no volume that is meant for variables"), "{refusal:?}");
+    assert!(run(&format!("{line} {MOUNT},volume-nocopy bare")).assert_ok().contains("\nA=1\n"));
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn swarm_service_gets_variables_from_the_init_helper() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    let password = random_name();
+    import(&node, "prod/", &format!("A=1\nPW={password}"));
+    node.coffer(&words("volume create shop --folder prod/ --env")).assert_success();
+    let helper = binaries::build_init(node.scratch().dir());
+    // Creating the volume makes the engine list its driver, which Swarm's scheduler needs.
+    let script = format!(
+        "docker volume create -d coffer shop; docker swarm init --advertise-addr {}
+        docker service create -d --name web --init --user 1000 --restart-delay 1s {MOUNT} \
+            --no-resolve-image --container-label coffer.on-rotation=restart \
+            --mount type=bind,src={},dst=/sbin/docker-init,ro box:1 sh -c '{APP}'",
+        engine.address(),
+        helper.display()
+    );
+    shell(&engine, &node, &script).assert_success();
+    let output = || shell(&engine, &node, "docker logs $(docker ps -q)").stdout;
+    wait_until("the task has started", || output() == "1\n" && states(&node).contains(":opened"));
+    assert_eq!(node.coffer(&words("volume ps")).stderr, "");
+    import(&node, "prod/", "B=b");
+    assert_eq!(output(), "1b\n");
+    assert_not_on_disk(&engine, &node, &password);
+}
+
+/// Runs every line of the tutorial, with a local image that needs no network.
+fn run_tutorial(engine: &Engine, node: &Node, compose: &str) {
+    let path = binaries::source_tree().join("docs/tutorials/compose-app.md");
+    let (commands, file) = parse_guide(&fs::read_to_string(path).unwrap());
+    let image =
+        "image: box:1\n    command: sleep 1000\n    network_mode: none\n    stop_signal: KILL";
+    fs::create_dir(node.scratch().path("shop")).unwrap();
+    node.scratch().file("shop/compose.yml", file.replace("image: nginx:1.27", image).as_bytes());
+    let env_file = commands.iter().find(|command| command.line == "cat .env").unwrap();
+    node.scratch().file("shop/.env", env_file.expected.join("\n").as_bytes());
+    for command in commands.iter().filter(|command| !command.line.starts_with("systemctl")) {
+        let line = (command.line.replace("compose exec", "compose exec -T"))
+            .replace("coffer volume setup-docker", &format!("{} -y", setup_command(engine)));
+        let script = format!("export EDITOR='sed -i s/=info/=debug/'; {line}");
+        let run = run_script(node, compose, &engine.socket(), &script);
+        assert!(run.code == Some(0) && output_matches(&run, &command.expected), "{line}: {run:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn compose_tutorial_works_as_written() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start();
+    run_tutorial(&engine, &node, &old_compose());
+}
+
+#[test]
+#[ignore = "needs Compose 2: run .ci/interop docker"]
+fn variables_equal_those_of_composes_env_file() {
+    const PROJECT: &str = "
+x-app: &app {image: 'box:1', network_mode: none, hostname: app, command: cat /proc/self/environ}
+services:
+  before: {<<: *app, env_file: app.env}
+  after: {<<: *app, runtime: coffer, volumes: ['quoted:/run/secrets']}
+volumes:
+  quoted: {driver: coffer, name: quoted}";
+    let compose = new_compose();
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start();
+    run_tutorial(&engine, &node, &compose);
+    import(&node, "quoted/", QUOTED_FILE);
+    node.coffer(&words("volume create quoted --folder quoted/ --env")).assert_success();
+    node.scratch().file("shop/app.env", QUOTED_FILE.as_bytes());
+    node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
+    let [before, after] = ["before", "after"].map(|service| {
+        let line = format!("docker compose run -T --rm {service}");
+        let run = run_script(&node, &compose, &engine.socket(), &line);
+        assert!(run.stdout.contains("UNICODE="), "{run:?}");
+        run.stdout.split('\0').map(str::to_owned).collect::<BTreeSet<_>>()
+    });
+    assert_eq!(before, after);
+}
+
+#[test]
+fn runtime_refuses_to_write_variables_to_disk() {
+    let mut runtime = Command::new(binaries::coffer());
+    runtime.args(["oci-runtime", "/run/coffer", "create", "--bundle", "/proc"]);
+    assert_refused(Run::execute(&mut runtime, b""), "would be written to disk");
+}
+
+#[test]
+#[ignore = "a benchmark: run .ci/long variables"]
+fn hundred_variables_add_little_to_a_start() {
+    const PAIRS: usize = 51;
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    let lines = Vec::from_iter((0..100).map(|number| format!("V{number}={}", random_name())));
+    create_shop(&engine, &node, &lines.join("\n"));
+    node.scratch().file("shop/.env", lines.join("\n").as_bytes());
+    let script = format!(
+        "docker create --network=none --name docker --env-file .env box:1 sleep 1000
+        docker create --network=none --name coffer --runtime=coffer {MOUNT} box:1 sleep 1000"
+    );
+    shell(&engine, &node, &script).assert_success();
+    let time_start = |name: &str| {
+        let start = Instant::now();
+        let response = engine.call("POST", &format!("/containers/{name}/start"), "").unwrap();
+        let elapsed = start.elapsed();
+        assert_eq!(response.status, 204, "{response:?}");
+        docker(&engine, &["kill", name]).assert_success();
+        elapsed
+    };
+    let mut pairs = [(); PAIRS].map(|()| ["docker", "coffer"].map(time_start));
+    pairs.sort_by_key(|[plain, coffer]| coffer.saturating_sub(*plain));
+    let [plain, coffer] = pairs[PAIRS / 2];
+    let ratio = coffer.div_duration_f64(plain);
+    println!("median pair: {plain:?} with --env-file, {coffer:?} with Coffer ({ratio:.2})");
+    assert!(coffer < plain + Duration::from_millis(50));
+}
