@@ -9,7 +9,7 @@ use coffer_core::service::volume::OnRotation;
 use coffer_core::service::{Keyword, Port, Protocol, Signal};
 use coffer_http::next;
 use coffer_http::unix::{JSON, LocalError, UnixClient, percent_encode_for_docker};
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::replies::{InspectedContainer, ListedContainer, ListedPort, VolumeList};
@@ -222,7 +222,11 @@ impl Engine {
     /// finished.
     pub async fn run_action(&self, container: &str, verb: &str) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/{verb}");
-        self.local.fetch(Method::POST, &path, (JSON, String::new()), ACTION_TIMEOUT).await.map(drop)
+        match self.local.fetch(Method::POST, &path, (JSON, String::new()), ACTION_TIMEOUT).await {
+            // The container is already in the requested state.
+            Err(LocalError::Refused { status: StatusCode::NOT_MODIFIED, .. }) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Returns the names of a driver's volumes.
@@ -291,7 +295,7 @@ fn check_progress_line(line: &mut Vec<u8>) -> Result<(), LocalError> {
         return Ok(());
     }
     let progress = serde_json::from_slice::<Value>(&std::mem::take(line)).unwrap_or_default();
-    let status = hyper::StatusCode::BAD_GATEWAY;
+    let status = StatusCode::BAD_GATEWAY;
     progress["error"]
         .as_str()
         .map_or(Ok(()), |text| Err(LocalError::Refused { status, text: text.to_owned() }))
