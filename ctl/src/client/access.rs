@@ -51,12 +51,11 @@ impl Client {
     pub(crate) async fn who(
         &self,
         (verb, kind, name): (Verb, Kind, &str),
-    ) -> Result<(Vec<RightHolder>, bool), CallError> {
+    ) -> Result<v1::WhoResponse, CallError> {
         let verb = verb.to_string();
         let kind = kind.to_string();
         let name = name.to_owned();
-        let response = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
-        Ok((response.holders, response.is_truncated))
+        self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await
     }
 
     /// Lists all identities and groups that the caller can see.

@@ -1,7 +1,7 @@
 //! Applies the flags for folders to a volume or service.
 
-use coffer_core::environment::Environment;
-use coffer_core::name::Target;
+use coffer_core::environment::{Environment, Folder};
+use coffer_core::name::Folded;
 
 use super::secret::folder;
 use crate::args::folders::{FolderArgs, UnfollowArgs};
@@ -13,6 +13,7 @@ pub(super) async fn follow(
     environment: &mut Environment,
     args: &FolderArgs,
 ) -> Result<(), Failure> {
+    let previous = environment.folders.clone();
     if !args.folders.is_empty() {
         environment.folders.clone_from(&args.folders);
     }
@@ -21,12 +22,16 @@ pub(super) async fn follow(
         return Err(Failure::new("--allow and --fixed-names need a --folder"));
     }
     environment.allowed.extend(args.allow.iter().cloned());
-    let Some(is_fixed) = args.fixed_names else { return Ok(()) };
-    environment.fixed_names.clear();
-    for followed in environment.folders.iter().filter(|_| is_fixed) {
-        for name in folder::list(client, followed).await?.keys() {
-            environment.fixed_names.insert(Target::parse(name)?);
-        }
+    let is_fixed = args.fixed_names.unwrap_or(!environment.fixed_names.is_empty());
+    if args.fixed_names.is_some() {
+        environment.fixed_names.clear();
+    }
+    // A folder that is added later also starts with the names that it has then.
+    let is_new = |folder: &&Folder| args.fixed_names.is_some() || !previous.contains(folder);
+    for followed in environment.folders.iter().filter(|_| is_fixed).filter(is_new) {
+        let secrets = folder::list(client, followed).await?;
+        let names = secrets.values().map(|secret| Folded::of(&secret.spec().name));
+        environment.fixed_names.extend(names);
     }
     Ok(())
 }

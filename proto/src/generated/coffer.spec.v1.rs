@@ -98,7 +98,7 @@ pub struct Environment {
     /// The variables that the folders may set, although they can run code.
     #[prost(string, repeated, tag = "3")]
     pub allowed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Unless it is empty, the only names that are followed, relative to their folders.
+    /// Unless it is empty, the full names of the only secrets that are followed.
     #[prost(string, repeated, tag = "4")]
     pub fixed_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -170,6 +170,9 @@ pub struct WhoResponse {
     /// Whether the list was truncated to fit in one response.
     #[prost(bool, tag = "2")]
     pub is_truncated: bool,
+    /// For the right to read a secret, the volumes and services that follow its folder.
+    #[prost(string, repeated, tag = "3")]
+    pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RightHolder {

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::name::{SecretName, Target, VariableName};
-use crate::service::Grant;
+use crate::name::{Folded, SecretName, VariableName};
 
 /// The file in a volume that lists its variables, each as a line `NAME=PATH`. It holds no values.
 pub const INDEX_FILE: &str = ".coffer-variables";
@@ -23,8 +22,9 @@ pub const VALUE_BYTES_MAX: usize = 127 << 10;
 /// systemd allows 1 MiB for all of a unit's credentials.
 pub const TOTAL_BYTES_MAX: usize = 768 << 10;
 pub const FOLDERS_MAX: usize = 16;
-/// The number of volumes and services whose folders may overlap. A write visits each of them.
-pub const FOLLOWERS_MAX: usize = 256;
+/// The number of volumes and services whose folders may overlap. Adding a name rebuilds the
+/// grants of each, while the cluster applies no other change.
+pub const FOLLOWERS_MAX: usize = 64;
 
 /// The variables that are known to load code or redirect a program. A `*` at either end matches any
 /// text.
@@ -37,11 +37,14 @@ const DANGEROUS: &str = "PATH LD_* DYLD_* GCONV_PATH GLIBC_TUNABLES MALLOC_* LOC
     CC CXX MAKEFLAGS MAKEFILES GOFLAGS GOPROXY RUSTC* RUSTFLAGS TAR_OPTIONS PSQLRC GIT_* \
     OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE NODE_EXTRA_CA_CERTS \
     NODE_TLS_REJECT_UNAUTHORIZED *_PROXY SSH_AUTH_SOCK KUBECONFIG DOCKER_HOST DOCKER_CONFIG \
-    VAULT_* BAO_* COFFER_* *_OPTS POSTGRES_INITDB_ARGS WORDPRESS_CONFIG_EXTRA GUNICORN_CMD_ARGS";
+    VAULT_* BAO_* COFFER_* *_OPTS POSTGRES_INITDB_ARGS WORDPRESS_CONFIG_EXTRA GUNICORN_CMD_ARGS \
+    ERL_* ELIXIR_ERL_OPTIONS BUN_OPTIONS YARN_* UWSGI_* UV_* COR_* DOTNET_ADDITIONAL_DEPS R_PROFILE* \
+    R_ENVIRON* CURL_HOME WGETRC RSYNC_RSH KRB5_CONFIG SASL_PATH CREDENTIALS_DIRECTORY NOTIFY_SOCKET";
 /// The exceptions to [`DANGEROUS`].
 const HARMLESS: &str = "PYTHONUNBUFFERED PYTHONDONTWRITEBYTECODE PYTHONFAULTHANDLER PYTHONHASHSEED \
     PYTHONUTF8 PYTHON_ENV PYTHON_VERSION RUBY_VERSION JAVA_VERSION MALLOC_ARENA_MAX PIP_NO_CACHE_DIR \
-    NPM_CONFIG_LOGLEVEL GIT_TOKEN GIT_SHA GIT_COMMIT GIT_BRANCH LD_SDK_KEY TRUST_PROXY BEHIND_PROXY";
+    NPM_CONFIG_LOGLEVEL GIT_TOKEN GIT_SHA GIT_COMMIT GIT_BRANCH LD_SDK_KEY TRUST_PROXY BEHIND_PROXY \
+    YARN_VERSION UV_THREADPOOL_SIZE UWSGI_PROCESSES UWSGI_THREADS";
 
 /// A path that ends with `/`, such as `prod/shop/`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,8 +62,8 @@ pub struct Environment {
     pub has_variables: bool,
     /// The dangerous variables that the folders may set.
     pub allowed: BTreeSet<VariableName>,
-    /// Unless it is empty, the only names that are followed, relative to their folders.
-    pub fixed_names: BTreeSet<Target>,
+    /// Unless it is empty, the full names of the only secrets that are followed.
+    pub fixed_names: BTreeSet<Folded>,
 }
 
 /// The reason that a value cannot be a variable.
@@ -72,10 +75,6 @@ pub enum ValueError {
     Binary,
     #[error("it is larger than {} KiB", VALUE_BYTES_MAX >> 10)]
     TooLarge,
-    #[error(
-        "a shell would run it, unless it is one plain word; to accept that, pass --allow {STAGE}"
-    )]
-    Dangerous,
 }
 
 impl Folder {
@@ -110,22 +109,10 @@ impl fmt::Display for Folder {
 }
 
 impl Environment {
-    /// Checks the value of a grant's variable, if it has one.
-    pub fn check(&self, grant: &Grant, value: &[u8]) -> Result<(), ValueError> {
-        let Some(variable) = &grant.variable else { return Ok(()) };
-        if grant.is_followed()
-            && !self.allowed.contains(variable)
-            && has_dangerous_value(variable, value)
-        {
-            return Err(ValueError::Dangerous);
-        }
-        parse_value(value).map(drop)
-    }
-
     pub(crate) fn memory_bytes(&self) -> usize {
         let folders = self.folders.iter().map(Folder::as_str);
         let allowed = self.allowed.iter().map(VariableName::as_str);
-        let texts = folders.chain(allowed).chain(self.fixed_names.iter().map(Target::as_str));
+        let texts = folders.chain(allowed).chain(self.fixed_names.iter().map(Folded::as_str));
         texts.map(|text| text.len().saturating_add(size_of::<String>())).sum()
     }
 }
@@ -150,8 +137,11 @@ pub fn is_dangerous(variable: &VariableName) -> bool {
 
 /// Returns whether a variable that is usually harmless would run code with this value.
 pub fn has_dangerous_value(variable: &VariableName, value: &[u8]) -> bool {
-    variable.as_str() == STAGE
-        && !value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
+    variable.as_str() == STAGE && !is_word(value)
+}
+
+pub(crate) fn is_word(value: &[u8]) -> bool {
+    value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte))
 }
 
 pub fn parse_value(value: &[u8]) -> Result<&str, ValueError> {
@@ -185,8 +175,15 @@ mod tests {
     #[test]
     fn only_names_that_run_code_need_approval() {
         let parse = |name| VariableName::parse(name).unwrap();
-        for name in ["NODE_OPTIONS", "LD_PRELOAD", "PYTHONWARNINGS", "https_proxy", "CATALINA_OPTS"]
-        {
+        for name in [
+            "NODE_OPTIONS",
+            "LD_PRELOAD",
+            "PYTHONWARNINGS",
+            "https_proxy",
+            "CATALINA_OPTS",
+            "ERL_AFLAGS",
+            "NOTIFY_SOCKET",
+        ] {
             assert!(is_dangerous(&parse(name)), "{name}");
         }
         for name in ["PYTHONUNBUFFERED", "GIT_TOKEN", "NODE_ENV", "ENV"] {

@@ -227,8 +227,8 @@ impl ServiceSpec {
         if self.task.environment.folders.len() > FOLDERS_MAX {
             return Err(SpecError::FoldersTooMany);
         }
-        self.task.validate()?;
         self.task.validate_variables(self.is_volume())?;
+        self.task.validate()?;
         self.validate_certificates()?;
         if self.is_volume() {
             self.validate_volume()?;

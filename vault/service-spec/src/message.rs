@@ -175,7 +175,7 @@ fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
         folders: environment.folders.iter().map(ToString::to_string).collect(),
         has_variables: environment.has_variables,
         allowed: environment.allowed.iter().map(ToString::to_string).collect(),
-        fixed_names: environment.fixed_names.iter().map(ToString::to_string).collect(),
+        fixed_names: environment.fixed_names.iter().map(|name| name.as_str().to_owned()).collect(),
     })
 }
 
@@ -195,7 +195,7 @@ fn decode_environment(message: &spec::Environment) -> Result<Environment, Messag
         fixed_names: message
             .fixed_names
             .iter()
-            .map(|text| Target::parse(text))
+            .map(|text| SecretName::parse(text).map(|name| name.folded()))
             .collect::<Result<_, _>>()?,
     })
 }

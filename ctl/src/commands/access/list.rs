@@ -3,6 +3,7 @@
 
 use coffer_console::wording::access::{status, via};
 use coffer_core::access::SubjectName;
+use coffer_proto::v1::WhoResponse;
 use serde_json::{Value, json};
 
 use super::display;
@@ -105,11 +106,16 @@ fn document(subject: &Subject, subjects: &[Subject]) -> Value {
 /// Lists the identities and groups that have a permission.
 pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
-    let (holders, is_truncated) = Client::connect(host).await?.who(right.parts()).await?;
+    let WhoResponse { holders, is_truncated, followers } =
+        Client::connect(host).await?.who(right.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
         out::line("\nRoot on a manager always has full access.")?;
+        if !followers.is_empty() {
+            let followers = out::printable(&followers.join(", "));
+            out::line(format_args!("Its folder is followed by {followers}."))?;
+        }
     }
     if is_truncated {
         return Err(Failure::new(

@@ -57,14 +57,18 @@ pub(super) struct Volume {
 }
 
 impl Source {
-    /// Removes the files that the volume no longer has. A path that was given to another secret or
-    /// config keeps its contents. Returns whether anything changed.
+    /// Removes the files that the volume no longer has. A path or variable that was given to
+    /// another secret or config keeps its contents. Returns whether anything changed.
     pub(crate) fn remove_ungranted(&mut self, spec: &TaskSpec) -> bool {
         let mut paths: BTreeSet<_> =
             spec.grants.iter().filter_map(Grant::name_in_directory).collect();
-        paths.extend(self.restore.ungranted.iter().map(String::as_str));
+        let variable_paths = self.variable_paths(spec);
+        paths.extend(self.restore.ungranted.iter().chain(&variable_paths).map(String::as_str));
         let count = self.files.len();
         self.files.retain(|file| paths.contains(file.name.as_str()) || is_certified(file, spec));
+        if let Err(error) = self.prune_index() {
+            tracing::warn!(error, "cannot update a volume's list of variables");
+        }
         self.files.len() < count
     }
 

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path};
-use coffer_core::environment::{INDEX_FILE, SOCKET, TOTAL_BYTES_MAX, parse_value};
+use coffer_core::environment::{INDEX_FILE, SOCKET, parse_value};
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
@@ -77,16 +77,35 @@ impl Source {
         for grant in &spec.grants {
             let file = grant.name_in_directory().and_then(|path| files.get(path));
             let Some((name, file)) = grant.variable.as_ref().zip(file) else { continue };
-            let checked = spec.environment.check(grant, file.content.expose());
+            let checked = parse_value(file.content.expose());
             checked.map_err(|reason| format!("cannot set {name} from {}: {reason}", grant.name))?;
             variables.insert(name.as_str(), file);
         }
-        let values = variables
-            .iter()
-            .filter_map(|(name, file)| Some((*name, parse_value(file.content.expose()).ok()?)));
-        if encode(&Ok(Some(values.collect()))).len() > TOTAL_BYTES_MAX {
-            return Err(format!("the variables total more than {} KiB", TOTAL_BYTES_MAX >> 10));
+        let index = self.build_index(&variables)?;
+        self.files.push(index);
+        Ok(())
+    }
+
+    /// Returns the paths of the variables that a spec still has, even if from other files.
+    pub(super) fn variable_paths(&self, spec: &TaskSpec) -> Vec<String> {
+        let variables = self.variables().unwrap_or_default();
+        let files =
+            spec.grants.iter().filter_map(|grant| variables.get(grant.variable.as_ref()?.as_str()));
+        files.map(|file| file.name.as_str().to_owned()).collect()
+    }
+
+    /// Takes the variables whose files are gone off the list.
+    pub(super) fn prune_index(&mut self) -> Result<(), String> {
+        let Some((index, variables)) = self.index().zip(self.variables()) else { return Ok(()) };
+        let pruned = self.build_index(&variables)?;
+        if pruned.content.expose() != index.content.expose() {
+            self.files.retain(|file| file.name.as_str() != INDEX_FILE);
+            self.files.push(pruned);
         }
+        Ok(())
+    }
+
+    fn build_index(&self, variables: &BTreeMap<&str, &File>) -> Result<File, String> {
         let mut text = String::new();
         let mut revisions = String::new();
         for (name, file) in variables {
@@ -97,8 +116,7 @@ impl Source {
         }
         let index =
             public_file(self.service, INDEX_FILE, &text).map_err(|error| error.to_string())?;
-        self.files.push(File { version: version_of(&revisions).into(), ..index });
-        Ok(())
+        Ok(File { version: version_of(&revisions).into(), ..index })
     }
 
     /// Returns the versions that a program gets through the variables.

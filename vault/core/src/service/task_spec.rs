@@ -161,6 +161,11 @@ impl Grant {
     pub fn is_followed(&self) -> bool {
         self.purpose == Purpose::Followed
     }
+
+    /// Returns the name by which a program knows a followed secret: its variable, or else its path.
+    pub fn followed_name(&self) -> &str {
+        self.variable.as_ref().map_or(self.target.as_str(), VariableName::as_str)
+    }
 }
 
 /// The complete definition of a task. Any change to it causes tasks to be replaced.

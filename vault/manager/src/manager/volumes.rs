@@ -4,11 +4,10 @@
 //! concurrent changes can still conflict, so a node keeps its files if it cannot render new ones.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
-use coffer_core::environment::STAGE;
+use coffer_core::environment::parse_value;
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::name::Target;
@@ -131,7 +130,7 @@ impl Manager {
     }
 
     /// Returns the state that an action would produce.
-    pub(super) fn simulate(
+    pub(super) async fn simulate(
         &self,
         before: &State,
         context: &RequestContext,
@@ -142,10 +141,11 @@ impl Manager {
         let actor = context.actor.clone();
         let command =
             Command { at: times.stamp, era: times.era, request: context.request, actor, action };
-        match after.apply(before.index() + 1, command).outcome {
+        blocking_or_never(move || match after.apply(after.index() + 1, command).outcome {
             Outcome::Refused(refusal) => Err(refusal),
             _ => Ok(after),
-        }
+        })
+        .await
     }
 
     pub(super) async fn protect_volumes(
@@ -155,7 +155,9 @@ impl Manager {
     ) -> Result<(), CallError> {
         let before = self.read().await?.state;
         // The proposal would be refused for the same reason, and audited.
-        let Ok(after) = self.simulate(&before, context, action.clone()) else { return Ok(()) };
+        let Ok(after) = self.simulate(&before, context, action.clone()).await else {
+            return Ok(());
+        };
         let rights = self.rights(&before, context);
         match (action, context.is_forced) {
             (Action::Secret(_), true) => return Ok(()),
@@ -247,7 +249,6 @@ impl Manager {
             slot: 0,
             team: String::new(),
         };
-        let contents = Arc::clone(&volume.spec.task);
         let task = TaskId::from_entropy(entropy::random());
         Ok(blocking_or_never(move || {
             let _turn = turn;
@@ -256,11 +257,7 @@ impl Manager {
                 .filter(|input| !input.is_template && is_checked_variable(&input.grant));
             let mut failures: Vec<_> = variables
                 .filter_map(|input| {
-                    let reason = contents
-                        .environment
-                        .check(&input.grant, input.content.expose())
-                        .err()?
-                        .to_string();
+                    let reason = parse_value(input.content.expose()).err()?.to_string();
                     Some(RenderFailure {
                         grant: input.grant.clone(),
                         version: input.version,
@@ -316,10 +313,10 @@ impl Manager {
     }
 }
 
-/// Returns whether a grant is a variable whose value can fail its volume. For other variables,
+/// Returns whether a grant is a variable whose value can fail its volume. For a followed one,
 /// `State::apply` can tell a bad value without decrypting it, and holds it back.
 fn is_checked_variable(grant: &Grant) -> bool {
-    grant.variable.as_ref().is_some_and(|name| !grant.is_followed() || name.as_str() == STAGE)
+    grant.variable.is_some() && !grant.is_followed()
 }
 
 /// Returns the volumes with templates or checked variables whose files an action changes.

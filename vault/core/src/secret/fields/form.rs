@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use ring::digest;
 
 use super::{FIELDS_MAX, FieldName, FieldsError, parse_members};
-use crate::environment::parse_value;
+use crate::environment::{is_word, parse_value};
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 
@@ -14,7 +14,7 @@ const OVERHEAD_BYTES: u64 = 64;
 
 type NameDigest = [u8; 8];
 
-/// Either text (the default), other raw bytes, or a JSON object with certain fields.
+/// A plain word (the default), other text, other raw bytes, or a JSON object with certain fields.
 ///
 /// It holds digests of the field names, salted with the secret's ID, so that `State::apply` can
 /// protect a granted field. They confirm a guessed name, but reveal nothing about its value.
@@ -31,24 +31,29 @@ impl FieldDigest {
     }
 }
 
-/// Any form but text. The extra indirection keeps `Form` one word long.
+/// Any form but a word. The extra indirection keeps `Form` one word long.
 #[derive(Debug, PartialEq, Eq)]
 enum Structure {
+    /// Text that a shell might expand.
+    Text,
     /// Raw bytes that cannot be an environment variable.
     Binary,
     /// A JSON object, with the sorted digests of its fields.
     Object(Box<[NameDigest]>),
 }
 
+static TEXT: LazyLock<Form> = LazyLock::new(|| Form(Some(Arc::new(Structure::Text))));
 static BINARY: LazyLock<Form> = LazyLock::new(|| Form(Some(Arc::new(Structure::Binary))));
 
 impl Form {
     /// Returns the form of a value. An object must come from `parse_object` or `merge`.
     pub fn of(id: ObjectId, is_object: bool, value: &Plaintext) -> Result<Self, FieldsError> {
         if !is_object {
-            return Ok(
-                parse_value(value.expose()).map_or_else(|_| BINARY.clone(), |_| Self::default())
-            );
+            return Ok(match parse_value(value.expose()) {
+                Ok(text) if is_word(text.as_bytes()) => Self::default(),
+                Ok(_) => TEXT.clone(),
+                Err(_) => BINARY.clone(),
+            });
         }
         let digests =
             parse_members(value.expose())?.keys().map(|name| name_digest(id, name)).collect();
@@ -61,13 +66,18 @@ impl Form {
             None => Some(Self::default()),
             Some((digests, [])) => Self::of_digests(digests.into()),
             Some(([], [0])) => Some(BINARY.clone()),
+            Some(([], [1])) => Some(TEXT.clone()),
             Some(_) => None,
         }
     }
 
-    /// Returns an object's concatenated digests, `None` for text, and a zero for other raw bytes.
+    /// Returns an object's concatenated digests, `None` for a word, and otherwise one byte.
     pub fn to_stored(&self) -> Option<Vec<u8>> {
-        (!self.is_text()).then(|| self.digests().map_or_else(|| vec![0], <[_]>::concat))
+        Some(match self.0.as_deref()? {
+            Structure::Binary => vec![0],
+            Structure::Text => vec![1],
+            Structure::Object(digests) => digests.concat(),
+        })
     }
 
     pub fn is_object(&self) -> bool {
@@ -76,6 +86,11 @@ impl Form {
 
     /// Returns whether the value is raw text that fits in an environment variable.
     pub fn is_text(&self) -> bool {
+        matches!(self.0.as_deref(), None | Some(Structure::Text))
+    }
+
+    /// Returns whether the value is text with only letters, digits, `-` and `_`.
+    pub fn is_word(&self) -> bool {
         self.0.is_none()
     }
 

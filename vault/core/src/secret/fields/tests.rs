@@ -92,7 +92,14 @@ fn form_records_top_level_fields_and_round_trips() {
     let form = Form::of(id, true, &object(r#"{"a":1,"b":{"c":2}}"#)).unwrap();
     assert_eq!(["a", "b", "c"].map(|name| form.has(id, &field(name))), [true, true, false]);
     assert!(!form.has(other, &field("a")));
-    for form in [form, Form::default(), Form::of(id, true, &object("{}")).unwrap()] {
+    let raw = |value: &[u8]| Form::of(id, false, &Plaintext::new(value.to_vec())).unwrap();
+    for form in [
+        form,
+        raw(b"word"),
+        raw(b"two words"),
+        raw(b"\0"),
+        Form::of(id, true, &object("{}")).unwrap(),
+    ] {
         assert_eq!(Form::parse_stored(form.to_stored().as_deref()), Some(form));
     }
     assert_eq!(Form::parse_stored(Some(&[0; 9])), None);

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::environment::{
-    Folder, INDEX_FILE, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, is_dangerous, variable_for,
+    Folder, INDEX_FILE, STAGE, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, is_dangerous, variable_for,
 };
 use crate::id::ObjectId;
 use crate::limits::{GRANTS_MAX, TARGET_DEPTH_MAX};
 use crate::name::{Folded, SecretName, Target, VariableName};
+use crate::secret::fields::Form;
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::{Grant, Purpose, ServiceSpec, TaskSpec};
 use crate::state::State;
@@ -23,8 +24,10 @@ const EXAMINED_MAX: usize = 4 * GRANTS_MAX;
 pub enum FolderProblem {
     #[error("{0} is left out: {1}")]
     LeftOut(SecretName, Omission),
-    #[error("{0} stays at version {1}: {unfit}", unfit = Omission::Value)]
-    HeldBack(SecretName, u32),
+    #[error("{0} stays at version {1}: {2}")]
+    HeldBack(SecretName, u32, Omission),
+    #[error("the folder {0} has no secrets; fill it, or stop following it with --folder-rm")]
+    Empty(Folder),
     #[error(
         "its folders are too large: the limits are {GRANTS_MAX} files, and {} KiB of variables", TOTAL_BYTES_MAX >> 10
     )]
@@ -39,7 +42,8 @@ impl FolderProblem {
     /// Returns whether the problem affects one of these secrets, or the whole folder.
     pub(super) fn affects(&self, names: &BTreeSet<&str>) -> bool {
         match self {
-            Self::LeftOut(name, _) | Self::HeldBack(name, _) => names.contains(name.as_str()),
+            Self::LeftOut(name, _) | Self::HeldBack(name, ..) => names.contains(name.as_str()),
+            Self::Empty(folder) => names.iter().any(|name| folder.relative(name).is_some()),
             Self::Outgrown | Self::Unapproved(_) => true,
         }
     }
@@ -60,6 +64,10 @@ pub enum Omission {
         "a variable must be UTF-8 text of at most {} KiB, without NUL bytes", VALUE_BYTES_MAX >> 10
     )]
     Value,
+    #[error(
+        "a shell would run it, unless it is one plain word; to accept that, pass --allow {STAGE}"
+    )]
+    Stage,
     #[error("it has fields; grant them by name, with source=SECRET,field=FIELD")]
     Fields,
     #[error("it is a template, which must be granted by name")]
@@ -79,6 +87,8 @@ struct Selection<'a> {
     delivered: BTreeMap<(ObjectId, &'a str), &'a Grant>,
     /// The paths of those that remain. A later folder may override one, but not crowd it out.
     reserved: BTreeSet<String>,
+    /// The variables or paths of those that are gone, which an overridden secret takes over.
+    vacated: BTreeSet<&'a str>,
     paths: BTreeSet<String>,
     variables: BTreeSet<VariableName>,
     grants: Vec<Grant>,
@@ -94,7 +104,7 @@ impl State {
         entries.map_while(|(name, secret)| folder.relative(name.as_str()).map(|_| secret.as_ref()))
     }
 
-    /// Replaces a spec's followed grants. Unless `may_add`, only `present` ones are considered.
+    /// Replaces a spec's followed grants. Unless `may_add`, it gets only the names in `present`.
     pub(in crate::state) fn expand(
         &self,
         spec: &ServiceSpec,
@@ -114,7 +124,7 @@ impl State {
             let secrets = if may_add {
                 self.secrets_in(folder).collect()
             } else {
-                selection.delivered_from(self, folder)
+                selection.without_new_names(self, folder)
             };
             selection.add_folder(self, folder, secrets);
         }
@@ -165,7 +175,7 @@ impl<'a> Selection<'a> {
             .iter()
             .filter_map(|entry| VariableName::parse(entry.split('=').next()?).ok());
         let variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
-        let remaining = followed.clone().filter(|grant| {
+        let (remaining, gone): (Vec<_>, Vec<_>) = followed.clone().partition(|grant| {
             let mut folders = spec.task.environment.folders.iter();
             state.secrets().get(grant.object).is_some()
                 && folders.any(|folder| {
@@ -174,7 +184,8 @@ impl<'a> Selection<'a> {
         });
         Self {
             spec,
-            reserved: remaining.map(|grant| grant.target.to_string()).collect(),
+            reserved: remaining.iter().map(|grant| grant.target.to_string()).collect(),
+            vacated: gone.iter().map(|grant| grant.followed_name()).collect(),
             delivered: followed
                 .map(|grant| ((grant.object, grant.target.as_str()), grant))
                 .collect(),
@@ -185,13 +196,20 @@ impl<'a> Selection<'a> {
         }
     }
 
-    /// Returns the delivered secrets that are still at their paths in a folder.
-    fn delivered_from(&self, state: &'a State, folder: &Folder) -> Vec<&'a Secret> {
+    /// Returns a folder's secrets that are delivered already, or can replace one that is gone.
+    fn without_new_names(&self, state: &'a State, folder: &'a Folder) -> Vec<&'a Secret> {
         let remaining = self.delivered.keys().filter_map(|(id, path)| {
             let secret = state.secrets().get(*id)?.as_ref();
             (folder.relative(secret.name.as_str()) == Some(path)).then_some(secret)
         });
-        remaining.collect()
+        let examined = if self.vacated.is_empty() { 0 } else { EXAMINED_MAX };
+        let successors = state.secrets_in(folder).take(examined).filter(|secret| {
+            let path = folder.relative(secret.name.as_str()).unwrap_or_default();
+            let variable = variable_for(path).filter(|_| self.spec.task.environment.has_variables);
+            self.vacated.contains(variable.as_ref().map_or(path, VariableName::as_str))
+                && !self.delivered.contains_key(&(secret.id, path))
+        });
+        remaining.chain(successors).collect()
     }
 
     fn add_folder(&mut self, state: &State, folder: &Folder, secrets: Vec<&'a Secret>) {
@@ -200,11 +218,9 @@ impl<'a> Selection<'a> {
         let mut candidates: Vec<_> = secrets
             .into_iter()
             .filter(|secret| !named.contains(&secret.id))
+            .filter(|secret| fixed.is_empty() || fixed.contains(&secret.name.folded()))
             .filter(|secret| state.refuse_deleted(secret, secret.current(), state.clock).is_ok())
             .filter_map(|secret| Some((secret, folder.relative(secret.name.as_str())?)))
-            .filter(|(_, path)| {
-                fixed.is_empty() || Target::parse(path).is_ok_and(|path| fixed.contains(&path))
-            })
             .collect();
         candidates.sort_by_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
         let mut sources = BTreeMap::new();
@@ -240,7 +256,10 @@ impl<'a> Selection<'a> {
         if secret.is_template {
             return Err(Omission::Template);
         }
-        let target = Target::parse(path).ok().filter(|_| self.has_room_for(path));
+        let is_delivered = self.delivered.contains_key(&(secret.id, path));
+        let is_free = self.has_room_for(path)
+            && (is_delivered || !self.conflicts_with_earlier_folder(state, secret, path));
+        let target = Target::parse(path).ok().filter(|_| is_free);
         let mut grant = Grant {
             class: Class::Secret,
             object: secret.id,
@@ -266,44 +285,60 @@ impl<'a> Selection<'a> {
         if let Some(other) = sources.get(&variable) {
             return Err(Omission::Ambiguous(variable, other.clone()));
         }
-        if is_dangerous(&variable) && !environment.allowed.contains(&variable) {
+        let is_allowed = environment.allowed.contains(&variable);
+        if !is_allowed && is_dangerous(&variable) {
             return Err(Omission::Dangerous(variable));
         }
-        if let Some(number) = self.last_good_version(state, secret, path)? {
+        let needs_word = !is_allowed && variable.as_str() == STAGE;
+        let current = secret.current_version();
+        if let Some(reason) = current.and_then(|current| unfit_reason(&current.form, needs_word)) {
+            let Some(number) = self.last_good_version(state, secret, path, needs_word) else {
+                return Err(reason);
+            };
             grant.version = VersionRef::Number(number);
-            self.problems.push(FolderProblem::HeldBack(secret.name.clone(), number));
+            self.problems.push(FolderProblem::HeldBack(secret.name.clone(), number, reason));
         }
         Ok(Some(Grant { variable: Some(variable), ..grant }))
     }
 
-    /// Returns the version that a variable keeps, if its current one cannot be delivered.
+    /// Returns the version that a delivered variable keeps while its current one is unfit.
     fn last_good_version(
         &self,
         state: &State,
         secret: &Secret,
         path: &'a str,
-    ) -> Result<Option<u32>, Omission> {
-        let omission = match secret.current_version() {
-            Some(current) if current.form.is_text() => return Ok(None),
-            Some(current) if current.form.is_object() => Omission::Fields,
-            _ => Omission::Value,
-        };
-        let Some(delivered) = self.delivered.get(&(secret.id, path)) else { return Err(omission) };
+        needs_word: bool,
+    ) -> Option<u32> {
+        let delivered = self.delivered.get(&(secret.id, path))?;
         let previous = VersionRef::Label(VersionLabel::previous());
         let recent = [&delivered.version, &previous]
             .into_iter()
             .filter_map(|version| secret.resolve(version));
         let held = state.holders(secret.id).filter_map(|holder| secret.version(holder.version));
-        let good = recent.chain(held).find(|version| version.form.is_text());
-        good.map(|version| Some(version.number)).ok_or(omission)
+        let good =
+            recent.chain(held).find(|version| unfit_reason(&version.form, needs_word).is_none());
+        good.map(|version| version.number)
+    }
+
+    /// Returns whether a path is above or below a secret of an earlier folder. That secret may be
+    /// overridden now, but must be able to return.
+    fn conflicts_with_earlier_folder(&self, state: &State, secret: &Secret, path: &str) -> bool {
+        let folders = self.spec.task.environment.folders.iter();
+        let mut earlier =
+            folders.take_while(|folder| folder.relative(secret.name.as_str()) != Some(path));
+        earlier.any(|folder| {
+            let below = Folder::parse(&format!("{folder}{path}/"));
+            let mut above = parents_of(path).map(|parent| Folded::of(&format!("{folder}{parent}")));
+            below.is_ok_and(|below| state.secrets_in(&below).next().is_some())
+                || above.any(|name| state.secrets().by_name(&name).is_some())
+        })
     }
 
     /// Returns whether a path is neither above nor below another file.
     fn has_room_for(&self, path: &str) -> bool {
         let directory = format!("{path}/");
         let conflicts = |paths: &BTreeSet<String>| {
-            let mut parents = path.match_indices('/').filter_map(|(index, _)| path.get(..index));
-            parents.any(|parent| paths.contains(parent))
+            parents_of(path).any(|parent| paths.contains(parent))
                 || paths
                     .range(directory.clone()..)
                     .next()
@@ -312,5 +347,20 @@ impl<'a> Selection<'a> {
         path.matches('/').count() <= TARGET_DEPTH_MAX
             && !conflicts(&self.paths)
             && !conflicts(&self.reserved)
+    }
+}
+
+fn parents_of(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').filter_map(|(index, _)| path.get(..index))
+}
+
+/// Returns the reason that a value of this form cannot be a variable, if there is one.
+fn unfit_reason(form: &Form, needs_word: bool) -> Option<Omission> {
+    if form.is_object() {
+        Some(Omission::Fields)
+    } else if !form.is_text() {
+        Some(Omission::Value)
+    } else {
+        (needs_word && !form.is_word()).then_some(Omission::Stage)
     }
 }

@@ -6,15 +6,19 @@ use std::iter::repeat;
 
 use super::expansion::{Expansion, FolderProblem, Omission};
 use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, SubjectName, Verb};
-use crate::environment::{Environment, FOLLOWERS_MAX, Folder};
+use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
 use crate::secret::{Meta, VersionRef};
 use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
 use crate::state::command::{Action, ObjectKind, Refusal, ServiceAction};
 use crate::state::event::{Event, EventAction};
 use crate::state::{Stamp, State};
+use crate::words::truncated_list;
 
 const NOTICES_MAX: usize = 100;
+/// The number of followers whose problems a write reports. `status` has the others.
+const EXAMINED_FOLLOWERS_MAX: usize = 8;
+const NAMES_SHOWN: usize = 5;
 
 /// The effect of a write on the volumes and services that follow its folders.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,7 +61,7 @@ impl Rights {
     ) -> impl Iterator<Item = (String, &'a Service)> {
         let ids: BTreeSet<_> =
             names.into_iter().flat_map(|name| state.followers_of(name)).collect();
-        ids.into_iter().take(FOLLOWERS_MAX).filter_map(|id| {
+        ids.into_iter().filter_map(|id| {
             let service = state.services.get(id.object())?.as_ref();
             let kind = service.spec.kind();
             let description = if self.may(Verb::See, Kind::Service, service.spec.name.as_str()) {
@@ -73,9 +77,9 @@ impl Rights {
     pub fn folder_notices(&self, state: &State, names: &BTreeSet<&str>) -> FolderNotices {
         let mut notices = FolderNotices::default();
         for (follower, service) in self.followers(state, names.iter().copied()) {
-            for problem in
-                state.folder_problems(service).iter().filter(|problem| problem.affects(names))
-            {
+            let is_examined = notices.followers.len() < EXAMINED_FOLLOWERS_MAX;
+            let problems = is_examined.then(|| state.folder_problems(service));
+            for problem in problems.iter().flatten().filter(|problem| problem.affects(names)) {
                 let description = self.describe_problem(service, problem);
                 notices.warnings.push(format!("{follower}: {description}"));
             }
@@ -91,6 +95,30 @@ impl Rights {
         notices
     }
 
+    /// Warns about the followers that lose a file or variable when these names change.
+    pub fn folder_losses(
+        &self,
+        before: &State,
+        after: &State,
+        names: &BTreeSet<&str>,
+    ) -> Vec<String> {
+        let followers = self.followers(after, names.iter().copied());
+        let warnings = followers.filter_map(|(follower, service)| {
+            let kept: BTreeSet<_> =
+                service.spec.task.grants.iter().map(Grant::followed_name).collect();
+            let previous = before.services.get(service.id.object())?.spec.task.grants.iter();
+            let lost: Vec<_> = previous
+                .filter(|grant| names.contains(grant.name.as_str()))
+                .map(Grant::followed_name)
+                .filter(|name| !kept.contains(name))
+                .map(str::to_owned)
+                .collect();
+            let list = truncated_list(&lost, NAMES_SHOWN);
+            (!lost.is_empty()).then(|| format!("the programs that use {follower} will lose {list}"))
+        });
+        warnings.take(NOTICES_MAX).collect()
+    }
+
     /// Describes a problem, without any name that the caller may not see.
     fn describe_problem(&self, service: &Service, problem: &FolderProblem) -> String {
         match problem {
@@ -99,9 +127,10 @@ impl Rights {
                 format!("{name} is left out: another secret also sets {variable}")
             }
             FolderProblem::Unapproved(_) => "it gets no new names".to_owned(),
-            FolderProblem::LeftOut(..) | FolderProblem::HeldBack(..) | FolderProblem::Outgrown => {
-                problem.to_string()
-            }
+            FolderProblem::LeftOut(..)
+            | FolderProblem::HeldBack(..)
+            | FolderProblem::Empty(_)
+            | FolderProblem::Outgrown => problem.to_string(),
         }
     }
 
@@ -143,6 +172,9 @@ impl State {
             let approver = service.approvers.first().map(ToString::to_string);
             problems.splice(..0, approver.map(FolderProblem::Unapproved));
         }
+        let empty =
+            spec.live_folders().iter().filter(|folder| self.secrets_in(folder).next().is_none());
+        problems.extend(empty.cloned().map(FolderProblem::Empty));
         problems
     }
 
@@ -299,7 +331,9 @@ impl State {
         event.action == EventAction::Update
             && current.is_some_and(|version| version.form.is_text())
             && grants.any(|grant| {
-                grant.object == event.id && matches!(grant.version, VersionRef::Label(_))
+                grant.object == event.id
+                    && matches!(grant.version, VersionRef::Label(_))
+                    && grant.followed_name() != STAGE
             })
     }
 }

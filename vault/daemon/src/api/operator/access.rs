@@ -161,7 +161,13 @@ impl Access for Daemon {
                 by_use: holder.is_by_use,
             });
         let holders = all_holders.by_ref().take(HOLDERS_MAX).collect();
-        Ok(Response::new(v1::WhoResponse { holders, is_truncated: all_holders.next().is_some() }))
+        let is_read = (required.verb, required.kind) == (Verb::Read, Kind::Secret);
+        let followers = rights.followers(&view.state, is_read.then_some(name.as_str()));
+        Ok(Response::new(v1::WhoResponse {
+            holders,
+            is_truncated: all_holders.next().is_some(),
+            followers: followers.map(|(description, _)| description).collect(),
+        }))
     }
 
     async fn list(

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use coffer_core::access::{RefusalKind, Rights};
+use coffer_core::id::ObjectId;
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_core::name::SecretName;
 use coffer_core::secret::trash::{TrashChange, TrashStep};
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::state::command::{Action, Batch, Refusal, SecretAction};
 use coffer_core::state::{FolderNotices, State, Transfer};
+use coffer_os::simulation::blocking_or_never;
 
 use super::{NewSecret, NextVersion, Readers, check_template};
 use crate::manager::{AccessError, CallError, Manager, RequestContext, SEAL_ATTEMPTS};
@@ -42,19 +44,16 @@ impl Manager {
             let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
             let objects = action.objects();
             let (index, after) = if changes.is_dry_run {
-                (before.index(), self.simulate(&before, &context, action).map_err(CallError::from)?)
+                let after = self.simulate(&before, &context, action).await;
+                (before.index(), after.map_err(CallError::from)?)
             } else {
                 match self.act_for(context.clone(), action).await {
                     Err(CallError::Refused(refusal)) if refusal.needs_reseal() => continue,
                     result => (result?.index, self.consensus.with_state(State::clone)),
                 }
             };
-            // The source of a copy does not change.
-            let pairs = objects.iter().map(|id| [before.any_value(*id), after.any_value(*id)]);
-            let changed =
-                pairs.filter(|[old, new]| old.map(|old| old.meta) != new.map(|new| new.meta));
-            let names = changed.flatten().flatten().map(|secret| secret.name.as_str()).collect();
-            return Ok((index, rights.folder_notices(&after, &names)));
+            let describe = move || describe_change(&rights, &before, &after, &objects);
+            return Ok((index, blocking_or_never(describe).await));
         }
         Err(CallError::from(Refusal::NumberTaken).into())
     }
@@ -119,6 +118,21 @@ impl Manager {
         }
         Ok(steps)
     }
+}
+
+fn describe_change(
+    rights: &Rights,
+    before: &State,
+    after: &State,
+    objects: &[ObjectId],
+) -> FolderNotices {
+    // The source of a copy does not change.
+    let pairs = objects.iter().map(|id| [before.any_value(*id), after.any_value(*id)]);
+    let changed = pairs.filter(|[old, new]| old.map(|old| old.meta) != new.map(|new| new.meta));
+    let names = changed.flatten().flatten().map(|secret| secret.name.as_str()).collect();
+    let mut notices = rights.folder_notices(after, &names);
+    notices.warnings.splice(..0, rights.folder_losses(before, after, &names));
+    notices
 }
 
 fn plan_restore(
