@@ -41,6 +41,12 @@ impl Failure {
         Self { code, ..self }
     }
 
+    /// Prints the message now, and returns a failure that has only the exit code.
+    pub(crate) fn print(self) -> Self {
+        self.text.iter().for_each(|text| out::notice("Error: ", text));
+        Self::silent(self.code)
+    }
+
     /// Appends a line to the message.
     pub(crate) fn with_note(self, note: impl Display) -> Self {
         let text = self.text.map_or_else(|| note.to_string(), |text| format!("{text}\n{note}"));

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn env_field_is_only_valid_for_secrets() {
+    fn env_field_names_a_valid_variable() {
         let variable = Some(VariableName::parse("DB").unwrap());
         for (text, target) in [("source=db,env=DB", "db"), ("ENV=DB,source=db,target=pw", "pw")] {
             let expected =
@@ -284,8 +284,7 @@ mod tests {
                 "--secret {text}"
             );
         }
-        let refused = parse_config("source=db,env=DB").unwrap_err().to_string();
-        assert_eq!(refused, "invalid field in config request: env");
+        assert_eq!(parse_config("source=db,env=DB").unwrap().variable, variable);
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Handling of the termination signals: SIGINT, SIGQUIT, SIGHUP and SIGTERM.
 
-use std::io;
+use std::{io, process, thread};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The exit code that shells report for Ctrl-C.
+const CODE_INTERRUPTED: i32 = 130;
 
 /// Listeners for the termination signals. Once they are installed, those signals no longer kill the
 /// process.
@@ -23,6 +26,22 @@ impl Signals {
         })
     }
 
+    /// Calls `handler` for each signal, on a thread that runs until the process exits.
+    pub(crate) fn on_own_thread(handler: impl Fn() + Send + 'static) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut signals = {
+            let _context = runtime.enter();
+            Self::listen()?
+        };
+        thread::Builder::new().spawn(move || {
+            loop {
+                runtime.block_on(signals.next());
+                handler();
+            }
+        })?;
+        Ok(())
+    }
+
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
@@ -32,4 +51,9 @@ impl Signals {
             _ = self.quit.recv() => {}
         }
     }
+}
+
+#[expect(clippy::exit, reason = "the main thread may be blocked on the terminal")]
+pub(crate) fn exit_interrupted() -> ! {
+    process::exit(CODE_INTERRUPTED)
 }

@@ -17,7 +17,7 @@ pub(crate) enum VolumeCommand {
     /// Anyone with root or Docker access on one of them can read the volume. For Docker, enable the
     /// driver there with 'coffer cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1.
     #[command(
-        after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
+        after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27\n\nFor variables, a Swarm service also needs:\n  --init --mount type=bind,source=/usr/bin/coffer-init,target=/sbin/docker-init,readonly\nand a systemd unit needs:\n  LoadCredential=coffer.env:/run/coffer/credentials.sock\n  ExecStart=coffer exec --systemd -- COMMAND"
     )]
     Create(CreateVolumeArgs),
     /// Change a volume's files or nodes

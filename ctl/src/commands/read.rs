@@ -52,7 +52,7 @@ enum DeliveryError {
     )]
     TooLarge(String),
     #[error(
-        "refusing to set {0}, because anyone who can write there could run code on this machine; to accept that, pass --allow {0}"
+        "refusing to set {0}, because anyone who can write to its folder could run code on this machine; to accept that, pass --allow {0}"
     )]
     Dangerous(String),
     #[error(

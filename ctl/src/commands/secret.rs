@@ -120,6 +120,11 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             }
         }
         SharedCommand::Rollback { to, wait, references, .. } => {
+            if let Some(folder) = references.iter().find(|name| name.ends_with('/')) {
+                return Err(Failure::new(format_args!(
+                    "to undo a change to {folder}, run the command that it printed, or name the secrets. To find them: coffer secret ls {folder}"
+                )));
+            }
             Box::pin(change::roll_back(host, class, &references, to, wait.wait, wait.timeout)).await
         }
         SharedCommand::Versions { quiet, format, read, reference } => {

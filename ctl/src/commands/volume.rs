@@ -227,7 +227,9 @@ fn first_awaited(volume: &Volume, goal: WaitFor) -> Result<Option<String>, Failu
     if let Some(node) = node_in("updating") {
         return Ok(Some(node));
     }
-    let failed = volume.consumers.iter().find(|consumer| consumer.has_failed);
+    // The others only wait for the one that is failing.
+    let failed = volume.consumers.iter().filter(|consumer| consumer.has_failed);
+    let failed = failed.min_by_key(|consumer| consumer.state != "failing");
     if let Some(text) = node_in("failed").or_else(|| failed.map(show::describe_consumer)) {
         return Err(Failure::new(format_args!(
             "the change was saved, but volume {} has a failure:\n  {}",

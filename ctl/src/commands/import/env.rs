@@ -6,7 +6,7 @@ use std::path::Path;
 use coffer_core::environment::{Folder, is_dangerous, parse_value, variable_for};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::Class;
-use coffer_core::words::quoted;
+use coffer_core::words::{quoted, truncated_list};
 
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
@@ -24,6 +24,7 @@ use crate::{out, plaintext};
 
 /// The note for a value that Compose would have expanded.
 const VARIABLE: &str = "'$' was not expanded: check this value";
+const NAMES_SHOWN: usize = 10;
 
 /// An error from reading a `.env` file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +77,7 @@ pub(super) async fn import(
         if batch.is_empty() { None } else { Some(batch.send(&client, args.dry_run).await?) };
     report.print(&format)?;
     notices.iter().for_each(print_notices);
+    print_warnings(&args.prefix, &variables);
     match Folder::parse(&args.prefix) {
         _ if format != Format::Table => {}
         _ if args.dry_run => out::line("This was a dry run: nothing was changed.")?,
@@ -86,6 +88,29 @@ pub(super) async fn import(
     match notices {
         Some(notices) if !args.dry_run => batch.wait(&client, &notices, wait).await,
         _ => Ok(()),
+    }
+}
+
+fn print_warnings(prefix: &str, variables: &[Variable]) {
+    if prefix.contains('/') && prefix.ends_with(char::is_alphanumeric) {
+        out::notice(
+            "warning: ",
+            &format!("{prefix} is not a folder, because it does not end with '/'"),
+        );
+    }
+    let with_references: Vec<_> = variables
+        .iter()
+        .filter(|variable| variable.value.as_ref().is_some_and(|content| content.has_variable))
+        .map(|variable| variable.name.clone())
+        .collect();
+    if !with_references.is_empty() {
+        let names = truncated_list(&with_references, NAMES_SHOWN);
+        out::notice(
+            "warning: ",
+            &format!(
+                "programs will get the '$' references in {names} as they are. Write these values out with 'coffer secret edit' first."
+            ),
+        );
     }
 }
 

@@ -103,11 +103,15 @@ impl Batch {
     }
 
     pub(super) fn transfer(&mut self, transfer: Transfer, folder: &str, name: &str) {
+        self.moved_from = (transfer == Transfer::Move).then(|| folder.to_owned());
+        self.transfer_to(transfer, format!("{folder}{name}"), name);
+    }
+
+    pub(super) fn transfer_to(&mut self, transfer: Transfer, source: String, name: &str) {
         let is_move = transfer == Transfer::Move;
-        self.moved_from = is_move.then(|| folder.to_owned());
         let (target, batch) = self.step(if is_move { "move" } else { "copy" }, name, None);
         let pairs = if is_move { &mut batch.moved } else { &mut batch.copied };
-        pairs.push(v1::TransferRequest { source: format!("{folder}{name}"), target });
+        pairs.push(v1::TransferRequest { source, target });
     }
 
     /// Lets the change break a volume's template.

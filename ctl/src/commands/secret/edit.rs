@@ -10,6 +10,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use coffer_core::name::SecretName;
@@ -25,7 +27,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::plaintext::Plaintext;
-use crate::signals::Signals;
+use crate::signals::{self, Signals};
 use crate::{environment, out, random};
 
 /// The preferred directory for the temporary file. It is a tmpfs, so its contents do not survive a
@@ -68,9 +70,6 @@ async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure>
     let memory_dir = PathBuf::from(MEMORY);
     let parent = if memory_dir.is_dir() { memory_dir } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.last_segment(), &config.data)?;
-    // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
-    // the temporary file behind.
-    Signals::listen().map_err(Failure::startup)?;
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
     if text == config.data {
@@ -133,7 +132,10 @@ fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     if class == Class::Secret {
         secret::confine_editor_files(&draft.dir, &editor, &mut command);
     }
-    match command.arg(&draft.file).status() {
+    draft.is_in_editor.store(true, Ordering::SeqCst);
+    let status = command.arg(&draft.file).status();
+    draft.is_in_editor.store(false, Ordering::SeqCst);
+    match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(EditError::Editor { editor, status }),
         Err(error) => Err(EditError::Shell(os_error(&error))),
@@ -152,19 +154,34 @@ struct Draft {
     dir: PathBuf,
     file: PathBuf,
     is_kept: bool,
+    is_in_editor: Arc<AtomicBool>,
 }
 
 impl Draft {
-    fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, EditError> {
+    /// Creates a draft that does not outlive a signal, such as Ctrl-C. While the editor runs, signals
+    /// are left to it. At any other time they end this process, also after the draft is gone.
+    fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, Failure> {
         let dir = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
-        let draft = Self { file: dir.join(name), dir, is_kept: false };
-        match draft.write(text) {
-            Ok(()) => Ok(draft),
-            Err(error) => {
-                let reason = os_error(&error);
-                Err(EditError::Write { file: draft.file.clone(), reason })
+        let is_in_editor = Arc::new(AtomicBool::new(false));
+        let draft = Self {
+            file: dir.join(name),
+            dir: dir.clone(),
+            is_kept: false,
+            is_in_editor: Arc::clone(&is_in_editor),
+        };
+        // The main thread blocks while it asks a question.
+        Signals::on_own_thread(move || {
+            if !is_in_editor.load(Ordering::SeqCst) {
+                fs::remove_dir_all(&dir).ok();
+                signals::exit_interrupted();
             }
-        }
+        })
+        .map_err(Failure::startup)?;
+        draft.write(text).map_err(|error| EditError::Write {
+            file: draft.file.clone(),
+            reason: os_error(&error),
+        })?;
+        Ok(draft)
     }
 
     fn write(&self, text: &[u8]) -> io::Result<()> {

@@ -136,25 +136,22 @@ pub(super) async fn remove(
         return batch.apply(&client, None).await.map(|()| true);
     }
     let mut batch = Batch::new("");
-    let mut followers = BTreeSet::new();
+    let mut is_followed = false;
     let mut first_error = None;
     for reference in references {
         match client.inspect_secret(Class::Secret, reference).await {
             Ok(secret) => {
                 batch.remove(&secret.spec().name, secret.current, secret.version_index);
-                followers.extend(secret.followers);
+                is_followed |= !secret.followers.is_empty();
             }
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
-    if followers.is_empty() {
+    if !is_followed {
         return Ok(false);
     }
     first_error.map_or(Ok(()), Err)?;
-    print_notices(&v1::FolderNotices {
-        followers: Vec::from_iter(followers),
-        ..Default::default()
-    });
+    print_notices(&batch.send(&client, true).await?);
     confirm::proceed(host, yes, "this takes secrets from running programs")?;
     if !purge {
         batch.apply(&client, None).await?;

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use coffer_core::environment::Folder;
 use coffer_core::state::Transfer;
-use coffer_proto::v1::{FolderNotices, TransferEffect, TransferPlan};
+use coffer_proto::v1::{TransferEffect, TransferPlan};
 
 use super::batch::Batch;
 use super::{confirm, folder};
 use crate::args::transfer::TransferArgs;
-use crate::client::{Client, print_notices};
+use crate::client::{CallError, Client, RejectionKind, print_notices};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
@@ -31,7 +31,11 @@ pub(crate) async fn run(
     }
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     let changes_access = show_effects(std::slice::from_ref(&plan))?;
-    print_notices(&FolderNotices { followers: plan.followers, ..Default::default() });
+    if !plan.followers.is_empty() {
+        let mut batch = Batch::new("");
+        batch.transfer_to(transfer, plan.id.clone(), &target);
+        print_notices(&batch.send(&client, true).await?);
+    }
     if dry_run {
         return Ok(());
     }
@@ -64,6 +68,9 @@ async fn transfer_folder(
         plans.push(client.plan_transfer(transfer, secret.id, format!("{target}{name}")).await?);
         batch.transfer(transfer, source.as_str(), &name);
     }
+    if transfer == Transfer::Move && plans.iter().any(|plan| !plan.followers.is_empty()) {
+        refuse_to_empty_volumes(client, &source, &target).await?;
+    }
     batch.preview(client).await?;
     let changes_access = show_effects(&plans)?;
     if args.dry_run {
@@ -71,6 +78,28 @@ async fn transfer_folder(
     }
     confirm::proceed(host, args.yes || !changes_access, EFFECT)?;
     batch.apply(client, None).await
+}
+
+/// Refuses to move a folder away from a volume, since its programs would restart without it.
+async fn refuse_to_empty_volumes(
+    client: &Client,
+    source: &Folder,
+    target: &Folder,
+) -> Result<(), Failure> {
+    let volumes = match client.list_volumes().await {
+        Err(CallError::Refused { refusal: RejectionKind::Permission, .. }) => Vec::new(),
+        result => result?,
+    };
+    let follower = volumes.into_iter().filter_map(|volume| volume.spec).find(|spec| {
+        let mut folders = spec.environment.iter().flat_map(|environment| &environment.folders);
+        folders.any(|folder| source.relative(folder).is_some())
+    });
+    follower.map_or(Ok(()), |spec| {
+        Err(Failure::new(format_args!(
+            "volume {} would lose the secrets in {source}. Copy the folder instead, give the volume {target} with 'coffer volume update --folder', and then remove {source}",
+            spec.name
+        )))
+    })
 }
 
 /// Prints who gains or loses access, and returns whether any person or follower does.

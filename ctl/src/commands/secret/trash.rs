@@ -80,6 +80,11 @@ pub(crate) async fn undelete(
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
+    if let [folder] = references
+        && folder.ends_with('/')
+    {
+        return undelete_prefix(&client, folder).await;
+    }
     for_each::run_and_print(references, async |reference| {
         client.undelete_secrets(vec![reference.to_owned()]).await
     })

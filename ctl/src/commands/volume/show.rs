@@ -65,8 +65,8 @@ pub(super) fn usage(volume: &Volume) -> String {
         );
     }
     let mut paragraphs = vec![format!(
-        "Run 'coffer volume setup-docker' once on each of its hosts.
-Then replace env_file: in compose.yml with these lines:
+        "Each of its hosts needs 'coffer volume setup-docker' once.
+With Compose, replace env_file: in compose.yml with these lines:
 
     runtime: coffer
     volumes: [\"{name}:/run/secrets\"]
@@ -75,7 +75,10 @@ Then replace env_file: in compose.yml with these lines:
 Add this at the top level:
 
 volumes:
-  {name}: {{driver: coffer, name: {name}}}"
+  {name}: {{driver: coffer, name: {name}}}
+
+These variables override environment: and -e. For Swarm and systemd, see
+'coffer volume create --help'."
     )];
     let only_files: Vec<_> = files(volume)
         .into_iter()

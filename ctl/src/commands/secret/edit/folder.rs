@@ -15,7 +15,6 @@ use crate::commands::secret::batch::Batch;
 use crate::commands::secret::{confirm, folder};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::signals::Signals;
 use crate::{dotenv, out};
 
 pub(crate) async fn edit(
@@ -39,29 +38,37 @@ pub(crate) async fn edit(
         }
         value.is_some()
     });
-    // Ignore Ctrl-C, which is meant for the editor.
-    Signals::listen().map_err(Failure::startup)?;
     let draft = Draft::create(&memory_dir, ".env", text.as_bytes())?;
     let is_interactive = io::stdin().is_terminal();
-    let batch = loop {
+    let (client, batch) = loop {
         run_editor(&draft, Class::Secret)?;
-        match compare(folder, &secrets, &Zeroizing::new(draft.read()?)) {
-            Ok(batch) => break batch,
-            Err(reason)
-                if is_interactive
-                    && confirm::is_confirmed(host, &format!("{reason}\nEdit again?")) => {}
-            Err(reason) => return Err(Failure::new(format_args!("{reason}; nothing was changed"))),
+        let failure = match compare(folder, &secrets, &Zeroizing::new(draft.read()?)) {
+            Ok(batch) if batch.is_empty() => return Ok(out::line("Nothing was changed.")?),
+            Ok(batch) => match preview(host, &batch).await {
+                Ok(client) => break (client, batch),
+                Err(failure) => failure,
+            },
+            Err(reason) => Failure::new(format_args!("{reason}; nothing was changed")),
+        };
+        if !is_interactive {
+            return Err(failure);
+        }
+        // The edits would be lost with the draft.
+        let failure = failure.print();
+        if !confirm::is_confirmed(host, "Edit again?") {
+            return Err(failure);
         }
     };
     drop(draft);
-    if batch.is_empty() {
-        return Ok(out::line("Nothing was changed.")?);
-    }
+    confirm::proceed(host, yes || !is_interactive && !batch.removes(), "this removes secrets")?;
+    batch.apply(&client, Some(wait)).await
+}
+
+async fn preview(host: &Host, batch: &Batch) -> Result<Client, Failure> {
     // Reconnect, since the connection may have closed while the editor was open.
     let client = Client::connect(host).await?;
     batch.preview(&client).await?;
-    confirm::proceed(host, yes || !is_interactive && !batch.removes(), "this removes secrets")?;
-    batch.apply(&client, Some(wait)).await
+    Ok(client)
 }
 
 fn compare(

@@ -14,7 +14,6 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;
 use crate::platform::{LinuxOnly, require_linux};
-use crate::signals::Signals;
 use crate::{context, out, private_file};
 
 /// Edits a secret and prints its new version number.
@@ -25,9 +24,6 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         before.value = fields::pretty(before.value.expose())?.into();
     }
     let name = before.name.as_str();
-    // Ignore Ctrl-C, which is meant for the editor. Otherwise it would kill this process and leave
-    // the temporary file behind.
-    Signals::listen().map_err(Failure::startup)?;
     let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::read_or_prompt(Class::Secret, name, Some(&draft.file))?;
