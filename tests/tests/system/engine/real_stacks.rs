@@ -15,7 +15,7 @@ use coffer_tests::{Node, Run, binaries, http, wait_until_none};
 
 use super::variables::{assert_not_on_disk, set_up_runtime};
 use super::volumes::{new_compose, node_for_engine, run_script};
-use crate::secrets::environments::import;
+use crate::secrets::environments::import_and_wait;
 
 /// The packages that the entry point scripts need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
@@ -235,20 +235,20 @@ fn wordpress_and_postgres_run_from_variables_alone() {
     let password = random_name();
     let settings = fs::read_to_string(files().join("variables/settings.env")).unwrap();
     let settings = settings.replace(PASSWORD, &password);
-    import(&node, "prod/", &settings);
+    import_and_wait(&node, "prod/", &settings);
     run("coffer volume create shop --folder prod/ --env --allow WORDPRESS_CONFIG_EXTRA");
     let machine = Machine { engine: &engine, node: &node, client: "docker" };
     for stack in &STACKS[..2] {
         let file = files().join("variables/compose.yml");
         let project = format!("docker compose -f {} --profile {}", file.display(), stack.name);
         let page = format!("GET {}", stack.page);
-        import(&node, "prod/", &settings);
+        import_and_wait(&node, "prod/", &settings);
         run(&format!("{project} up -d --wait"));
         if stack.name == "wordpress" {
             machine.wait_for_response("POST /wp-admin/install.php?step=2", INSTALL, &["Success!"]);
         }
         machine.wait_for_response(&page, "", stack.expected_texts[0]);
-        import(&node, "prod/", &settings.replace("alpha", "beta"));
+        import_and_wait(&node, "prod/", &settings.replace("alpha", "beta"));
         machine.wait_for_response(&page, "", stack.expected_texts[1]);
         assert_not_on_disk(&engine, &node, &password);
         run(&format!("{project} down"));

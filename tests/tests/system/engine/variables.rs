@@ -14,7 +14,7 @@ use super::consumers::docker;
 use super::tutorial::{output_matches, parse_guide};
 use super::volumes::{new_compose, node_for_engine, old_compose, run_script};
 use crate::access::people::{as_root, assert_refused, words};
-use crate::secrets::environments::{QUOTED_FILE, edit, import, undo};
+use crate::secrets::environments::{QUOTED_FILE, edit, import_and_wait, undo};
 use crate::volumes::warning;
 
 const MOUNT: &str = "--mount=type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
@@ -38,7 +38,7 @@ pub(super) fn set_up_runtime(engine: &Engine, node: &Node) {
 }
 
 fn create_shop(engine: &Engine, node: &Node, text: &str) {
-    import(node, "prod/", text);
+    import_and_wait(node, "prod/", text);
     node.coffer(&words("volume create shop --folder prod/ --env")).assert_success();
     set_up_runtime(engine, node);
 }
@@ -83,7 +83,7 @@ fn exec_and_health_checks_get_variables_without_the_daemon() {
     wait_until("the audit names the container", || {
         node.coffer(&words("audit reads prod/PW")).stdout.contains("container web")
     });
-    assert!(import(&node, "prod/", "A=2").stderr.contains("docker restart web"));
+    assert!(import_and_wait(&node, "prod/", "A=2").stderr.contains("docker restart web"));
     assert!(as_root(&node, "volume ps --format {{.Secrets}}").contains("prod/A@1"));
 
     daemon.stop();
@@ -112,7 +112,7 @@ fn each_change_to_a_folder_causes_one_restart() {
     create_shop(&engine, &node, &format!("A=1\n{}", lines.join("\n")));
     start(&engine, &node, "web", RESTART);
     start(&engine, &node, "plain", "--runtime=coffer");
-    import(&node, "prod/", "B=b");
+    import_and_wait(&node, "prod/", "B=b");
     assert_eq!(starts(&engine, "web"), ["1", "1b"]);
     assert_eq!(states(&node), "plain:stale web:opened ");
     node.coffer_with_input(&words("secret rotate --wait prod/V0 -"), b"\0").assert_success();
@@ -132,7 +132,7 @@ fn removing_a_needed_variable_stops_after_one_container() {
         start(&engine, &node, name, RESTART);
     }
     let change = edit(&node, "/^A=/d");
-    assert!(change.code == Some(1) && change.stderr.contains("has a failure"), "{change:?}");
+    assert!(change.code == Some(1) && change.stderr.contains("see: docker logs"), "{change:?}");
     undo(&node, &change, "--wait");
     let histories = BTreeSet::from(names.map(|name| starts(&engine, name).join(" ")));
     assert_eq!(Vec::from_iter(histories), ["ab", "ab b ab"]);
@@ -181,12 +181,16 @@ fn swarm_service_gets_variables_from_the_init_helper() {
     let node = node_for_engine(&engine);
     let _daemon = node.start_cluster();
     let password = random_name();
-    import(&node, "prod/", &format!("A=1\nPW={password}"));
+    import_and_wait(&node, "prod/", &format!("A=1\nPW={password}"));
     node.coffer(&words("volume create shop --folder prod/ --env")).assert_success();
     let helper = binaries::build_init(node.scratch().dir());
-    // Creating the volume makes the engine list its driver, which Swarm's scheduler needs.
+    // The engine insists on having an init of its own, although the mount hides it.
+    symlink(engine.dir().join("image/bin/busybox"), engine.dir().join("bin/docker-init")).unwrap();
+    // Swarm's scheduler needs the driver in the engine's list, which leaves out symbolic links.
+    let plugins = node.scratch().path("plugins");
+    engine.run_inside(&format!("mount --bind {} /run/docker/plugins", plugins.display()));
     let script = format!(
-        "docker volume create -d coffer shop; docker swarm init --advertise-addr {}
+        "docker swarm init --advertise-addr {}
         docker service create -d --name web --init --user 1000 --restart-delay 1s {MOUNT} \
             --no-resolve-image --container-label coffer.on-rotation=restart \
             --mount type=bind,src={},dst=/sbin/docker-init,ro box:1 sh -c '{APP}'",
@@ -197,7 +201,7 @@ fn swarm_service_gets_variables_from_the_init_helper() {
     let output = || shell(&engine, &node, "docker logs $(docker ps -q)").stdout;
     wait_until("the task has started", || output() == "1\n" && states(&node).contains(":opened"));
     assert_eq!(node.coffer(&words("volume ps")).stderr, "");
-    import(&node, "prod/", "B=b");
+    import_and_wait(&node, "prod/", "B=b");
     assert_eq!(output(), "1b\n");
     assert_not_on_disk(&engine, &node, &password);
 }
@@ -245,7 +249,7 @@ volumes:
     let node = node_for_engine(&engine);
     let _daemon = node.start();
     run_tutorial(&engine, &node, &compose);
-    import(&node, "quoted/", QUOTED_FILE);
+    import_and_wait(&node, "quoted/", QUOTED_FILE);
     node.coffer(&words("volume create quoted --folder quoted/ --env")).assert_success();
     node.scratch().file("shop/app.env", QUOTED_FILE.as_bytes());
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());

@@ -43,8 +43,18 @@ pub(super) fn shell(node: &Node, script: &str) -> Run {
 
 #[track_caller]
 pub(crate) fn import(node: &Node, folder: &str, text: &str) -> Run {
-    let args = ["import", "env", "--rotate", "--wait", "--prefix", folder, "-"];
-    let run = node.coffer_with_input(&args, text.as_bytes());
+    import_with_flags(node, "", folder, text)
+}
+
+#[track_caller]
+pub(crate) fn import_and_wait(node: &Node, folder: &str, text: &str) -> Run {
+    import_with_flags(node, "--wait", folder, text)
+}
+
+#[track_caller]
+fn import_with_flags(node: &Node, flags: &str, folder: &str, text: &str) -> Run {
+    let line = format!("import env --rotate {flags} --prefix {folder} -");
+    let run = node.coffer_with_input(&words(&line), text.as_bytes());
     assert_eq!(run.code, Some(0), "{run:?}");
     run
 }
@@ -78,7 +88,9 @@ fn env_import_creates_secrets_and_reports_skips() {
         line 3|URL|created|'$' was not expanded: check this value\n\
         line 4|DB|created|\n\
         line 5||skipped|HOME takes its value from the environment\n";
-    assert_eq!(node.coffer_with_input(&words(line), text).assert_ok(), expected);
+    let run = node.coffer_with_input(&words(line), text);
+    assert!(run.stderr.contains("the '$' references in URL"), "{run:?}");
+    assert_eq!((run.code, run.stdout.as_str()), (Some(0), expected));
     assert_eq!(as_root(&node, "secret read DB"), "two");
     assert_eq!(as_root(&node, "secret ls --format {{.Labels}}"), "from=env\nfrom=env");
 
@@ -88,7 +100,9 @@ fn env_import_creates_secrets_and_reports_skips() {
     for expected in ["NUL: it contains a NUL", "BIG: it is larger", "a-b: A_B sets the same"] {
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
+    assert!(import_with_flags(&node, "--dry-run", "prod/", "A=1").stdout.contains("a dry run"));
     assert_eq!(as_root(&node, "secret ls -q prod/"), "");
+    assert!(import(&node, "prod/shop", "A=1").stderr.contains("is not a folder"));
 }
 
 #[test]
@@ -147,6 +161,30 @@ fn edit_saves_nothing_after_a_concurrent_change() {
 }
 
 #[test]
+#[ignore = "needs a terminal: run .ci/run"]
+fn refused_edit_can_be_corrected_or_interrupted() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    import(&node, "prod/", "A=1");
+    // The first attempt adds a name that someone else has just taken, and the second drops it.
+    let editor = "if grep -q ^B= $1; then sed -i /^B=/d $1; exit; fi
+        printf other | $COFFER secret create prod/B - >/dev/null; printf 'A=2\nB=2' >$1";
+    let editor = node.scratch().file("editor", editor.as_bytes());
+    let coffer = format!("{} -H unix://{}", binaries::coffer().display(), node.socket().display());
+    let variables = format!("VISUAL='sh {}' COFFER='{coffer}'", editor.display());
+    let screen = type_in_terminal(&node, &variables, "secret edit prod/", b"y\ny\n");
+    assert_eq!(contents(&node, "prod/"), "A=2 B=other", "{screen}");
+
+    // Ctrl-C is typed once the question is on the screen.
+    let script = r#"mkfifo keys; export VISUAL='sed -i s/A=2/A=3/'
+        script -qefc 'coffer secret edit prod/' screen <keys >/dev/null & exec 3>keys
+        until grep -qs Continue screen; do sleep 0.1; done
+        printf '\003' >&3; wait $!"#;
+    assert_eq!(shell(&node, script).code, Some(130));
+    assert_eq!(contents(&node, "prod/"), "A=2 B=other");
+}
+
+#[test]
 fn quoted_values_survive_an_edit_and_an_export() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
@@ -201,6 +239,9 @@ fn folders_are_copied_moved_and_removed_reversibly() {
         undo(&node, &change, "");
         assert_eq!(names(), "prod/A prod/B");
     }
+    as_root(&node, "secret rm -y prod/");
+    as_root(&node, "secret undelete prod/");
+    assert_refused(node.coffer(&words("secret rollback prod/")), "the command that it printed");
     node.create_service("web", &["prod/B"], "sleep 1000");
     assert_refused(node.coffer(&words("secret rm -y prod/")), "in use");
     assert_eq!(contents(&node, "prod/"), "A=1 B=");

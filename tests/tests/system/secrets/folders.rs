@@ -108,7 +108,7 @@ fn unfit_secrets_never_displace_a_variable() {
         ("create --template-driver golang prod/T", b"hunter2", "it is a template"),
         ("rotate prod/A", b"hunter2\xff", "prod/A stays at version 1"),
         ("rotate prod/A", b"hunter2\0", "prod/A stays at version 1"),
-        ("rotate prod/ENV", b"$(hunter2)", "cannot set ENV"),
+        ("rotate prod/ENV", b"$(hunter2)", "prod/ENV stays at version 1"),
     ] {
         let write = node.coffer_with_input(&words(&format!("secret {line} -")), value);
         assert!(write.stderr.contains(message) && !write.stderr.contains("hunter2"), "{write:?}");
@@ -141,13 +141,92 @@ fn outgrown_folder_keeps_its_files_and_their_rotations() {
 
 #[test]
 #[ignore = "needs root: run .ci/run"]
+fn one_folders_writer_cannot_disturb_another_folder() {
+    let node = credentials::node();
+    let _daemon = node.start_cluster();
+    import(&node, "base/", "A=base");
+    node.create_secret("base/db/user", b"base");
+    import(&node, "prod/", "A=prod\nDB_USER=prod");
+    run(&node, "volume create shop --folder base/ --folder prod/ --env");
+    assert!(import(&node, "prod/", "ENV='$(id)'").stderr.contains("prod/ENV is left out"));
+    assert!(import(&node, "prod/", "db=1").stderr.contains("prod/db is left out"));
+    let lines = Vec::from_iter((0..1_000).map(|number| format!("V{number}=1")));
+    import(&node, "prod/more/", &lines.join("\n"));
+    run(&node, "secret rm -y prod/A prod/DB_USER");
+    wait_for_variables(&node, "A=base DB_USER=base");
+
+    // JSON needs six bytes for this character.
+    let large = vec![1; 70_000];
+    for name in ["base/A", "base/db/user"] {
+        node.coffer_with_input(&["secret", "rotate", name, "-"], &large).assert_success();
+    }
+    wait_until("the large values arrive", || {
+        variables(&node).is_some_and(|text| text.len() > 140_000)
+    });
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn fixed_names_belong_to_their_own_folder() {
+    let node = credentials::node();
+    let _daemon = node.start_cluster();
+    import(&node, "base/", "BASH_ENV=base");
+    import(&node, "prod/", "A=1");
+    import(&node, "extra/", "B=1");
+    run(
+        &node,
+        "volume create shop --folder base/ --folder prod/ --env --allow BASH_ENV --fixed-names",
+    );
+    import(&node, "prod/", "A=2\nBASH_ENV=prod");
+    wait_for_variables(&node, "A=2 BASH_ENV=base");
+    run(&node, "volume update shop --folder base/ --folder prod/ --folder extra/");
+    wait_for_variables(&node, "A=2 B=1 BASH_ENV=base");
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn emptying_a_followed_folder_is_never_silent() {
+    let node = credentials::node();
+    let _daemon = node.start_cluster();
+    import(&node, "prod/", "A=1\nB=2");
+    run(&node, "volume create shop --folder prod/ --env");
+    assert_refused(node.coffer(&words("secret mv -y prod/ new/")), "volume shop would lose");
+    for line in ["secret mv prod/A new/", "secret rm prod/A", "secret rm prod/"] {
+        assert_refused(node.coffer(&words(line)), "volume shop will lose A");
+    }
+    run(&node, "secret rm -y prod/");
+    wait_until("the status warns", || warning(&node, INCOMPLETE).is_some());
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn failed_volume_keeps_a_usable_list_of_variables() {
+    let node = credentials::node();
+    let _daemon = node.start_cluster();
+    import(&node, "base/", "API_KEY=base\nGONE=1");
+    import(&node, "prod/", "A=1");
+    node.create_secret("NAMED", b"1");
+    run(&node, "volume create shop --folder base/ --folder prod/ --secret NAMED --env");
+    node.coffer_with_input(&words("secret rotate --force NAMED -"), b"\0").assert_success();
+    import(&node, "prod/", "api-key=prod");
+    run(&node, "secret rm -y base/GONE");
+    wait_for_variables(&node, "A=1 API_KEY=base NAMED=1");
+    let index = read_credential(request_credential(&node, "shop.service", ".coffer-variables"));
+    assert_eq!(index.unwrap(), "A=A\nAPI_KEY=API_KEY\nNAMED=NAMED\n");
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
 fn files_with_their_own_mode_are_not_variables() {
     let node = credentials::node();
     let _daemon = node.start_cluster();
     import(&node, "prod/", "A=1\nKEY=2\nOTHER=3");
     let grants = "--secret source=prod/KEY,mode=0400 --secret source=prod/OTHER,mode=0400,env=B";
-    run(&node, &format!("volume create shop --folder prod/ --env --cert web {grants}"));
-    wait_for_variables(&node, "A=1 B=3");
+    assert_refused(node.coffer(&words(&format!("volume create shop {grants}"))), "add --env");
+    shell(&node, "printf 4 | coffer config create level -").assert_success();
+    let configs = "--config level --config source=level,target=other,env=C";
+    run(&node, &format!("volume create shop --folder prod/ --env --cert web {grants} {configs}"));
+    wait_for_variables(&node, "A=1 B=3 C=4");
 }
 
 #[test]
