@@ -1,4 +1,4 @@
-# make                  builds both programs; this takes several minutes
+# make                  builds the programs; this takes several minutes
 # sudo make install     copies them to /usr/local, with man pages, completions, recipes and a unit
 # sudo make uninstall   removes these files, and lists what remains
 # make deb              builds a package for Debian and Ubuntu
