@@ -132,10 +132,8 @@ impl Team<'_> {
             "two"
         );
         assert_eq!(self.omar.coffer("secret read shop-key@1").assert_ok(), "one");
-        assert_eq!(
-            dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").assert_ok_trimmed(),
-            "two"
-        );
+        let run = dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key");
+        assert_eq!((run.code, run.stdout.trim_end()), (Some(0), "two"), "{run:?}");
         let create_command =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
         dana.coffer(create_command).assert_ok();
