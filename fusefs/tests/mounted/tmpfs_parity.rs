@@ -271,6 +271,8 @@ fn list(tree: &OwnedFd) -> Result<CallResult, Errno> {
 /// Creates a read-only tmpfs that contains `files`.
 fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
+    // The default mode is sticky, to which `fs.protected_regular` applies rules of its own.
+    rustix::mount::fsconfig_set_string(context.as_fd(), "mode", "0555").unwrap();
     rustix::mount::fsconfig_create(context.as_fd()).unwrap();
     let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID
         | MountAttrFlags::MOUNT_ATTR_NODEV
