@@ -8,6 +8,7 @@
 mod group;
 mod hierarchy;
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use coffer_core::limits::{TASK_PIDS_DEFAULT, TASKS_MEMORY_LEFT_BYTES};
@@ -57,12 +58,7 @@ impl Confiner {
     /// Probes the machine and logs any missing features. On cgroup v2, this moves the daemon into a
     /// child of its current group.
     pub fn detect(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
-        // Derive the parent group's name from the run directory, because several daemons may run in
-        // the same cgroup.
-        let digest =
-            ring::digest::digest(&ring::digest::SHA256, run_dir.as_os_str().as_encoded_bytes());
-        let hash = digest.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes);
-        let name = format!("coffer-tasks-{hash:08x}");
+        let name = parent_group_name(run_dir);
         let hierarchies = hierarchy::find(&name);
         let machine = rustix::system::sysinfo();
         let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
@@ -184,6 +180,16 @@ impl Confiner {
     }
 }
 
+/// Names the parent group after the run directory, because several daemons may run in the same
+/// cgroup. The device tells apart daemons that have the same path in different mount namespaces.
+fn parent_group_name(run_dir: &Path) -> String {
+    let device = run_dir.metadata().map_or(0, |metadata| metadata.dev());
+    let identity = [run_dir.as_os_str().as_encoded_bytes(), &device.to_be_bytes()].concat();
+    let digest = ring::digest::digest(&ring::digest::SHA256, &identity);
+    let hash = digest.as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes);
+    format!("coffer-tasks-{hash:08x}")
+}
+
 /// Returns the memory available to tasks. A tenth is reserved for the daemon and the system, or
 /// more on a small machine.
 fn memory_for_tasks(total: u64) -> u64 {
@@ -269,6 +275,19 @@ mod tests {
             text(&confinement.groups[0].parent_settings),
             "cgroup.subtree_control=+memory +pids +cpu, memory.max=900, memory.swap.max=0, pids.max=75"
         );
+    }
+
+    #[test]
+    fn same_path_on_another_device_gets_another_group() {
+        let dir = coffer_testkit::temp_dir();
+        let run_dir = dir.path().join("run");
+        let [first, other, again] = ["/proc", "/dev", "/proc"].map(|target| {
+            std::fs::remove_file(&run_dir).ok();
+            std::os::unix::fs::symlink(target, &run_dir).unwrap();
+            parent_group_name(&run_dir)
+        });
+        assert_eq!(first, again);
+        assert_ne!(first, other);
     }
 
     #[test]
