@@ -211,13 +211,23 @@ impl Recipient {
 impl State {
     /// Returns the recipients of an object, by the name of their service or volume.
     pub fn recipients(&self, object: &Secret) -> BTreeMap<String, RecipientGroup> {
+        let services = self.services_holding(object.id);
+        self.recipients_among(object, services, self.consumers_holding(object.id))
+    }
+
+    fn recipients_among<'a>(
+        &self,
+        object: &Secret,
+        services: impl IntoIterator<Item = ServiceId>,
+        consumers: impl Iterator<Item = (NodeId, &'a VolumeUse, &'a Consumer)>,
+    ) -> BTreeMap<String, RecipientGroup> {
         let mut groups = BTreeMap::new();
         let mut by_copy = BTreeMap::new();
-        for id in self.services_holding(object.id) {
+        for id in services {
             groups.extend(self.task_recipients(id, object, &mut by_copy));
         }
         let mut paused = BTreeMap::new();
-        for (node, usage, consumer) in self.consumers_holding(object.id) {
+        for (node, usage, consumer) in consumers {
             let given = consumer.given(object.id);
             if given.is_empty() {
                 continue;
@@ -343,12 +353,20 @@ impl State {
         now_secs: u64,
     ) -> BTreeMap<(NodeId, String), Recipient> {
         let name = volume.spec.name.as_str();
-        let consumers = self.volume_uses(name).flat_map(|(_, usage)| &usage.consumers);
-        let opened = consumers.flat_map(|consumer| &consumer.opened).map(|held| held.object);
-        let mut objects = BTreeSet::new();
-        objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object).chain(opened));
-        let groups =
-            objects.into_iter().filter_map(|id| self.recipients(self.any_value(id)?).remove(name));
+        let consumers = self.volume_uses(name).flat_map(|(node, usage)| {
+            usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+        });
+        let consumers: Vec<_> = consumers.collect();
+        if consumers.is_empty() {
+            return BTreeMap::new();
+        }
+        let opened = consumers.iter().flat_map(|(.., consumer)| &consumer.opened);
+        let mut objects: BTreeSet<_> = opened.map(|held| held.object).collect();
+        objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object));
+        let groups = objects.into_iter().filter_map(|id| {
+            let object = self.any_value(id)?;
+            self.recipients_among(object, [volume.id], consumers.iter().copied()).remove(name)
+        });
         let certified = self
             .task_certificates(volume)
             .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
