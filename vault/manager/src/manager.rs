@@ -481,13 +481,7 @@ impl Manager {
         self.require_audit_space(&context, &rights, &action)?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
-        let slot = match access::limit_key(&context, &rights) {
-            Some(key) => {
-                let cost = self.consensus.with_state(|state| state.cost(&action));
-                Some(self.queue_slots.take(key, cost).await)
-            }
-            None => None,
-        };
+        let slot = self.take_queue_slot(&context, &rights, &action).await;
         if context.actor.is_some() && self.may_affect_volumes(&action) {
             Box::pin(self.protect_volumes(&context, &action)).await?;
         }
@@ -498,9 +492,7 @@ impl Manager {
         let command = Command { at: times.stamp, era: times.era, request, actor, action };
         // Boxed because it would otherwise dominate the size of every future that writes.
         let proposed = Box::pin(self.consensus.propose(command)).await;
-        if let Some(slot) = slot {
-            slot.finish();
-        }
+        slot.finish();
         let (index, outcome) = proposed?;
         if let Some(audited) = audited {
             audited.is_logged.store(true, Ordering::Relaxed);

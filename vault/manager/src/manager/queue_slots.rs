@@ -3,11 +3,15 @@
 
 use std::time::Duration;
 
+use coffer_core::access::Rights;
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::COST_MAX;
+use coffer_core::state::command::Action;
 use coffer_os::per_key::PerKey;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{Manager, RequestContext, access};
 
 /// How long a command keeps its slot after its caller disconnects. The command may still be in
 /// Raft's queue during that time.
@@ -18,6 +22,20 @@ pub(super) struct QueueSlots(PerKey<LimitKey, Semaphore>);
 
 /// A command's slot in its caller's share of the queue.
 pub(super) struct QueueSlot(Option<OwnedSemaphorePermit>);
+
+impl Manager {
+    /// Waits for the caller's turn to run an action. Root and the cluster itself never wait.
+    pub(super) async fn take_queue_slot(
+        &self,
+        context: &RequestContext,
+        rights: &Rights,
+        action: &Action,
+    ) -> QueueSlot {
+        let Some(key) = access::limit_key(context, rights) else { return QueueSlot(None) };
+        let cost = self.consensus.with_state(|state| state.cost(action));
+        self.queue_slots.take(key, cost).await
+    }
+}
 
 impl QueueSlots {
     /// Waits until the caller's earlier commands leave room for one of this cost.
@@ -58,7 +76,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::manager::{CallError, NewSecret, RequestContext, access};
+    use crate::manager::{CallError, NewSecret, SecretChanges};
     use crate::testing;
 
     #[tokio::test]
@@ -85,6 +103,21 @@ mod tests {
         let mut first = create("first");
         assert!(first.as_mut().now_or_never().is_none(), "it waits for its turn");
         assert!(matches!(create("second").now_or_never(), Some(Err(CallError::NoRoom(_)))));
+    }
+
+    #[tokio::test]
+    async fn dry_run_waits_for_the_callers_turn() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = testing::manager(&dir).await;
+        let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
+        let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
+        let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
+        let busy = manager.queue_slots.take(key.unwrap(), COST_MAX).await;
+        let changes = SecretChanges { is_dry_run: true, ..SecretChanges::default() };
+        let mut dry_run = Box::pin(manager.change_secrets(context, &changes));
+        tokio::time::timeout(Duration::from_millis(300), &mut dry_run).await.unwrap_err();
+        busy.finish();
+        dry_run.await.unwrap();
     }
 
     #[tokio::test]

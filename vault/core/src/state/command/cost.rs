@@ -24,6 +24,8 @@ const BYTES_PER_UNIT: u64 = 4 << 10;
 const ITEMS_PER_UNIT: usize = 16;
 /// The cost of visiting one service. It is high because a service may have a thousand grants.
 const UNITS_PER_SERVICE: usize = 4;
+/// The cost of reading the folders of one volume or service again.
+const UNITS_PER_FOLLOWER: usize = 64;
 
 impl State {
     /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
@@ -34,14 +36,6 @@ impl State {
         };
         let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
         let units = match action {
-            // Each follower examines its whole folder.
-            Action::Secret(SecretAction::Create(_, objects))
-                if objects
-                    .iter()
-                    .any(|object| self.followers_of(object.name.as_str()).next().is_some()) =>
-            {
-                usize::MAX
-            }
             Action::Secret(SecretAction::Create(_, objects)) => {
                 objects.len().saturating_add(bytes())
             }
@@ -113,7 +107,30 @@ impl State {
             | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,
         };
+        let units = units.saturating_add(self.cost_of_followers(action));
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions add no name")]
+    fn cost_of_followers(&self, action: &Action) -> usize {
+        if !self.has_followers() {
+            return 0;
+        }
+        let existing_name = |id: ObjectId| {
+            let deleted = || self.trash().get(id).map(|deleted| &deleted.secret.name);
+            self.secrets().get(id).map(|secret| &secret.name).or_else(deleted)
+        };
+        let names = match action {
+            Action::Secret(SecretAction::Read(_)) => Vec::new(),
+            Action::Secret(SecretAction::Create(_, objects)) => {
+                objects.iter().map(|object| &object.name).collect()
+            }
+            Action::Secret(SecretAction::Copy(_, copy)) => vec![&copy.name],
+            Action::Secret(SecretAction::Kv(KvAction::Put(put))) => vec![&put.key.name],
+            _ => action.objects().into_iter().filter_map(existing_name).collect(),
+        };
+        let followers = names.into_iter().flat_map(|name| self.followers_of(name.as_str()));
+        sum(followers.take(COST_MAX.into()).map(|_| UNITS_PER_FOLLOWER))
     }
 
     fn cost_of_keys(&self, action: &KeyAction) -> usize {

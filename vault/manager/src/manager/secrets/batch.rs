@@ -16,6 +16,7 @@ use super::{NewSecret, NextVersion, Readers, check_template};
 use crate::manager::{AccessError, CallError, Manager, RequestContext, SEAL_ATTEMPTS};
 
 /// The changes of a batch, as `SecretBatch` in the API describes them.
+#[derive(Default)]
 pub struct SecretChanges {
     pub created: Vec<NewSecret>,
     pub rotated: Vec<NextVersion>,
@@ -44,7 +45,10 @@ impl Manager {
             let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
             let objects = action.objects();
             let (index, after) = if changes.is_dry_run {
+                // A dry run takes as much CPU time as the change itself.
+                let slot = self.take_queue_slot(&context, &rights, &action).await;
                 let after = self.simulate(&before, &context, action).await;
+                slot.finish();
                 (before.index(), after.map_err(CallError::from)?)
             } else {
                 match self.act_for(context.clone(), action).await {
