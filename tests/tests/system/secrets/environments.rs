@@ -145,6 +145,15 @@ fn edit_through_a_follower_is_undone_by_one_command() {
 }
 
 #[test]
+fn edit_suggests_the_missing_slash() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    import(&node, "prod/shop/", "A=1");
+    assert_refused(node.coffer(&words("secret edit prod/shop")), "coffer secret edit prod/shop/");
+    assert!(!node.coffer(&words("secret edit prod/sho")).stderr.contains("folder"));
+}
+
+#[test]
 fn edit_saves_nothing_after_a_concurrent_change() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use coffer_core::secret::{Class, fields};
+use coffer_core::words::quoted;
 
 use super::{Draft, EditError, MEMORY, run_editor, store};
-use crate::client::Client;
-use crate::commands::secret::rotate;
+use crate::client::{CallError, Client, RejectionKind};
+use crate::commands::secret::{folder, rotate};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;
@@ -19,7 +20,14 @@ use crate::{context, out, private_file};
 /// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let memory_dir = memory_dir()?;
-    let mut before = Client::connect(host).await?.read_secret(reference).await?;
+    let client = Client::connect(host).await?;
+    let mut before = match client.read_secret(reference).await {
+        Err(error @ CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
+            return Err(suggest_folder(&client, reference, error.into()).await);
+        }
+        result => result?,
+    };
+    drop(client);
     if before.is_object {
         before.value = fields::pretty(before.value.expose())?.into();
     }
@@ -40,6 +48,16 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         store(host, Class::Secret, name, expected, value, before.is_object).await?
     };
     Ok(out::text(rotate::format_result(name, number))?)
+}
+
+/// Adds a hint to a failure if the name is that of a folder without its slash.
+async fn suggest_folder(client: &Client, name: &str, failure: Failure) -> Failure {
+    let path = format!("{name}/");
+    if folder::list_prefix(client, &path).await.is_ok_and(|secrets| !secrets.is_empty()) {
+        return failure
+            .with_note(format!("To edit the folder: coffer secret edit {}", quoted(&path)));
+    }
+    failure
 }
 
 pub(super) fn memory_dir() -> Result<PathBuf, Failure> {
