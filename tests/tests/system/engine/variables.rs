@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use coffer_tests::engine::Engine;
-use coffer_tests::scratch::random_name;
-use coffer_tests::{Node, Run, binaries, wait_until};
+use coffer_tests::scratch::{Scratch, random_name};
+use coffer_tests::{Node, Run, binaries, needs, wait_until};
 
 use super::consumers::docker;
 use super::tutorial::{output_matches, parse_guide};
@@ -204,6 +204,33 @@ fn swarm_service_gets_variables_from_the_init_helper() {
     import_and_wait(&node, "prod/", "B=b");
     assert_eq!(output(), "1b\n");
     assert_not_on_disk(&engine, &node, &password);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn init_helper_starts_over_if_the_volume_changes() {
+    needs::root();
+    let scratch = Scratch::new();
+    // The first list is a pipe, so that the volume can change exactly while the helper reads it.
+    let script = r#"mount -t tmpfs none /run; mkdir -p /run/secrets/1 /run/secrets/2; cd /run/secrets
+        mkfifo 1/.coffer-variables; ln -s 1 ..data
+        echo A=A >2/.coffer-variables; echo new >2/A
+        { ln -sfn 2 ..data; echo A=A; } >1/.coffer-variables &
+        exec "$0" -- printenv A"#;
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "sh", "-ec", script]).arg(binaries::build_init(scratch.dir()));
+    assert_eq!(Run::execute(&mut unshare, b"").stdout.trim(), "new");
+}
+
+/// A Swarm task may exit by itself just before Coffer stops it.
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn stopping_a_stopped_container_succeeds() {
+    let engine = Engine::for_test();
+    docker(&engine, &["run", "--network=none", "--name=done", engine.image(), "true"]);
+    let client = coffer_runner::Engine::at(engine.socket());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(client.run_action("done", "stop")).unwrap();
 }
 
 /// Runs every line of the tutorial, with a local image that needs no network.
