@@ -1,7 +1,7 @@
 //! Tests that changes to volumes are checked, and that their files do not vanish by accident.
 
 mod random;
-mod restore;
+pub(crate) mod restore;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::warnings::Warning;

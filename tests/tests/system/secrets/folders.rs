@@ -8,6 +8,7 @@ use coffer_tests::{Node, cluster, needs, wait_until, wait_until_none};
 use super::environments::{edit, import, shell};
 use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
 use crate::end_to_end::credentials::{self, read_credential, request_credential};
+use crate::volumes::restore::{join_command, rejoin, save};
 use crate::volumes::warning;
 
 const INCOMPLETE: &str = "do not get everything in their folders";
@@ -88,6 +89,35 @@ fn volume_follows_layered_folders_across_a_restart() {
     run(&manager, "volume update shop --fixed-names");
     import(&manager, "prod/", "A=2\nNEW=1");
     wait_for_variables(&worker, "A=2 B=prod EMPTY=");
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn folder_is_followed_across_an_outage_and_a_restore() {
+    needs::root();
+    let [manager, restored, worker] = &cluster::nodes();
+    let old_daemon = manager.start_cluster();
+    let worker_daemon = worker.start();
+    cluster::add_worker(worker, manager);
+    import(manager, "prod/", "A=1\nB=1");
+    run(manager, "volume create shop --all-nodes --env --folder prod/");
+    wait_for_variables(worker, "A=1 B=1");
+    worker_daemon.stop();
+    import(manager, "prod/", "A=2\nC=2\nNODE_OPTIONS=2");
+    run(manager, "secret rm -y prod/B");
+    let _worker_daemon = worker.start();
+    wait_for_variables(worker, "A=2 C=2");
+
+    let restore = save(manager);
+    old_daemon.stop();
+    let _restored_daemon = restored.start();
+    run(restored, &restore);
+    wait_until("the status still warns", || warning(restored, INCOMPLETE).is_some());
+    rejoin(worker, &join_command(&as_root(restored, "backup confirm --yes"))).assert_success();
+    import(restored, "prod/", "D=3");
+    wait_for_variables(worker, "A=2 C=2 D=3");
+    run(restored, "secret rm -y prod/NODE_OPTIONS");
+    wait_until("the warning ends", || warning(restored, INCOMPLETE).is_none());
 }
 
 #[test]

@@ -16,20 +16,20 @@ const DORMANT: &str = "these workers have not returned since the restore";
 const NEWER: &str = "these files are newer than the cluster's";
 
 /// Extracts the arguments of the join command that a command printed.
-pub(super) fn join_command(output: &str) -> String {
+pub(crate) fn join_command(output: &str) -> String {
     let line = output.lines().find(|line| line.contains("coffer cluster join --")).unwrap();
     line.trim().trim_start_matches("coffer ").to_owned()
 }
 
 /// Saves a backup, and returns the arguments of the command that restores it.
-fn save(node: &Node) -> String {
+pub(crate) fn save(node: &Node) -> String {
     let path = node.scratch().path("backup.age");
     let key = node.scratch().file("key.txt", IDENTITY.as_bytes());
     run(node, &format!("backup save -r {RECIPIENT} {}", path.display()));
     format!("backup restore -i {} {}", key.display(), path.display())
 }
 
-fn rejoin(worker: &Node, command: &str) -> coffer_tests::Run {
+pub(crate) fn rejoin(worker: &Node, command: &str) -> coffer_tests::Run {
     wait_until("the worker has lost its managers", || !cluster::has_session(worker));
     try_run(worker, command, "")
 }
