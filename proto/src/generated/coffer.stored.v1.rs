@@ -3088,6 +3088,9 @@ pub struct Service {
     pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "11")]
     pub approvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether something in its folders was left out when they were last read.
+    #[prost(bool, tag = "12")]
+    pub is_incomplete: bool,
 }
 /// An earlier task spec, with the log index that introduced it. Only the task-related fields are
 /// set.

@@ -3029,7 +3029,7 @@ pub struct Service {
     /// Set only for jobs.
     #[prost(message, optional, tag = "11")]
     pub job: ::core::option::Option<JobRun>,
-    /// The ways in which it differs from its folders.
+    /// The ways in which it differs from its folders. Empty in a list.
     #[prost(string, repeated, tag = "12")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::LazyLock;
 
 use crate::name::{Folded, SecretName, VariableName};
 
@@ -77,6 +78,30 @@ pub enum ValueError {
     TooLarge,
 }
 
+/// A list of variables, prepared for matching every name in a folder against it.
+struct Patterns {
+    names: BTreeSet<&'static str>,
+    prefixes: BTreeSet<&'static str>,
+    suffixes: Vec<&'static str>,
+}
+
+impl Patterns {
+    fn parse(list: &'static str) -> Self {
+        Self {
+            names: list.split(' ').collect(),
+            prefixes: list.split(' ').filter_map(|pattern| pattern.strip_suffix('*')).collect(),
+            suffixes: list.split(' ').filter_map(|pattern| pattern.strip_prefix('*')).collect(),
+        }
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        let mut candidates = self.prefixes.range(name.get(..1).unwrap_or_default()..=name);
+        self.names.contains(name)
+            || candidates.any(|prefix| name.starts_with(prefix))
+            || self.suffixes.iter().any(|suffix| name.ends_with(suffix))
+    }
+}
+
 impl Folder {
     pub fn parse(text: &str) -> Result<Self, FolderError> {
         let is_valid = text.ends_with('/') && SecretName::parse(&format!("{text}a")).is_ok();
@@ -126,13 +151,9 @@ pub fn variable_for(name: &str) -> Option<VariableName> {
 
 /// Returns whether a variable is known to run code, so that whoever deploys must approve it.
 pub fn is_dangerous(variable: &VariableName) -> bool {
+    static SUSPECTS: LazyLock<Patterns> = LazyLock::new(|| Patterns::parse(DANGEROUS));
     let name = variable.as_str().to_ascii_uppercase();
-    let matches = |pattern: &str| {
-        pattern == name
-            || pattern.strip_suffix('*').is_some_and(|start| name.starts_with(start))
-            || pattern.strip_prefix('*').is_some_and(|end| name.ends_with(end))
-    };
-    DANGEROUS.split(' ').any(matches) && !HARMLESS.split(' ').any(matches)
+    SUSPECTS.matches(&name) && !HARMLESS.split(' ').any(|harmless| harmless == name)
 }
 
 /// Returns whether a variable that is usually harmless would run code with this value.

@@ -474,6 +474,9 @@ pub struct Service {
     /// The caller who approved its folders, followed by the groups of that login that gave the
     /// right. Empty for root.
     pub approvers: Vec<SubjectName>,
+    /// Whether something in its folders was left out when they were last read. It is recorded so
+    /// that checking the cluster's health does not have to read every folder again.
+    pub is_incomplete: bool,
     /// The team that the service belongs to. This is the broadest name pattern, other than `*`,
     /// among the bindings that covered the service when it last changed.
     pub team: Option<Names>,
@@ -515,6 +518,7 @@ impl Service {
             changed_by: None,
             authors: Vec::new(),
             approvers: Vec::new(),
+            is_incomplete: false,
             team: None,
         }
     }

@@ -42,9 +42,10 @@ impl State {
             return Err(Refusal::NameTaken { kind: existing.spec.kind(), name });
         }
         self.require_certifiable(&service.spec)?;
-        let spec = self.resolve_grants(self.resolve_folders(stamp, None, service.spec)?)?;
+        let (spec, is_incomplete) = self.resolve_folders(stamp, None, service.spec)?;
+        let spec = self.resolve_grants(spec)?;
         self.deregister_name(stamp, spec.name.as_str());
-        self.put_service(stamp, EventAction::Create, Service { spec, ..service });
+        self.put_service(stamp, EventAction::Create, Service { spec, is_incomplete, ..service });
         Ok(Outcome::Created(vec![id.object()]))
     }
 
@@ -140,7 +141,9 @@ impl State {
         if spec.task.certificates != service.spec.task.certificates {
             self.require_certifiable(&spec)?;
         }
-        let spec = self.resolve_grants(self.resolve_folders(stamp, Some(&service), spec)?)?;
+        let (spec, is_incomplete) = self.resolve_folders(stamp, Some(&service), spec)?;
+        let spec = self.resolve_grants(spec)?;
+        let service = Service { is_incomplete, ..service };
         Ok(self.with_resolved_spec(stamp, service, spec, cause, message))
     }
 

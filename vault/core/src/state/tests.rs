@@ -25,6 +25,7 @@ mod access;
 mod canary;
 mod drill;
 mod expiry;
+mod folders;
 mod held;
 pub(super) mod nodes;
 mod reenrollment;

@@ -34,6 +34,7 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
         authors: service.authors.iter().map(ToString::to_string).collect(),
         approvers: service.approvers.iter().map(ToString::to_string).collect(),
+        is_incomplete: service.is_incomplete,
         changed_by: service.changed_by.as_ref().map(ToString::to_string),
     }
 }
@@ -59,6 +60,7 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
             .map_err(|_| CodecError::Range { field: "team" })?,
         authors: super::access::decode_subjects(&service.authors)?,
         approvers: super::access::decode_subjects(&service.approvers)?,
+        is_incomplete: service.is_incomplete,
         changed_by: service
             .changed_by
             .as_deref()

@@ -255,7 +255,7 @@ impl State {
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {
         let followers =
             self.services.iter().filter(|service| !service.spec.live_folders().is_empty());
-        for service in followers.filter(|service| !self.folder_problems(service).is_empty()) {
+        for service in followers.filter(|service| self.has_folder_problems(service)) {
             let list = if service.spec.is_volume() {
                 &mut problems.incomplete_volumes
             } else {

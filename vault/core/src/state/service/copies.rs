@@ -130,7 +130,8 @@ impl State {
         volume: Service,
         spec: ServiceSpec,
     ) -> Result<Outcome, Refusal> {
-        let spec = self.resolve_grants(self.resolve_folders(stamp, Some(&volume), spec)?)?;
+        let (spec, is_incomplete) = self.resolve_folders(stamp, Some(&volume), spec)?;
+        let spec = self.resolve_grants(spec)?;
         if spec.task.certificates != volume.spec.task.certificates {
             self.require_certifiable(&spec)?;
             // Reports identify a certificate by its position, so the nodes send them again.
@@ -142,7 +143,8 @@ impl State {
         self.restore.record_removals(&volume, Some(&spec));
         let meta = Meta { created_at: volume.meta.created_at, ..stamp.meta() };
         let changed_by = stamp.author.clone();
-        self.put_service(stamp, EventAction::Update, Service { meta, spec, changed_by, ..volume });
+        let volume = Service { meta, spec, changed_by, is_incomplete, ..volume };
+        self.put_service(stamp, EventAction::Update, volume);
         Ok(Outcome::Done)
     }
 

@@ -2,6 +2,7 @@
 //! values, so a secret that does not fit is left out, and never displaces one that was delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::environment::{
@@ -78,6 +79,8 @@ pub enum Omission {
 pub(in crate::state) struct Expansion {
     pub spec: ServiceSpec,
     pub problems: Vec<FolderProblem>,
+    /// The value for `Service::is_incomplete`.
+    pub is_incomplete: bool,
 }
 
 /// The grants chosen so far, which take precedence over the remaining secrets.
@@ -86,10 +89,10 @@ struct Selection<'a> {
     /// The followed grants from before the change.
     delivered: BTreeMap<(ObjectId, &'a str), &'a Grant>,
     /// The paths of those that remain. A later folder may override one, but not crowd it out.
-    reserved: BTreeSet<String>,
+    reserved: BTreeSet<&'a str>,
     /// The variables or paths of those that are gone, which an overridden secret takes over.
     vacated: BTreeSet<&'a str>,
-    paths: BTreeSet<String>,
+    paths: BTreeSet<&'a str>,
     variables: BTreeSet<VariableName>,
     grants: Vec<Grant>,
     problems: Vec<FolderProblem>,
@@ -111,6 +114,16 @@ impl State {
         present: &[Grant],
         may_add: bool,
     ) -> Expansion {
+        let complete = self.select(spec, present, true);
+        if may_add {
+            return complete;
+        }
+        let restricted = self.select(spec, present, false);
+        let is_incomplete = complete.is_incomplete || restricted.spec != complete.spec;
+        Expansion { is_incomplete, ..restricted }
+    }
+
+    fn select(&self, spec: &ServiceSpec, present: &[Grant], may_add: bool) -> Expansion {
         let folders = &spec.task.environment.folders;
         let mut named = spec.clone();
         let grants = spec.task.grants.iter().filter(|grant| !grant.is_followed());
@@ -133,17 +146,18 @@ impl State {
         let task = Arc::make_mut(&mut named.task);
         task.grants.extend(grants);
         if may_add && (is_crowded || !self.fits(task)) {
-            let mut kept = self.expand(spec, present, false);
+            let mut kept = self.select(spec, present, false);
             kept.problems.insert(0, FolderProblem::Outgrown);
-            return kept;
+            return Expansion { is_incomplete: true, ..kept };
         }
-        Expansion { spec: named, problems }
+        Expansion { spec: named, is_incomplete: !problems.is_empty(), problems }
     }
 
-    fn fits(&self, task: &TaskSpec) -> bool {
+    pub(super) fn fits(&self, task: &TaskSpec) -> bool {
         let sizes = task.grants.iter().filter(|grant| grant.field.is_none()).filter_map(|grant| {
+            let variable = grant.variable.as_ref()?;
             let version = self.any_value(grant.object)?.resolve(&grant.version)?;
-            Some(grant.variable.as_ref()?.as_str().len().saturating_add(version.sealed.text.len()))
+            Some(variable.as_str().len().saturating_add(version.sealed.text.len()))
         });
         task.grants.len() <= GRANTS_MAX && sizes.sum::<usize>() <= TOTAL_BYTES_MAX
     }
@@ -184,12 +198,12 @@ impl<'a> Selection<'a> {
         });
         Self {
             spec,
-            reserved: remaining.iter().map(|grant| grant.target.to_string()).collect(),
+            reserved: remaining.iter().map(|grant| grant.target.as_str()).collect(),
             vacated: gone.iter().map(|grant| grant.followed_name()).collect(),
             delivered: followed
                 .map(|grant| ((grant.object, grant.target.as_str()), grant))
                 .collect(),
-            paths: spec.paths().chain([INDEX_FILE]).map(str::to_owned).collect(),
+            paths: spec.paths().chain([INDEX_FILE]).collect(),
             variables: variables.chain(literals).collect(),
             grants: Vec::new(),
             problems: Vec::new(),
@@ -222,12 +236,13 @@ impl<'a> Selection<'a> {
             .filter(|secret| state.refuse_deleted(secret, secret.current(), state.clock).is_ok())
             .filter_map(|secret| Some((secret, folder.relative(secret.name.as_str())?)))
             .collect();
-        candidates.sort_by_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
+        candidates
+            .sort_by_cached_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
         let mut sources = BTreeMap::new();
         for (secret, path) in candidates {
             match self.grant_for(state, secret, path, &sources) {
                 Ok(Some(grant)) => {
-                    self.paths.insert(path.to_owned());
+                    self.paths.insert(path);
                     sources.extend(
                         grant.variable.clone().map(|variable| (variable, secret.name.clone())),
                     );
@@ -336,13 +351,12 @@ impl<'a> Selection<'a> {
 
     /// Returns whether a path is neither above nor below another file.
     fn has_room_for(&self, path: &str) -> bool {
-        let directory = format!("{path}/");
-        let conflicts = |paths: &BTreeSet<String>| {
+        let directory = [path, "/"].concat();
+        let conflicts = |paths: &BTreeSet<&str>| {
+            let mut following =
+                paths.range::<str, _>((Bound::Included(&*directory), Bound::Unbounded));
             parents_of(path).any(|parent| paths.contains(parent))
-                || paths
-                    .range(directory.clone()..)
-                    .next()
-                    .is_some_and(|next| next.starts_with(&directory))
+                || following.next().is_some_and(|next| next.starts_with(&directory))
         };
         path.matches('/').count() <= TARGET_DEPTH_MAX
             && !conflicts(&self.paths)

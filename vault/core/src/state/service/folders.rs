@@ -1,14 +1,14 @@
 //! Keeps the grants of volumes and services in line with the folders that they follow. This happens
 //! in the log entry that changes a folder, so a change to several secrets switches the files once.
 
-use std::collections::BTreeSet;
-use std::iter::repeat;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission};
 use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, SubjectName, Verb};
 use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
-use crate::secret::{Meta, VersionRef};
+use crate::secret::Meta;
 use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
 use crate::state::command::{Action, ObjectKind, Refusal, ServiceAction};
 use crate::state::event::{Event, EventAction};
@@ -160,22 +160,34 @@ impl State {
         self.followers_of(name).count().saturating_mul(grant).try_into().unwrap_or(u64::MAX)
     }
 
+    /// Returns whether `folder_problems` has something to report, without reading the folders.
+    pub(in crate::state) fn has_folder_problems(&self, service: &Service) -> bool {
+        service.is_incomplete
+            || !self.is_approved(service, &service.spec)
+            || self.empty_folders(&service.spec).next().is_some()
+    }
+
     pub fn folder_problems(&self, service: &Service) -> Vec<FolderProblem> {
-        if service.spec.task.environment.folders.is_empty() {
+        let spec = &service.spec;
+        if spec.task.environment.folders.is_empty() {
             return Vec::new();
         }
-        let Expansion { spec, mut problems } =
-            self.expand(&service.spec, &service.spec.task.grants, true);
+        let expansion = service.is_incomplete.then(|| self.expand(spec, &spec.task.grants, true));
         // The approver may have regained the right after names were missed.
-        let has_missed_names = !spec.live_folders().is_empty() && spec != service.spec;
-        if has_missed_names || !self.is_approved(service, &spec) {
+        let has_missed_names = !spec.live_folders().is_empty()
+            && expansion.as_ref().is_some_and(|expansion| expansion.spec != *spec);
+        let mut problems = Vec::new();
+        if has_missed_names || !self.is_approved(service, spec) {
             let approver = service.approvers.first().map(ToString::to_string);
-            problems.splice(..0, approver.map(FolderProblem::Unapproved));
+            problems.extend(approver.map(FolderProblem::Unapproved));
         }
-        let empty =
-            spec.live_folders().iter().filter(|folder| self.secrets_in(folder).next().is_none());
-        problems.extend(empty.cloned().map(FolderProblem::Empty));
+        problems.extend(expansion.into_iter().flat_map(|expansion| expansion.problems));
+        problems.extend(self.empty_folders(spec).cloned().map(FolderProblem::Empty));
         problems
+    }
+
+    fn empty_folders<'a>(&'a self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a Folder> {
+        spec.live_folders().iter().filter(|folder| self.secrets_in(folder).next().is_none())
     }
 
     fn is_approved(&self, service: &Service, spec: &ServiceSpec) -> bool {
@@ -219,17 +231,17 @@ impl State {
         Some(approvers)
     }
 
-    /// Gives a requested spec the grants of its folders.
+    /// Gives a requested spec the grants of its folders. Also returns whether it is incomplete.
     pub(super) fn resolve_folders(
         &self,
         stamp: &Stamp,
         existing: Option<&Service>,
         spec: ServiceSpec,
-    ) -> Result<ServiceSpec, Refusal> {
+    ) -> Result<(ServiceSpec, bool), Refusal> {
         let task = &spec.task;
         if task.environment == Environment::default() && !task.grants.iter().any(Grant::is_followed)
         {
-            return Ok(spec);
+            return Ok((spec, false));
         }
         let before = existing.map(|service| &service.spec.task);
         let invalid = |text: String| Refusal::from(RefusalKind::Invalid.with_message(text));
@@ -263,7 +275,7 @@ impl State {
                 && **before == TaskSpec { forced: before.forced, ..TaskSpec::clone(task) }
         });
         if is_kept {
-            return Ok(spec);
+            return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
         }
         let may_add = stamp.approvers.is_some()
             || existing.is_some_and(|service| self.is_approved(service, &spec));
@@ -277,32 +289,39 @@ impl State {
                 FolderProblem::Outgrown
             )));
         }
-        expansion.spec.checked().map_err(|error| invalid(error.to_string()))
+        let spec = expansion.spec.checked().map_err(|error| invalid(error.to_string()))?;
+        Ok((spec, expansion.is_incomplete))
     }
 
     /// Updates the followers of the secrets that this log entry has changed.
     pub(in crate::state) fn follow_folders(&mut self, stamp: &mut Stamp) {
-        let mut ids = BTreeSet::new();
-        let events = stamp.events.iter().filter(|event| event.kind == ObjectKind::Secret);
-        for (id, event) in
-            events.flat_map(|event| self.followers_of(&event.name).zip(repeat(event)))
-        {
-            if !ids.contains(&id) && !self.is_plain_rotation(event, id) {
-                ids.insert(id);
+        let mut changes = BTreeMap::<_, Vec<_>>::new();
+        for event in stamp.events.iter().filter(|event| event.kind == ObjectKind::Secret) {
+            for id in self.followers_of(&event.name) {
+                changes.entry(id).or_default().push(event);
             }
         }
+        let affected = changes.into_iter().filter_map(|(id, events)| {
+            let service = self.services.get(id.object())?;
+            (!self.keeps_grants(service, &events)).then(|| Arc::clone(service))
+        });
+        let affected: Vec<_> = affected.collect();
         // The writer does not become an author of the followers.
         let caller = stamp.caller.take();
-        for id in ids {
-            let Some(service) = self.services.get(id.object()) else { continue };
-            let may_add = self.is_approved(service, &service.spec);
-            let Expansion { spec, .. } =
+        for service in affected {
+            let may_add = self.is_approved(&service, &service.spec);
+            let Expansion { spec, is_incomplete, .. } =
                 self.expand(&service.spec, &service.spec.task.grants, may_add);
+            if spec == service.spec && is_incomplete == service.is_incomplete {
+                continue;
+            }
+            let service = Service { is_incomplete, ..Service::clone(&service) };
             if spec == service.spec {
+                self.services.insert(service.id.object(), Arc::new(service));
                 continue;
             }
             let meta = Meta { created_at: service.meta.created_at, ..stamp.meta() };
-            let service = Service { meta, ..Service::clone(service) };
+            let service = Service { meta, ..service };
             self.restore.record_removals(&service, Some(&spec));
             let changed = if spec.is_volume() {
                 Service { spec, ..service }
@@ -320,20 +339,21 @@ impl State {
         stamp.caller = caller;
     }
 
-    /// Returns whether an event leaves a follower's grants as they are.
-    fn is_plain_rotation(&self, event: &Event, follower: ServiceId) -> bool {
-        let current = self.secrets().get(event.id).and_then(|secret| secret.current_version());
-        let mut grants = self
-            .services
-            .get(follower.object())
-            .into_iter()
-            .flat_map(|service| &service.spec.task.grants);
-        event.action == EventAction::Update
-            && current.is_some_and(|version| version.form.is_text())
-            && grants.any(|grant| {
-                grant.object == event.id
-                    && matches!(grant.version, VersionRef::Label(_))
-                    && grant.followed_name() != STAGE
-            })
+    /// Returns whether these events are only rotations that leave a follower's grants as they are.
+    fn keeps_grants(&self, follower: &Service, events: &[&Event]) -> bool {
+        let is_plain_rotation = |event: &&Event| {
+            let current = self.secrets().get(event.id).and_then(|secret| secret.current_version());
+            event.action == EventAction::Update
+                && current.is_some_and(|version| version.form.is_text())
+        };
+        if follower.is_incomplete || !events.iter().all(is_plain_rotation) {
+            return false;
+        }
+        let task = &follower.spec.task;
+        let mut ungranted: BTreeSet<_> = events.iter().map(|event| event.id).collect();
+        for grant in task.grants.iter().filter(|grant| grant.followed_name() != STAGE) {
+            ungranted.remove(&grant.object);
+        }
+        ungranted.is_empty() && self.fits(task)
     }
 }

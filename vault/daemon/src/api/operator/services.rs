@@ -75,7 +75,7 @@ impl Services for Daemon {
         let mut page = convert::Page::new(limit);
         let services = rights.list(Kind::Service, view.state.services(), after.as_ref());
         for service in services.filter(|service| !service.spec.is_volume()) {
-            let message = specs::service(&view.state, &rights, service);
+            let message = specs::summary(&view.state, &rights, service);
             if !page.push_sized(service.spec.name.as_str(), message, service.memory_bytes()) {
                 break;
             }
@@ -92,7 +92,7 @@ impl Services for Daemon {
         let service = rights.find_service(&view.state, &request.get_ref().reference).or_status()?;
         let id = service.id.object();
         let name = service.spec.name.as_str();
-        let service = Some(specs::service(&view.state, &rights, service));
+        let service = Some(specs::details(&view.state, &rights, service));
         let index = view.state.index();
         Ok(convert::response_for_named_object(InspectServiceResponse { service, index }, id, name))
     }
@@ -139,7 +139,7 @@ impl Services for Daemon {
                 let state = &view.state;
                 let service = rights.find_service(state, &id).or_status()?;
                 let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
-                Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
+                Ok(ServiceAndTasks { service: Some(specs::details(state, rights, service)), tasks })
             });
         Ok(convert::response_for_named_object(
             changes,

@@ -21,7 +21,12 @@ pub(super) fn decode_spec(spec: Option<spec::ServiceSpec>) -> Result<ServiceSpec
     Ok(message::decode_spec(spec)?)
 }
 
-pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::Service {
+pub(super) fn details(state: &State, rights: &Rights, service: &Service) -> v1::Service {
+    let warnings = rights.folder_warnings(state, service);
+    v1::Service { warnings, ..summary(state, rights, service) }
+}
+
+pub(super) fn summary(state: &State, rights: &Rights, service: &Service) -> v1::Service {
     let can_read = rights.may(Verb::Read, Kind::Service, service.spec.name.as_str());
     let spec_to = |spec: &ServiceSpec| {
         if can_read { message::encode_spec(spec) } else { message::encode_spec(&redact_spec(spec)) }
@@ -44,7 +49,7 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
             completed,
             failed,
         }),
-        warnings: rights.folder_warnings(state, service),
+        warnings: Vec::new(),
         blocker: placement_blocker(state, service).unwrap_or_default(),
     }
 }

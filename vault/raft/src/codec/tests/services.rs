@@ -277,6 +277,7 @@ fn largest_valid_service_round_trips() {
         previous: Some(Arc::new(largest.clone())),
         team: coffer_core::access::Names::parse("shop-*").ok(),
         approvers: Vec::new(),
+        is_incomplete: false,
         changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, largest)
     };
