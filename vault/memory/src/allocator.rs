@@ -37,7 +37,7 @@ impl WipingAllocator {
 /// Returns the counter for the current thread, so that threads rarely contend for one.
 fn live_counter() -> &'static AtomicUsize {
     thread_local!(static ANCHOR: u8 = const { 0 });
-    // Thread-local storage is next to the thread's 2 MiB stack, so this index differs between threads.
+    // Thread-local storage is next to the thread's 2 MiB stack, so the index usually differs.
     let address = ANCHOR.with(|anchor| std::ptr::from_ref(anchor).addr());
     &LIVE_BYTES[(address >> 21) % LIVE_BYTES.len()].0
 }

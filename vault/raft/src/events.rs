@@ -91,13 +91,13 @@ impl Events {
         self.applied.send_replace(index);
     }
 
-    /// Returns the memory that the buffer occupies. A shared name is divided among its owners.
+    /// Returns the buffer's memory use. The size of a shared name is split among its owners.
     pub fn memory_bytes(&self) -> usize {
         let ring = self.ring.lock();
         let heap_bytes = |event: &Event| {
             let changes = event.changes.as_deref().map_or(0, size_of_val);
-            let name = event.name.len() + size_of::<[usize; 2]>();
-            changes + name / Arc::strong_count(&event.name)
+            let name_bytes = event.name.len() + size_of::<[usize; 2]>();
+            changes + name_bytes / Arc::strong_count(&event.name)
         };
         let slots = ring.events.capacity() * size_of::<Event>();
         slots + ring.text_bytes + ring.events.iter().map(heap_bytes).sum::<usize>()

@@ -102,7 +102,7 @@ mod tests {
     use crate::verifier::KeyOnlyVerifier;
 
     #[tokio::test]
-    async fn classical_clients_get_the_fastest_group_and_cipher() {
+    async fn classical_clients_get_x25519_and_aes128_when_offered() {
         let node = Tls::new(&coffer_testkit::credentials("node1")).unwrap();
         let server = ApiTls::new(&node.server().cert_resolver);
         for (kx_groups, expected) in [

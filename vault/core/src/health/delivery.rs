@@ -217,7 +217,7 @@ pub fn driver_warning(nodes: &[String]) -> Option<Warning> {
         warning(
             false,
             format!("containers cannot start, because the volume driver is off on: {list}"),
-            "add COFFERD_VOLUMES=1 to /etc/default/coffer there, and run: systemctl restart coffer",
+            "add COFFERD_VOLUMES=1 to /etc/default/coffer there, and run: systemctl restart coffer (with autolock, a manager then needs its unlock key)",
             Topic::for_objects("volume-driver-off", nodes),
         )
     })

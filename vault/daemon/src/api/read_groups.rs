@@ -15,7 +15,7 @@ const GATHER_TIME_MAX: Duration = Duration::from_millis(16);
 /// A yield that takes this long has run other tasks, such as the handshakes of further readers.
 const BUSY_YIELD: Duration = Duration::from_micros(100);
 /// If the previous group had at least this many readers, and the open one has fewer than half as
-/// many, it waits for the rest. They are probably being throttled.
+/// many, the open group waits for the missing readers, which are probably being throttled.
 const LARGE_GROUP: usize = 16;
 const STRAGGLER_WAIT: Duration = Duration::from_millis(1);
 
@@ -48,8 +48,8 @@ impl OpenGroup {
 }
 
 impl ReadGroups {
-    /// Joins the open group and returns its confirmation. Only the first reader's `confirm` runs, and
-    /// only after the group has closed, so every read is linearizable.
+    /// Joins the open group and returns its confirmation. Only the first reader's `confirm` runs,
+    /// and only after the group has closed, so every read is linearizable.
     pub(super) async fn join<F>(&self, confirm: impl FnOnce() -> F + Send + 'static) -> Confirmation
     where
         F: Future<Output = Confirmation> + Send + 'static,
