@@ -8,7 +8,7 @@ use coffer_core::words::quoted;
 use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use super::holders;
+use super::{holders, rollback_advice};
 use crate::args::WaitFor;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::out;
@@ -25,6 +25,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 
 /// How long an open by a program that watches its files may take to be reported.
 const REPORT_TIME: Duration = Duration::from_secs(1);
+
+const INTERRUPT_NOTE: &str = "(Ctrl-C does not stop the rollout)";
 
 /// The conditions to wait for.
 #[derive(Clone, Copy)]
@@ -92,7 +94,7 @@ pub(super) async fn until(
                 Ok(secret) => {
                     was_failing |= secret.holder_states.contains_key("failing");
                     patience = settle_time(&secret, was_failing);
-                    check_progress(class, &secret, *version, goal)?
+                    check_progress(client, class, &secret, *version, goal).await?
                 }
                 // Keep waiting while the managers are unavailable, because a rotation survives a
                 // leader change.
@@ -178,17 +180,8 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     parts.join("; ")
 }
 
-/// Returns the version to go back to after a failure. The previous one may have failed too, so this
-/// prefers the version of the holders whose restarts are paused.
-fn working_version(secret: &v1::Secret) -> u32 {
-    let spared =
-        secret.lagging.iter().filter(|holder| holder.has_failed && holder.state != "failing");
-    let versions = spared.map(|holder| holder.version);
-    let newest = versions.filter(|version| (1..=secret.rollback_target).contains(version)).max();
-    newest.unwrap_or(secret.rollback_target)
-}
-
-fn check_progress(
+async fn check_progress(
+    client: &Client,
     class: Class,
     secret: &v1::Secret,
     version: u32,
@@ -222,15 +215,7 @@ fn check_progress(
     };
     let lines = holders::lagging_lines(&secret.lagging);
     if secret.lagging.iter().any(|holder| holder.has_failed) {
-        let target = working_version(secret);
-        let advice = if (1..current).contains(&target) {
-            format!(
-                "\nTo go back, run: coffer {class} rollback --wait --to {target} {}",
-                quoted(&name)
-            )
-        } else {
-            String::new()
-        };
+        let advice = rollback_advice::for_failure(client, class, secret).await;
         return Err(WaitError::Failing { name, version, lagging: lines, advice });
     }
     let awaited: Vec<_> = secret
@@ -243,8 +228,8 @@ fn check_progress(
     let lagging: Vec<_> = holders::lagging_lines(&awaited).into_iter().chain(blind_spots).collect();
     let text = match (lagging.first(), awaited.len()) {
         (None, _) => return Ok(Progress::Done(done_text(secret, goal), lines)),
-        (Some(first), 0 | 1) => format!("waiting: {first}"),
-        (Some(first), count) => format!("waiting for {count} holders: {first}"),
+        (Some(first), 0 | 1) => format!("waiting {INTERRUPT_NOTE}: {first}"),
+        (Some(first), count) => format!("waiting for {count} holders {INTERRUPT_NOTE}: {first}"),
     };
     Ok(Progress::Waiting(text, WaitError::Lagging { name, version, lagging }))
 }

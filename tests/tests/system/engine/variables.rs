@@ -162,6 +162,41 @@ fn removing_a_needed_variable_stops_after_one_container() {
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
+fn rollback_advice_names_the_secret_that_began_the_failure() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    create_shop(&engine, &node, "A=a\nB=1");
+    let names = ["first", "second"];
+    for name in names {
+        start(&engine, &node, name, RESTART);
+    }
+    let coffer = |command, input: &str| node.coffer_with_input(&words(command), input.as_bytes());
+    let advice = |command, input| {
+        let error = assert_refused(coffer(command, input), "a holder is failing");
+        let commands = error.lines().filter_map(|line| line.split_once("secret rollback --wait "));
+        commands.map(|(_, arguments)| arguments.to_owned()).collect::<Vec<_>>()
+    };
+    let good = coffer("secret rotate --wait prod/B -", "2");
+    assert!(good.code == Some(0) && good.stderr.contains("Ctrl-C does not stop"), "{good:?}");
+    assert_eq!(advice("secret rotate --wait prod/A -", ""), ["--to 1 prod/A"]);
+    assert_eq!(advice("secret rotate --wait prod/B -", "3"), ["--to 1 prod/A", "--to 2 prod/B"]);
+    assert_eq!(advice("secret rollback --wait --to 2 prod/B", ""), ["--to 1 prod/A"]);
+    coffer("secret rollback --wait --to 1 prod/A", "").assert_success();
+    for name in names {
+        assert_eq!(starts(&engine, name).last().unwrap(), "a2");
+    }
+
+    // With only one container, nothing shows which versions work.
+    docker(&engine, &words("rm --force second")).assert_success();
+    wait_until("one container is left", || states(&node) == "first:opened ");
+    assert_eq!(advice("secret rotate --wait prod/A -", ""), ["--to 1 prod/A"]);
+    assert_eq!(advice("secret rotate --wait prod/B -", "4"), ["--to 2 prod/B"]);
+    assert_eq!(advice("secret rollback --wait --to 2 prod/B", ""), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn containers_without_variables_are_refused_or_reported() {
     let engine = Engine::for_test();
     let node = node_for_engine(&engine);
