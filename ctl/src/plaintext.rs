@@ -29,6 +29,10 @@ pub(crate) enum ReadError {
     FileMissing(Class),
     #[error("error reading from {file}: open {file}: {reason}")]
     Open { file: String, reason: String },
+    #[error(
+        "{0}\nTo give the value itself, pass '-' as the file, and send the value on standard input."
+    )]
+    NotAFile(Box<Self>),
     #[error("error reading from {file}: read {file}: {reason}")]
     Read { file: String, reason: String },
     #[error("error reading from {0}: data is empty")]
@@ -68,6 +72,9 @@ impl Plaintext {
             return Ok(Self::none());
         }
         value.map_err(|error| match (class, &error) {
+            (Class::Secret, ReadError::Open { .. }) if !path.exists() => {
+                ReadError::NotAFile(Box::new(error))
+            }
             (Class::Secret, _) | (_, ReadError::TooLarge(_)) => error,
             (Class::Config, _) => ReadError::Config { file: file_name, error: Box::new(error) },
         })

@@ -101,16 +101,14 @@ fn unreadable_file_errors_name_the_file() {
     let daemon = node.start_cluster();
     let before = contents(&node);
     let create = |file: &str| node.coffer(&["secret", "create", "value", file]);
-    create("no-such-file").assert_refused(
-        "error reading from no-such-file: open no-such-file: no such file or directory",
-    );
     let dir = node.scratch().dir().display().to_string();
     create(&dir).assert_refused(&format!("error reading from {dir}: read {dir}: is a directory"));
     let message = "secret file is required: pass a file name, or '-' for standard input";
     node.coffer(&["secret", "create", "value"]).assert_refused(message);
     // The argument after the name is always a file, never the value.
     create("the value itself").assert_refused(
-        "error reading from the value itself: open the value itself: no such file or directory",
+        "error reading from the value itself: open the value itself: no such file or directory\n\
+         To give the value itself, pass '-' as the file, and send the value on standard input.",
     );
     assert_eq!(contents(&node), before);
     daemon.stop();
