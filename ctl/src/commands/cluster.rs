@@ -2,13 +2,15 @@
 
 use std::io::{IsTerminal, Read};
 
+use coffer_core::state::command::Refusal;
 use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
 use serde_json::json;
 
 use crate::args::{ClusterSettingsArgs, ExternalCa, JoinArgs, JsonArgs, UpdateClusterArgs};
-use crate::client::{Client, StatusResponse};
+use crate::client::{CallError, Client, StatusResponse};
 use crate::commands::secret::confirm;
 use crate::commands::secret::confirm::is_confirmed;
+use crate::commands::volume::setup::DRIVER_HINT;
 use crate::commands::{api_port, lock, role_progress, root};
 use crate::dialect::Dialect;
 use crate::exit::Failure;
@@ -70,8 +72,16 @@ pub(crate) async fn init(
 ) -> Result<(), Failure> {
     let rotation = root::external_root(&external_cas)?;
     let client = Client::connect(host).await?;
-    let (mut response, unlock_key) =
-        client.init(advertise_addr, autolock, volumes, settings).await?;
+    let result = client.init(advertise_addr, autolock, volumes, settings).await;
+    if volumes
+        && let Err(CallError::Refused { message, .. }) = &result
+        && *message == Refusal::ClusterExists.to_string()
+    {
+        return Err(Failure::new(format_args!(
+            "this node is already in a cluster. To turn on volumes, {DRIVER_HINT}"
+        )));
+    }
+    let (mut response, unlock_key) = result?;
     if let Some(new_root) = rotation {
         // Switch to the external CA. The cluster had to be created with its own root first, because
         // only a node in a cluster can contact the external CA.

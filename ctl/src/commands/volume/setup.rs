@@ -68,13 +68,14 @@ pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         write_settings(&path, &settings).map_err(|error| WriteError::new(&path, &error))?;
         reload(engine, &program).await?;
     }
+    out::line(format_args!("Docker has the runtime {RUNTIME}."))?;
     if !run_dir.join(SOCKET).exists() {
         out::notice(
             "warning: ",
             &format!("cofferd does not serve volumes to Docker yet: {DRIVER_HINT}"),
         );
     }
-    Ok(out::line(format_args!("Docker has the runtime {RUNTIME}."))?)
+    Ok(())
 }
 
 fn read_settings(path: &Path) -> Result<Value, Failure> {

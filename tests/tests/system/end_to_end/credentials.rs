@@ -133,6 +133,8 @@ fn node_without_volume_plugin_is_reported_with_a_hint() {
     wait_until("`volume create` shows the hint", || {
         shows_hint(&["volume", "create", &random_name(), "--secret", "db-password"])
     });
+    let second_init = node.coffer(&["cluster", "init", "--volumes"]);
+    assert!(second_init.stderr.contains("COFFERD_VOLUMES=1"), "{second_init:?}");
     wait_until("`volume ls` shows the hint", || shows_hint(&["volume", "ls"]));
     wait_until("`volume ps` shows the hint", || shows_hint(&["volume", "ps"]));
     for volume in node.coffer(&["volume", "ls", "-q"]).assert_ok().lines() {
