@@ -30,9 +30,9 @@ pub(crate) enum ReadError {
     #[error("error reading from {file}: open {file}: {reason}")]
     Open { file: String, reason: String },
     #[error(
-        "{0}\nTo give the value itself, pass '-' as the file, and send the value on standard input."
+        "{0}\nTo supply the value directly, pass '-' as the file name and send the value on standard input."
     )]
-    NotAFile(Box<Self>),
+    NoSuchFile(Box<Self>),
     #[error("error reading from {file}: read {file}: {reason}")]
     Read { file: String, reason: String },
     #[error("error reading from {0}: data is empty")]
@@ -73,7 +73,7 @@ impl Plaintext {
         }
         value.map_err(|error| match (class, &error) {
             (Class::Secret, ReadError::Open { .. }) if !path.exists() => {
-                ReadError::NotAFile(Box::new(error))
+                ReadError::NoSuchFile(Box::new(error))
             }
             (Class::Secret, _) | (_, ReadError::TooLarge(_)) => error,
             (Class::Config, _) => ReadError::Config { file: file_name, error: Box::new(error) },

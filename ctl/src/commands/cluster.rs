@@ -78,7 +78,7 @@ pub(crate) async fn init(
         && *message == Refusal::ClusterExists.to_string()
     {
         return Err(Failure::new(format_args!(
-            "this node is already in a cluster. To turn on volumes, {DRIVER_HINT}"
+            "this node is already in a cluster. If volumes are off, {DRIVER_HINT}"
         )));
     }
     let (mut response, unlock_key) = result?;

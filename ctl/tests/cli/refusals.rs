@@ -209,7 +209,7 @@ fn invalid_secret_values_are_rejected() {
         (
             &["secret", "create", "a", "nofile"],
             "error reading from nofile: open nofile: no such file or directory\n\
-             To give the value itself, pass '-' as the file, and send the value on standard input.",
+             To supply the value directly, pass '-' as the file name and send the value on standard input.",
         ),
         (&["secret", "create", "a", "-"], "error reading from STDIN: data is empty"),
         (

@@ -58,7 +58,7 @@ fn file_argument_is_never_treated_as_value() {
     let fake = Fake::start();
     let run = fake.run(&["secret", "create", "a", "the-value"], b"");
     let text = "error reading from the-value: open the-value: no such file or directory\n\
-                To give the value itself, pass '-' as the file, and send the value on standard input.\n";
+                To supply the value directly, pass '-' as the file name and send the value on standard input.\n";
     assert_eq!(run, failed_run("", text));
     assert!(fake.state().secrets.is_empty());
 }

@@ -108,7 +108,7 @@ fn unreadable_file_errors_name_the_file() {
     // The argument after the name is always a file, never the value.
     create("the value itself").assert_refused(
         "error reading from the value itself: open the value itself: no such file or directory\n\
-         To give the value itself, pass '-' as the file, and send the value on standard input.",
+         To supply the value directly, pass '-' as the file name and send the value on standard input.",
     );
     assert_eq!(contents(&node), before);
     daemon.stop();

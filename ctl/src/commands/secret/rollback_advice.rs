@@ -1,9 +1,9 @@
 //! Suggests what to roll back when a holder fails.
 //!
-//! After a failure, Coffer pauses the restarts of the other containers and units, so their versions
-//! are known to work. The latest change may not be the cause: it can follow an earlier, wrong one.
+//! After a failure, Coffer pauses the restarts of the other containers and units, so the versions
+//! that they use probably work. The cause may be an earlier change rather than the latest one.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use coffer_core::secret::Class;
 use coffer_core::words::quoted;
@@ -11,43 +11,43 @@ use coffer_proto::v1;
 
 use crate::client::Client;
 
-/// The maximum number of volumes to inspect, and of other objects to suggest.
+/// The limit on volumes to inspect, and on other secrets and configs to look up.
 const LOOKUPS_MAX: usize = 10;
 
 /// Returns the lines to append to the error, each starting with a newline.
 pub(super) async fn for_failure(client: &Client, class: Class, secret: &v1::Secret) -> String {
     let mut commands = Vec::new();
-    for (id, version) in other_working_versions(client, secret).await.iter().take(LOOKUPS_MAX) {
+    for id in other_changed_objects(client, secret).await.iter().take(LOOKUPS_MAX) {
         for class in [Class::Secret, Class::Config] {
             if let Ok(other) = client.inspect_secret(class, id).await {
-                commands.extend(rollback_command(class, &other, *version));
+                commands.extend(rollback_command(class, &other, working_version(&other)));
                 break;
             }
         }
     }
-    // Without evidence, suggest only undoing this change. Going back further would be a guess, and
-    // could restore a retired password.
+    // If no paused holder shows a working version, suggest only undoing the latest change. Going
+    // back further would be a guess, and could restore a retired password.
     let is_newest = secret.versions.iter().all(|version| version.number <= secret.current);
-    let target = working_version(secret).or(is_newest.then_some(secret.rollback_target));
-    commands.extend(target.and_then(|version| rollback_command(class, secret, version)));
+    let previous = (commands.is_empty() && is_newest).then_some(secret.rollback_target);
+    commands.extend(rollback_command(class, secret, working_version(secret).or(previous)));
     match commands.as_slice() {
-        [] => "\nA change to another secret may be the cause. To see when each one last changed, run: coffer secret ls".to_owned(),
-        [command] => format!("\nTo go back, run: {command}"),
+        [] => format!(
+            "\nAn earlier change to this {class} or another one may be the cause. To see when each one last changed, run: coffer {class} ls"
+        ),
+        [command] => format!("\nTo undo the likely cause, run: {command}"),
         _ => format!(
-            "\nSeveral changes may be the cause. To undo one, run its command:\n  {}",
+            "\nAny of these changes may be the cause. Roll back the wrong ones, and any that must match them:\n  {}",
             commands.join("\n  ")
         ),
     }
 }
 
-fn rollback_command(class: Class, object: &v1::Secret, version: u32) -> Option<String> {
-    let name = quoted(&object.spec().name);
-    (1..object.current)
-        .contains(&version)
-        .then(|| format!("coffer {class} rollback --wait --to {version} {name}"))
+fn rollback_command(class: Class, object: &v1::Secret, target: Option<u32>) -> Option<String> {
+    let version = target.filter(|version| (1..object.current).contains(version))?;
+    Some(format!("coffer {class} rollback --wait --to {version} {}", quoted(&object.spec().name)))
 }
 
-/// Returns the version of this object in the holders whose restarts are paused.
+/// Returns the newest version, up to the rollback target, that a paused holder uses.
 fn working_version(secret: &v1::Secret) -> Option<u32> {
     let paused =
         secret.lagging.iter().filter(|holder| holder.has_failed && holder.state != "failing");
@@ -55,29 +55,27 @@ fn working_version(secret: &v1::Secret) -> Option<u32> {
     versions.filter(|version| (1..=secret.rollback_target).contains(version)).max()
 }
 
-/// Returns the versions of other objects, by ID, that paused holders use and their volume no longer
-/// has. Skips the volumes that the caller may not inspect.
-async fn other_working_versions(client: &Client, secret: &v1::Secret) -> BTreeMap<String, u32> {
+/// Returns the IDs of the other secrets and configs whose files have changed since paused holders
+/// read them. Skips volumes that the caller may not inspect.
+async fn other_changed_objects(client: &Client, secret: &v1::Secret) -> BTreeSet<String> {
     let failing_volumes = secret
         .holders
         .iter()
         .filter(|holder| holder.is_volume && holder.states.contains_key("failing"));
-    let mut versions = BTreeMap::<_, u32>::new();
+    let mut ids = BTreeSet::new();
     for holder in failing_volumes.take(LOOKUPS_MAX) {
         let Ok(volume) = client.inspect_volume(&holder.service).await else { continue };
-        let Some(ready_node) = volume.nodes.iter().find(|node| node.state == "ready") else {
-            continue;
-        };
+        let ready_node = volume.nodes.iter().find(|node| node.state == "ready");
         let paused = volume
             .consumers
             .iter()
             .filter(|consumer| consumer.has_failed && consumer.state != "failing");
-        for held in paused.flat_map(|consumer| &consumer.held) {
-            if held.id != secret.id && !ready_node.held.contains(held) {
-                let newest = versions.entry(held.id.clone()).or_default();
-                *newest = held.version.max(*newest);
+        for file in ready_node.iter().flat_map(|node| &node.held) {
+            if paused.clone().any(|consumer| !consumer.held.contains(file)) {
+                ids.insert(file.id.clone());
             }
         }
     }
-    versions
+    ids.remove(&secret.id);
+    ids
 }

@@ -26,7 +26,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long an open by a program that watches its files may take to be reported.
 const REPORT_TIME: Duration = Duration::from_secs(1);
 
-const INTERRUPT_NOTE: &str = "(Ctrl-C does not stop the rollout)";
+const INTERRUPT_NOTE: &str = "(Ctrl-C only stops waiting)";
 
 /// The conditions to wait for.
 #[derive(Clone, Copy)]

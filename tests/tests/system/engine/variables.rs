@@ -162,7 +162,7 @@ fn removing_a_needed_variable_stops_after_one_container() {
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
-fn rollback_advice_names_the_secret_that_began_the_failure() {
+fn rollback_advice_names_the_secret_that_caused_the_failure() {
     let engine = Engine::for_test();
     let node = node_for_engine(&engine);
     let _daemon = node.start_cluster();
@@ -177,9 +177,10 @@ fn rollback_advice_names_the_secret_that_began_the_failure() {
         let commands = error.lines().filter_map(|line| line.split_once("secret rollback --wait "));
         commands.map(|(_, arguments)| arguments.to_owned()).collect::<Vec<_>>()
     };
-    let good = coffer("secret rotate --wait prod/B -", "2");
-    assert!(good.code == Some(0) && good.stderr.contains("Ctrl-C does not stop"), "{good:?}");
+    let rotation = coffer("secret rotate --wait prod/B -", "2");
+    assert!(rotation.code == Some(0) && rotation.stderr.contains("Ctrl-C only"), "{rotation:?}");
     assert_eq!(advice("secret rotate --wait prod/A -", ""), ["--to 1 prod/A"]);
+    assert_eq!(advice("secret rotate --wait prod/B -", "2"), ["--to 1 prod/A"]);
     assert_eq!(advice("secret rotate --wait prod/B -", "3"), ["--to 1 prod/A", "--to 2 prod/B"]);
     assert_eq!(advice("secret rollback --wait --to 2 prod/B", ""), ["--to 1 prod/A"]);
     coffer("secret rollback --wait --to 1 prod/A", "").assert_success();
