@@ -64,18 +64,63 @@ async fn other_changed_objects(client: &Client, secret: &v1::Secret) -> BTreeSet
         .filter(|holder| holder.is_volume && holder.states.contains_key("failing"));
     let mut ids = BTreeSet::new();
     for holder in failing_volumes.take(LOOKUPS_MAX) {
-        let Ok(volume) = client.inspect_volume(&holder.service).await else { continue };
-        let ready_node = volume.nodes.iter().find(|node| node.state == "ready");
-        let paused = volume
-            .consumers
-            .iter()
-            .filter(|consumer| consumer.has_failed && consumer.state != "failing");
-        for file in ready_node.iter().flat_map(|node| &node.held) {
-            if paused.clone().any(|consumer| !consumer.held.contains(file)) {
-                ids.insert(file.id.clone());
-            }
+        if let Ok(volume) = client.inspect_volume(&holder.service).await {
+            ids.extend(changed_objects(&volume));
         }
     }
     ids.remove(&secret.id);
     ids
+}
+
+/// Returns the IDs of the volume's objects of which a paused holder still uses another version.
+fn changed_objects(volume: &v1::Volume) -> Vec<String> {
+    let Some(node) = volume.nodes.iter().find(|node| node.state == "ready") else {
+        return Vec::new();
+    };
+    let paused = volume
+        .consumers
+        .iter()
+        .filter(|consumer| consumer.has_failed && consumer.state != "failing");
+    paused
+        .flat_map(|consumer| &consumer.held)
+        .filter(|held| !node.held.contains(held) && node.held.iter().any(|file| file.id == held.id))
+        .map(|held| held.id.clone())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_old_versions_of_present_files_count_as_changed() {
+        let versions = |list: &[(&str, u32)]| {
+            let describe = |(id, version): &(&str, u32)| v1::HeldVersion {
+                id: (*id).to_owned(),
+                name: String::new(),
+                version: *version,
+            };
+            list.iter().map(describe).collect()
+        };
+        let node = v1::VolumeNode {
+            state: "ready".to_owned(),
+            held: versions(&[("same", 1), ("changed", 2), ("reopened", 2)]),
+            ..v1::VolumeNode::default()
+        };
+        let paused = v1::VolumeConsumer {
+            state: "stale".to_owned(),
+            has_failed: true,
+            held: versions(&[
+                ("same", 1),
+                ("changed", 1),
+                ("reopened", 1),
+                ("reopened", 2),
+                ("removed", 1),
+            ]),
+            ..v1::VolumeConsumer::default()
+        };
+        let volume =
+            v1::Volume { nodes: vec![node], consumers: vec![paused], ..v1::Volume::default() };
+        assert_eq!(changed_objects(&volume), ["changed", "reopened"]);
+    }
 }
