@@ -73,7 +73,8 @@ fn create_expiring_objects(node: &Node) {
 fn assert_nothing_deleted(node: &Node) {
     assert!(run(node, "secret ls --deleted").contains("removed"));
     assert_eq!(run(node, "secret versions db").lines().count(), 2, "no round has run");
-    let audit = run(node, "audit tail -n 1000 --node self");
+    // Read the whole log, because each poll of a waiting test adds records.
+    let audit = run(node, "audit tail -n 100000 --node self");
     assert!(audit.contains("removed") && !audit.contains("dropped"), "{audit}");
 }
 
@@ -283,6 +284,10 @@ fn jump_of_all_clocks_is_undone_by_setting_time_back() {
     nodes.iter().for_each(|node| faketime::step(node, 0));
     wait_for_warning(AHEAD, &watched);
     wait_until("the task has a valid certificate", || task_has_valid_certificate() == Some(true));
+    for manager in &nodes[..3] {
+        let log = fs::read_to_string(manager.scratch().path("cofferd.err")).unwrap();
+        assert!(!log.contains("certificates per hour"), "the rate limit delayed it: {log}");
+    }
     assert!(node.coffer(&["cluster", "time", "--end-hold"]).stderr.contains("the hold cannot end"));
     let follower = &nodes[(leader(&[&nodes[0], &nodes[1], &nodes[2]]) + 1) % 3];
     let unconfirmed = follower.coffer(&["cluster", "time", "--set-back"]);

@@ -9,6 +9,9 @@ use coffer_core::workload::{CertificateRequest, Holder};
 use parking_lot::Mutex;
 
 const HOUR_NS: u64 = 3_600 * 1_000_000_000;
+/// Concurrent requests can read the clock in one order and be counted in another, so a smaller step
+/// back does not count as a change of the clock.
+const CLOCK_STEP_MIN_NS: u64 = 60 * 1_000_000_000;
 
 #[derive(Default)]
 pub(super) struct SigningRates(Mutex<Allowances>);
@@ -45,8 +48,7 @@ impl SigningRates {
             *prune_at = 2 * full_at_ns.len();
         }
         let at_ns = full_at_ns.entry((profile.clone(), holder.clone(), grant)).or_default();
-        // The upper bound matters after the clock was set back.
-        *at_ns = (*at_ns).clamp(now_ns, now_ns + HOUR_NS);
+        *at_ns = refill(*at_ns, now_ns);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
         if next_ns > now_ns + HOUR_NS {
             return Err(RefusalKind::Full.with_message(format!(
@@ -55,5 +57,28 @@ impl SigningRates {
         }
         *at_ns = next_ns;
         Ok(())
+    }
+}
+
+/// Returns when an allowance is full, which is within the next hour. If the clock was set back, the
+/// allowance starts full, because the certificates that were issued before are not valid yet.
+fn refill(full_at_ns: u64, now_ns: u64) -> u64 {
+    if full_at_ns > now_ns + HOUR_NS + CLOCK_STEP_MIN_NS {
+        now_ns
+    } else {
+        full_at_ns.clamp(now_ns, now_ns + HOUR_NS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_step_back_refills_an_allowance() {
+        let now_ns = 100 * HOUR_NS;
+        assert_eq!(refill(0, now_ns), now_ns);
+        assert_eq!(refill(now_ns + HOUR_NS + 1, now_ns), now_ns + HOUR_NS);
+        assert_eq!(refill(now_ns + 24 * HOUR_NS, now_ns), now_ns);
     }
 }
