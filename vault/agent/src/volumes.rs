@@ -130,6 +130,8 @@ pub struct Volumes {
     changed: Notify,
     opens: OpenLog,
     pending: Mutex<PendingOpens>,
+    /// The containers' names by ID, as of the last batch of opens. Held while one is recorded.
+    container_names: tokio::sync::Mutex<BTreeMap<String, String>>,
     reads: Mutex<Reads>,
     /// Notified when there are pending opens.
     opened: Notify,
@@ -297,6 +299,7 @@ impl Volumes {
             changed: Notify::new(),
             opens,
             pending: Mutex::default(),
+            container_names: tokio::sync::Mutex::default(),
             reads: Mutex::default(),
             opened: Notify::new(),
             ledger_file: Mutex::new((ledger_path, ledger)),

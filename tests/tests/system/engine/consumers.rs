@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use coffer_tests::engine::Engine;
 use coffer_tests::vault_api::create_token_with_role;
-use coffer_tests::wait::assert_holds_for;
+use coffer_tests::wait::{assert_holds_for, wait_until_none};
 use coffer_tests::{Node, Run, cluster, needs, wait_for, wait_until};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::Signal;
@@ -93,10 +93,11 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     assert_eq!([0, 1, 2].map(|i| after[i] == before[i]), [true, false, true]);
 
     let format = "{{.Reader}} {{.Version}}";
-    wait_until("the audit names each container", || {
+    wait_until_none("containers that the audit does not name", || {
         let readers = node.coffer(&["audit", "reads", "--format", format, "pw"]).stdout;
-        let expected = ["plain 1", "restarted 1", "restarted 2", "signaled 1", "signaled 2"];
-        expected.iter().all(|reader| readers.contains(&format!("container {reader}\n")))
+        let mut missing = vec!["plain 1", "restarted 1", "restarted 2", "signaled 1", "signaled 2"];
+        missing.retain(|reader| !readers.contains(&format!("container {reader}\n")));
+        missing
     });
 
     assert_eq!(node.coffer(&["service", "ls", "-q"]).assert_ok(), "", "a volume is not listed");
@@ -107,6 +108,19 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
         node.coffer(&["volume", "rm", "shop"]).code == Some(0)
     });
     daemon.stop();
+}
+
+/// A command whose process exits before the daemon can inspect it.
+const BRIEF_READ: &str = "(: </run/secrets/pw);";
+
+/// Waits until the audit log has `opens` opens of the password. Returns `TIMES:READER` lines.
+fn wait_for_audited_opens(node: &Node, opens: u32) -> String {
+    wait_for("every open is audited", || {
+        let readers = as_root(node, "audit reads --format {{.Times}}:{{.Reader}} pw");
+        let lines = readers.lines().filter(|line| !line.ends_with("to service/shop"));
+        let counts = lines.filter_map(|line| line.split(':').next()?.parse().ok());
+        (counts.fold(0, u32::saturating_add) >= opens).then_some(readers)
+    })
 }
 
 /// A wrapper for `runc` that reports the start of a container late, as on a busy host. Until then,
@@ -126,22 +140,37 @@ fn audit_names_a_container_that_is_still_restarting() {
     let runc = engine.socket();
     let runc = runc.with_file_name("bin/runc");
     engine.run_inside(&format!("install {} {}", wrapper.display(), runc.display()));
-    // These readers exit before the daemon can inspect them.
-    let script = format!("{} exec sleep 1000", "(: </run/secrets/pw);".repeat(50));
+    let script = format!("{} exec sleep 1000", BRIEF_READ.repeat(50));
     let run_args = words("run -d --network=none --name brief --volume-driver coffer");
     let rest = ["-v", "shop:/run/secrets", "box:1", "sh", "-c", &script];
     for (args, opens) in [([&run_args[..], &rest].concat(), 50), (words("restart -t 0 brief"), 100)]
     {
         docker(&engine, &args).assert_ok();
-        let readers = wait_for("every open is audited", || {
-            let readers = as_root(&node, "audit reads --format {{.Times}}:{{.Reader}} pw");
-            let lines = readers.lines().filter(|line| !line.ends_with("to service/shop"));
-            let counts = lines.filter_map(|line| line.split(':').next()?.parse().ok());
-            (counts.fold(0, u32::saturating_add) >= opens).then_some(readers)
-        });
+        let readers = wait_for_audited_opens(&node, opens);
         assert!(readers.contains(&format!("{opens}:container brief\n")), "{readers}");
     }
     remove(&engine, &["brief"]);
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn audit_names_brief_readers_just_before_a_rotation_restart() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    create_volume(&node);
+    start(&engine, "web", &[RESTART]);
+    wait_for_consumers(&node, "web pw@1 restart\n");
+
+    // The daemon records the first opens at once, and the later ones only after a pause.
+    let script = format!("{0} sleep 0.1; {0}", BRIEF_READ.repeat(50));
+    docker(&engine, &["exec", "web", "sh", "-c", &script]).assert_ok();
+    assert_eq!(rotate(&node, "two").code, Some(0));
+
+    // The program itself opens the file twice at each start.
+    let readers = wait_for_audited_opens(&node, 104);
+    assert!(readers.contains("102:container web\n"), "{readers}");
+    remove(&engine, &["web"]);
 }
 
 /// A script that takes a lease on a file while the daemon's fanotify observer still has queued

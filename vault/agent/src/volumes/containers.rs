@@ -103,10 +103,10 @@ pub(super) async fn signal(
 
 /// Restarts a container, and waits until it is healthy and has stayed up for a while. Returns the
 /// ID and start time of the running container.
-pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String, String), String> {
+pub(super) async fn restart(engine: &Engine, user: VolumeUser) -> Result<(String, String), String> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     let id = if user.belongs_to_swarm() {
-        replace(&engine, &user, deadline).await?
+        replace(engine, &user, deadline).await?
     } else {
         engine.run_action(&user.id, "restart").await.map_err(|error| chain(&error))?;
         user.id

@@ -85,15 +85,6 @@ impl Observer {
         Ok(self.group.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
     }
 
-    /// Handles the opens that have already happened.
-    pub(super) fn catch_up(&self, volumes: &Volumes) {
-        for _ in 0..CATCH_UP_BATCHES_MAX {
-            if self.read_batch(volumes) == 0 {
-                break;
-            }
-        }
-    }
-
     fn listen(&self, volumes: &Weak<Volumes>) {
         setpriority_process(None, NICENESS).ok();
         let mut handled = 0;
@@ -123,6 +114,16 @@ impl Observer {
             Err(_) => volumes.record_lost_opens(),
         }
         0
+    }
+}
+
+/// Handles the opens that have already happened.
+pub(super) fn catch_up(volumes: &Volumes) {
+    let Some(observer) = volumes.inner.lock().observer.clone() else { return };
+    for _ in 0..CATCH_UP_BATCHES_MAX {
+        if observer.read_batch(volumes) == 0 {
+            break;
+        }
     }
 }
 
@@ -164,46 +165,61 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     pending.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0)).1 += 1;
 }
 
-/// Writes the observed opens to the audit log along with their container names. Never returns.
+/// Writes the observed opens to the audit log in batches. Never returns.
 pub(super) async fn record(volumes: Arc<Volumes>) {
-    let mut names = BTreeMap::new();
     loop {
         volumes.opened.notified().await;
-        let PendingOpens { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
-        let users = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
-        let mut users = users.ok().and_then(Result::ok).unwrap_or_default();
-        let mut mounts = BTreeMap::new();
-        // Try the exited containers too, but last. The engine lists a restarted container as exited
-        // until its start is complete, and an inspection waits for that.
-        users.sort_by_key(|user| user.state == "exited");
-        for user in &users {
-            if pins.keys().all(|mount| mounts.contains_key(mount)) {
-                break;
-            }
-            let details = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.engine.inspect(&user.id)).await;
-            let pid = details.ok().and_then(|details| details.ok()?.pid());
-            mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
-        }
-        // Keep the previous round's names, in case a container was just removed.
-        let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
-        let previous_names: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
-        for ((origin, details), (timestamp, count)) in opens {
-            let name = match &origin {
-                Origin::Container(id) => {
-                    names.get(id).or_else(|| previous_names.get(id)).or(Some(id))
-                }
-                Origin::Mount(mount) => mounts.get(mount).copied(),
-                Origin::Host => None,
-            };
-            let reader = match name {
-                Some(name) => format!("container {}", sanitize_program_path(name)),
-                None if origin == Origin::Host => "host process".to_owned(),
-                None => "unidentified process".to_owned(),
-            };
-            volumes.opens.record_earlier(timestamp, OpenDetails { reader, ..details }, count);
-        }
-        drop(pins);
+        record_pending(&volumes).await;
         sleep(RECORD_EVERY).await;
+    }
+}
+
+/// Records the opens that have already happened. Call this before stopping a container, because its
+/// mounts identify it only while it runs.
+pub(super) async fn flush(volumes: Arc<Volumes>) {
+    catch_up(&volumes);
+    // If the engine is slow, the batch continues in the background, so that no open is lost.
+    let batch = tokio::spawn(async move { record_pending(&volumes).await });
+    timeout(ENGINE_RESPONSE_TIMEOUT, batch).await.ok();
+}
+
+/// Writes the pending opens to the audit log along with their container names.
+async fn record_pending(volumes: &Volumes) {
+    // This also waits for a batch that is already being recorded.
+    let mut names = volumes.container_names.lock().await;
+    let PendingOpens { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
+    if opens.is_empty() {
+        return;
+    }
+    let users = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
+    let mut users = users.ok().and_then(Result::ok).unwrap_or_default();
+    let mut mounts = BTreeMap::new();
+    // Try the exited containers too, but last. The engine lists a restarted container as exited
+    // until its start is complete, and an inspection waits for that.
+    users.sort_by_key(|user| user.state == "exited");
+    for user in &users {
+        if pins.keys().all(|mount| mounts.contains_key(mount)) {
+            break;
+        }
+        let details = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.engine.inspect(&user.id)).await;
+        let pid = details.ok().and_then(|details| details.ok()?.pid());
+        mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
+    }
+    // Keep the previous round's names, in case a container was just removed.
+    let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
+    let previous_names = std::mem::replace(&mut *names, latest);
+    for ((origin, details), (timestamp, count)) in opens {
+        let name = match &origin {
+            Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),
+            Origin::Mount(mount) => mounts.get(mount).copied(),
+            Origin::Host => None,
+        };
+        let reader = match name {
+            Some(name) => format!("container {}", sanitize_program_path(name)),
+            None if origin == Origin::Host => "host process".to_owned(),
+            None => "unidentified process".to_owned(),
+        };
+        volumes.opens.record_earlier(timestamp, OpenDetails { reader, ..details }, count);
     }
 }
 

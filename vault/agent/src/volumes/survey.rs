@@ -13,7 +13,7 @@ use coffer_runner::{InspectedContainer, VolumeUser};
 use tokio::time::timeout;
 
 use super::ledger::{Ledger, Record};
-use super::observer::mounts_of;
+use super::observer::{self, mounts_of};
 use super::reads::{Read, Reader};
 use super::trial::Condition;
 use super::units::{self, Unit};
@@ -103,10 +103,7 @@ impl Survey {
     }
 
     async fn refresh_containers(&mut self, volumes: &Volumes) -> Result<(), String> {
-        let observer = volumes.inner.lock().observer.clone();
-        if let Some(observer) = observer {
-            observer.catch_up(volumes);
-        }
+        observer::catch_up(volumes);
         let reads = volumes.reads.lock().waiting();
         self.note_reloads(&mut volumes.inner.lock(), &reads);
         let mounts = volumes.inner.lock().mounts;

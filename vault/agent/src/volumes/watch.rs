@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ledger::Record;
 use super::survey::{Survey, TrackedConsumer};
 use super::trial::{Condition, Trial, next_versions};
-use super::{Inner, Volumes, containers, units};
+use super::{Inner, Volumes, containers, observer, units};
 use crate::reports::{RoleReceiver, report_holders};
 
 /// Changes within this window are handled as one batch.
@@ -253,13 +253,16 @@ impl Watcher {
             proven.extend(held);
             proven.drain(..proven.len().saturating_sub(PROVEN_MAX));
         }
-        let engine = self.volumes.engine.clone();
+        let volumes = Arc::clone(&self.volumes);
         let id = tracked.id.clone();
         let container = self.survey.containers.get(&id).cloned();
         self.restarting.insert(volume.clone(), (tracked, next));
         self.restarts.spawn(async move {
             let result = match container {
-                Some(user) => containers::restart(engine, user).await.map(Some),
+                Some(user) => {
+                    observer::flush(Arc::clone(&volumes)).await;
+                    containers::restart(&volumes.engine, user).await.map(Some)
+                }
                 None if is_failing => units::revive(id).await.map(|()| None),
                 None => units::restart(id).await.map(|()| None),
             };
