@@ -60,8 +60,8 @@ impl SigningRates {
     }
 }
 
-/// Returns when an allowance is full, which is within the next hour. If the clock was set back, the
-/// allowance starts full, because the certificates that were issued before are not valid yet.
+/// Returns when an allowance is full, which is within the next hour. A later time means that the
+/// clock was set back. The allowance then starts full, since earlier certificates may not be valid.
 fn refill(full_at_ns: u64, now_ns: u64) -> u64 {
     if full_at_ns > now_ns + HOUR_NS + CLOCK_STEP_MIN_NS {
         now_ns
