@@ -5,6 +5,7 @@ use std::net::Shutdown;
 
 use coffer_tests::cluster::{
     find_leader, form, id, join, leader, nodes, status, token, wait_for_listed_status,
+    wait_for_listed_voter,
 };
 use coffer_tests::processes::find_oldest_by_argument;
 use coffer_tests::{Impostor, Node, needs, wait_for, wait_until};
@@ -68,7 +69,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
 }
 
 /// Changes the role of a node that runs a task, and checks that the task keeps running.
-fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str) {
+fn assert_task_survives(change: &str, initial_role: &str) {
     let [first, second] = nodes::<2>();
     let _manager = first.start_cluster();
     let daemon = second.start();
@@ -90,7 +91,11 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
         let is_worker = |status: Value| status["ConnectedManager"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
-    wait_for_listed_status(&first, &node_id, expected_status);
+    if change == "promote" {
+        wait_for_listed_voter(&first, &node_id);
+    } else {
+        wait_for_listed_status(&first, &node_id, "Ready");
+    }
     first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let (output, _) = first.wait_for_logs("web", "reads two");
     assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
@@ -107,13 +112,13 @@ fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str)
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_promotion_of_its_node() {
-    assert_task_survives("promote", "worker", "Ready Reachable");
+    assert_task_survives("promote", "worker");
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_demotion_of_its_node() {
-    assert_task_survives("demote", "manager", "Ready");
+    assert_task_survives("demote", "manager");
 }
 
 #[test]
