@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{
     add_worker, has_session, id, join, leader, listed_status, nodes, status, token, voters,
@@ -590,12 +590,29 @@ fn leave_follower_behind(managers: &[WatchedNode<'_>]) -> [usize; 2] {
     [leader_index, lagging_index]
 }
 
+/// Waits until a manager has stopped writing snapshots. It checks twice a second whether one is due,
+/// so another can follow the last write.
+fn wait_for_last_snapshot(node: &Node) {
+    const QUIET: Duration = Duration::from_secs(3);
+    let mut last_index = None;
+    let mut changed_at = Instant::now();
+    wait_until("no further snapshot is due", || {
+        let index = status(node).unwrap()["SnapshotIndex"].as_u64();
+        if index != last_index {
+            last_index = index;
+            changed_at = Instant::now();
+        }
+        changed_at.elapsed() >= QUIET
+    });
+}
+
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn leader_replaces_its_damaged_snapshot() {
     let nodes = nodes::<3>().map(|node| node.with_log_segment_size(65_536));
     let managers = form_cluster(&nodes, &[]);
     let [leader_index, lagging_index] = leave_follower_behind(&managers);
+    wait_for_last_snapshot(&nodes[leader_index]);
     for file in fs::read_dir(nodes[leader_index].state_dir().join("cluster/snapshots")).unwrap() {
         let path = file.unwrap().path();
         let Ok(mut bytes) = fs::read(&path) else { continue };
