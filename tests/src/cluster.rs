@@ -141,15 +141,6 @@ pub fn wait_for_listed_status(manager: &Node, id: &str, expected: &str) {
     wait_until(&format!("{id} is {expected:?}"), || listed_status(manager, id) == expected);
 }
 
-/// Waits until `manager` lists a node as a ready voter. It may be the leader, because a short stall
-/// of a busy machine causes an election, which any voter can win.
-#[track_caller]
-pub fn wait_for_listed_voter(manager: &Node, id: &str) {
-    wait_until(&format!("{id} is a ready voter"), || {
-        matches!(listed_status(manager, id).as_str(), "Ready Reachable" | "Ready Leader")
-    });
-}
-
 /// Returns a manager's data key status, or `None` if it does not respond.
 pub fn keys(node: &Node) -> Option<KeyStatus> {
     let response = Wire::of(node).call("/coffer.v1.Swarm/KeyStatus", Vec::new()).ok()?;

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use coffer_tests::cluster::{
     add_worker, form, has_session, id, join, leader, listed_status, nodes, token, voters,
-    wait_for_listed_voter, wait_for_write,
+    wait_for_write,
 };
 use coffer_tests::node::{clean_command, unique_address};
 use coffer_tests::proxy::{Proxies, Rule};
@@ -236,7 +236,7 @@ fn demoting_the_missing_voter_lets_a_promotion_finish() {
     wait_for_write(manager);
     request_role(manager, "promote", &worker, "manager");
     manager.coffer(&["node", "demote", &down_id]).assert_success();
-    wait_for_listed_voter(manager, &worker);
+    wait_until("the promotion finishes", || listed_status(manager, &worker) == "Ready Reachable");
     assert_eq!(voters(manager), 3);
     wait_for_write(&nodes[3]);
 }

@@ -5,7 +5,6 @@ use std::net::Shutdown;
 
 use coffer_tests::cluster::{
     find_leader, form, id, join, leader, nodes, status, token, wait_for_listed_status,
-    wait_for_listed_voter,
 };
 use coffer_tests::processes::find_oldest_by_argument;
 use coffer_tests::{Impostor, Node, needs, wait_for, wait_until};
@@ -69,7 +68,7 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
 }
 
 /// Changes the role of a node that runs a task, and checks that the task keeps running.
-fn assert_task_survives(change: &str, initial_role: &str) {
+fn assert_task_survives(change: &str, initial_role: &str, expected_status: &str) {
     let [first, second] = nodes::<2>();
     let _manager = first.start_cluster();
     let daemon = second.start();
@@ -91,11 +90,7 @@ fn assert_task_survives(change: &str, initial_role: &str) {
         let is_worker = |status: Value| status["ConnectedManager"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
-    if change == "promote" {
-        wait_for_listed_voter(&first, &node_id);
-    } else {
-        wait_for_listed_status(&first, &node_id, "Ready");
-    }
+    wait_for_listed_status(&first, &node_id, expected_status);
     first.coffer_with_input(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let (output, _) = first.wait_for_logs("web", "reads two");
     assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
@@ -112,13 +107,13 @@ fn assert_task_survives(change: &str, initial_role: &str) {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_promotion_of_its_node() {
-    assert_task_survives("promote", "worker");
+    assert_task_survives("promote", "worker", "Ready Reachable");
 }
 
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn a_task_survives_the_demotion_of_its_node() {
-    assert_task_survives("demote", "manager");
+    assert_task_survives("demote", "manager", "Ready");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use coffer_tests::cluster::{
     find_leader, form, id, join, leader, listed_status, nodes, status, text, token, voters,
-    wait_for_listed_status, wait_for_listed_voter,
+    wait_for_listed_status,
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
@@ -100,7 +100,7 @@ fn promoted_worker_becomes_a_voter() {
         "kept"
     );
     worker.create_secret("more", b"value");
-    wait_for_listed_voter(first, &worker_id);
+    wait_for_listed_status(first, &worker_id, "Ready Reachable");
     daemon.stop();
     let _daemon: Daemon = worker.start();
     wait_until("the restarted node is a voter again", || voters(worker) == 2);
