@@ -321,5 +321,6 @@ fn invalid_save_request_writes_no_file() {
 
 mod certificates;
 mod locked;
+mod released;
 mod scheduled;
 mod secrets;
