@@ -7,6 +7,7 @@ mod caller;
 mod cluster;
 mod delivery;
 mod exposure;
+mod frozen;
 mod kv;
 mod nodes;
 mod registration;
