@@ -481,6 +481,7 @@ fn parse_filter(text: &str) -> Result<(String, String), ParseArgError> {
 pub(crate) fn command() -> clap::Command {
     let command = groups::group_commands(Cli::command());
     let command = command.mut_subcommand("config", secret::reword_for_configs);
+    let command = command.mut_subcommand("secret", unsupported::add_secret_flags);
     let command = command.mut_subcommand("service", unsupported::add_service_flags);
     let command = command.mut_subcommand("service", service::hide_update_defaults);
     let command = command.mut_subcommand("cluster", unsupported::add_cluster_flags);

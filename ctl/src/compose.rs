@@ -13,7 +13,6 @@ mod yaml_node;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use coffer_core::secret::Class;
 use serde_json::{Map, Value};
 
 use crate::client::Labels;
@@ -110,13 +109,13 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
     let root = YamlNode::root(document);
     root.check_keys(PARTS)?;
     let mut warnings = Vec::new();
-    let values = |class: Class, part: &str| -> Result<Vec<StackValue>, ComposeError> {
+    let values = |part: &str| -> Result<Vec<StackValue>, ComposeError> {
         let members = root.member(part).map(|part| part.members()).transpose()?;
         let members = members.unwrap_or_default().into_iter();
-        members.map(|(key, node)| value::read(class, key, &node, context)).collect()
+        members.map(|(key, node)| value::read(key, &node, context)).collect()
     };
-    let secrets = values(Class::Secret, "secrets")?;
-    let configs = values(Class::Config, "configs")?;
+    let secrets = values("secrets")?;
+    let configs = values("configs")?;
     let members = |part: &str| {
         let members = root.member(part).map(|part| part.members()).transpose()?;
         Ok::<_, ComposeError>(members.unwrap_or_default())

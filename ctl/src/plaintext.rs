@@ -156,7 +156,7 @@ impl Plaintext {
         Self::with_size_check(class, source, bytes)
     }
 
-    /// Returns an empty placeholder for a value that comes from elsewhere, such as a driver.
+    /// Returns an empty placeholder for a value that is not needed.
     pub(crate) fn none() -> Self {
         Self(Zeroizing::new(Vec::new()))
     }

@@ -41,8 +41,6 @@ impl v1::Secret {
             name: String::new(),
             labels: BTreeMap::new(),
             template_driver: String::new(),
-            driver: String::new(),
-            driver_refresh: 0,
         };
         self.spec.as_ref().unwrap_or(&EMPTY)
     }

@@ -9,7 +9,6 @@ use coffer_core::secret::expiry::ExpiryTime;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
-use super::backup::parse_secs;
 use super::expiry::{self, ExpiryArgs};
 use super::folders::ChangeWaitArgs;
 use super::schedule::{self, ScheduleArgs};
@@ -205,13 +204,6 @@ pub(crate) struct CreateArgs {
     pub(crate) version_limit: Option<NonZeroU32>,
     #[command(flatten)]
     pub(crate) expiry: ExpiryArgs,
-    /// Plugin that provides the value instead of a file
-    #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["schedule", "file", "from_dir", "generate", "trim_newline", "json", "field"])]
-    pub(crate) driver: Option<String>,
-    /// How often to poll the driver, such as 90s, 30m, 6h or 1d. A changed value becomes a new
-    /// version [default: never]
-    #[arg(long, value_name = "TIME", requires = "driver", value_parser = parse_secs)]
-    pub(crate) refresh: Option<u64>,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
     /// Atomically create one secret per regular file in a directory, named after the file. IDs are
@@ -284,19 +276,16 @@ pub(crate) struct RotateArgs {
     /// template. For a scheduled round, do not wait for programs that use an older version
     #[arg(long)]
     pub(crate) force: bool,
-    /// Get the new values from the secrets' drivers
-    #[arg(long, conflicts_with_all = ["generate", "trim_newline", "json", "field"])]
-    pub(crate) fetch: bool,
     /// Remove a field and keep the others (repeatable)
     #[arg(long, value_name = "FIELD", value_parser = FieldName::parse)]
-    #[arg(conflicts_with_all = ["generate", "trim_newline", "json", "field", "fetch"])]
+    #[arg(conflicts_with_all = ["generate", "trim_newline", "json", "field"])]
     pub(crate) field_rm: Vec<FieldName>,
     /// With --json, change only the fields in the file. A field set to null is removed
     #[arg(long, requires = "json")]
     pub(crate) merge: bool,
     /// Abandon the round in progress. To start a round, or to retry one now, use --generate
     #[arg(long, help_heading = schedule::HEADING)]
-    #[arg(conflicts_with_all = ["ContentArgs", "activate", "canary", "wait", "label", "expires", "if_version", "force", "fetch", "field_rm"])]
+    #[arg(conflicts_with_all = ["ContentArgs", "activate", "canary", "wait", "label", "expires", "if_version", "force", "field_rm"])]
     pub(crate) cancel: bool,
     #[command(flatten)]
     pub(crate) content: ContentArgs,

@@ -48,6 +48,13 @@ pub(super) fn add_service_flags(service: Command) -> Command {
     service.mut_subcommand("create", with_refusals).mut_subcommand("update", with_refusals)
 }
 
+/// Adds the unsupported `docker secret create` flags.
+pub(super) fn add_secret_flags(secret: Command) -> Command {
+    const SECRET_FLAGS: UnsupportedFlags =
+        &[(&["driver"], "pass the value in a file, and change it with 'coffer secret rotate'")];
+    secret.mut_subcommand("create", |command| with_unsupported_flags(command, SECRET_FLAGS))
+}
+
 /// Adds the unsupported `docker stack deploy` flags.
 pub(super) fn add_stack_flags(stack: Command) -> Command {
     const STACK_FLAGS: UnsupportedFlags =

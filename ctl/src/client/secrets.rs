@@ -33,10 +33,6 @@ pub(crate) struct CreateOptions {
     pub(crate) version_limit: Option<NonZeroU32>,
     /// The template driver, or empty if the values are not templates.
     pub(crate) template_driver: String,
-    /// The plugin that provides the values, or empty if they are included in the request.
-    pub(crate) driver: String,
-    /// How often to fetch the values from the driver again, in seconds. 0 means never.
-    pub(crate) driver_refresh: u32,
     /// Whether the values are JSON objects.
     pub(crate) is_object: bool,
     pub(crate) expiry: Option<v1::ExpiryChange>,
@@ -144,8 +140,6 @@ impl Client {
                 name,
                 labels: options.labels.clone(),
                 template_driver: options.template_driver.clone(),
-                driver: options.driver.clone(),
-                driver_refresh: options.driver_refresh,
             }),
             value: value.danger_into_bytes(),
             version_limit: options.version_limit.map_or(0, NonZeroU32::get),

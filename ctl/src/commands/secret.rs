@@ -154,18 +154,14 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     let schedule = NewSchedule::parse(class, &args)?;
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
-    let mut values = match (&args.driver, args.content.generate) {
-        (Some(_), _) => vec![(name, Plaintext::none())],
-        (None, Some(length)) => {
-            vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
+    let mut values = if let Some(length) = args.content.generate {
+        vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
+    } else {
+        let mut values = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
+        if !args.content.json {
+            newline::trim_or_warn(&mut values, args.content.trim_newline)?;
         }
-        (None, None) => {
-            let mut values = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
-            if !args.content.json {
-                newline::trim_or_warn(&mut values, args.content.trim_newline)?;
-            }
-            values
-        }
+        values
     };
     let user = schedule.as_ref().and_then(|schedule| schedule.first_user.as_deref());
     match user {
@@ -173,15 +169,12 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         None => fields::wrap(&mut values, args.content.field.as_ref())?,
     }
     let labels = labels.into_iter().collect();
-    let refresh = args.refresh.unwrap_or(0);
     let client = Client::connect(host).await?;
     let options = CreateOptions {
         labels,
         version_limit,
         template_driver,
         expiry: expiry::change(&client, args.expiry).await?,
-        driver: args.driver.unwrap_or_default(),
-        driver_refresh: u32::try_from(refresh).unwrap_or(u32::MAX),
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
     let ids = client.create_secrets(class, values, &options).await?;

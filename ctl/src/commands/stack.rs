@@ -35,7 +35,7 @@ pub(crate) enum StackError {
     #[error("nothing found in stack: {0}")]
     Absent(String),
     #[error(
-        "{class} {name} already exists with a different driver or template driver, which cannot be changed; rename it in the Compose file"
+        "{class} {name} already exists with a different template driver, which cannot be changed; rename it in the Compose file"
     )]
     OtherKind { class: Class, name: String },
     #[error("{0} {1} already exists and does not belong to this stack: {2}")]

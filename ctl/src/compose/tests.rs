@@ -42,7 +42,6 @@ secrets:
   key: { external: true, name: tls-key }
   word: { environment: WORD }
   text: { content: "x ${TAG:-}$$y", name: "text-${TAG:-1}", template_driver: golang }
-  made: { driver: vault }
 configs:
   site: { content: "port 80" }
 networks: { front: {} }
@@ -120,18 +119,12 @@ fn parses_every_value_source() {
             Source::File(path) => path.display().to_string(),
             Source::Environment(name) => format!("${name}"),
             Source::Content(text) => format!("'{}'", text.as_str()),
-            Source::Driver(name) => format!("by {name}"),
             Source::External => "external".to_owned(),
         };
         format!("{} {} {source}", secret.name, secret.template_driver)
     });
-    let expected = [
-        "shop_db  /dir/db.txt",
-        "tls-key  external",
-        "shop_word  $WORD",
-        "text-1 golang 'x $y'",
-        "shop_made  by vault",
-    ];
+    let expected =
+        ["shop_db  /dir/db.txt", "tls-key  external", "shop_word  $WORD", "text-1 golang 'x $y'"];
     assert_eq!(summaries.collect::<Vec<_>>(), expected);
 }
 
@@ -165,7 +158,7 @@ fn errors_include_path_but_no_values() {
         ),
         (
             "secrets: { a: { content: hunter2, file: x } }",
-            "secrets.a needs exactly one of file, environment, content, driver or external",
+            "secrets.a needs exactly one of file, environment, content or external",
         ),
         ("secrets: { a: { content: [hunter2] } }", "secrets.a.content must be a string"),
         (
@@ -173,8 +166,12 @@ fn errors_include_path_but_no_values() {
             "secrets.a is external, so it cannot set labels",
         ),
         (
-            "secrets: { a: { driver: x, driver_opts: { a: b } } }",
-            "secrets.a.driver_opts is not supported: drivers receive only the secret's name and labels",
+            "secrets: { a: { driver: x } }",
+            "secrets.a.driver is not supported: provide the value with file, environment or content, or mark it as external",
+        ),
+        (
+            "secrets: { a: { file: x, driver_opts: { a: b } } }",
+            "secrets.a.driver_opts is not supported: provide the value with file, environment or content, or mark it as external",
         ),
         ("bogus: 1", "(root) Additional property bogus is not allowed"),
         (

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
 use super::yaml_node::{ComposeError, YamlNode};
@@ -26,37 +25,24 @@ pub(crate) enum Source {
     /// A variable in the caller's environment.
     Environment(String),
     Content(Zeroizing<String>),
-    /// The name of a secret driver plugin, which runs on the managers and provides the value.
-    Driver(String),
     /// An existing object that the stack does not own.
     External,
 }
 
-const SECRET: &[&str] = &[
-    "name",
-    "file",
-    "environment",
-    "content",
-    "external",
-    "labels",
-    "driver",
-    "driver_opts",
-    "template_driver",
-];
-const CONFIG: &[&str] =
+const KEYS: &[&str] =
     &["name", "file", "environment", "content", "external", "labels", "template_driver"];
 
 pub(super) fn read(
-    class: Class,
     key: &str,
     node: &YamlNode<'_>,
     context: &StackContext<'_>,
 ) -> Result<StackValue, ComposeError> {
-    node.check_keys(if class == Class::Secret { SECRET } else { CONFIG })?;
-    if let Some(options) = node.member("driver_opts") {
-        let instead = "drivers receive only the secret's name and labels";
-        return Err(ComposeError::Unsupported { path: options.path().to_owned(), instead });
+    if let Some(driver) = node.member("driver").or_else(|| node.member("driver_opts")) {
+        let instead = "provide the value with file, environment or content, or mark it as external";
+        return Err(ComposeError::Unsupported { path: driver.path().to_owned(), instead });
     }
+    node.check_keys(KEYS)?;
+
     let text = |name: &str| node.member(name).map(|member| member.text()).transpose();
     let mut name = text("name")?;
     let is_external = match node.member("external") {
@@ -72,7 +58,6 @@ pub(super) fn read(
         text("file")?.map(|file| Source::File(file.into())),
         text("environment")?.map(Source::Environment),
         text("content")?.map(|content| Source::Content(Zeroizing::new(content))),
-        text("driver")?.map(Source::Driver),
         is_external.then_some(Source::External),
     ];
     let mut sources = sources.into_iter().flatten();

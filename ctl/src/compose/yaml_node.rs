@@ -23,7 +23,7 @@ pub(crate) enum ComposeError {
     Variable { path: String },
     #[error("required variable {name} is missing a value: {reason}")]
     VariableMissing { name: String, reason: String },
-    #[error("{path} needs exactly one of file, environment, content, driver or external")]
+    #[error("{path} needs exactly one of file, environment, content or external")]
     Source { path: String },
     #[error("{path} is external, so it cannot set {key}")]
     External { path: String, key: &'static str },

@@ -119,6 +119,7 @@ fn service_parse_errors_exit_125() {
             &["service", "create", "--endpoint-mode", "vip", "web"],
             "--endpoint-mode is not supported: there are no virtual IPs",
         ),
+        (&["secret", "create", "--driver", "vault", "db"], "--driver is not supported: pass the"),
         (&["service", "create", "--network", "container:db", "x"], "invalid network name"),
         (
             &["service", "create", "--name", "n", "--restart-delay", "5", "x"],

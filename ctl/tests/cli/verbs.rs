@@ -121,7 +121,7 @@ fn list_fetches_all_pages_in_natural_order() {
         assert_eq!(run, successful_run(expected), "{args:?}");
     }
     let table = fake.run(&["secret", "ls"], b"").stdout;
-    let header = "ID                          NAME      DRIVER    CREATED";
+    let header = "ID                          NAME      CREATED";
     assert!(table.starts_with(header), "{table}");
 }
 

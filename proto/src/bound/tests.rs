@@ -82,7 +82,6 @@ fn largest_request_fits_the_storage_limit() {
         fields: None,
         sealed: Some(stored::Sealed { epoch: 1, nonce: vec![1; 24], text: vec![1; 17].into() }),
         is_template: true,
-        driver: None,
         expiry: None,
     });
     let stored = stored::CreateSecrets { class: 1, values: stored.collect() };

@@ -608,9 +608,6 @@ pub struct NewValue {
     /// Whether the value is a template that is rendered for each task.
     #[prost(bool, tag = "6")]
     pub is_template: bool,
-    /// Absent if users supply the values.
-    #[prost(message, optional, tag = "7")]
-    pub driver: ::core::option::Option<Driver>,
     /// For a JSON object, an 8-byte digest of each field name. Absent for raw bytes.
     #[prost(bytes = "vec", optional, tag = "220")]
     pub fields: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
@@ -632,7 +629,7 @@ pub struct ExpiryChange {
     #[prost(uint32, optional, tag = "3")]
     pub warn_secs: ::core::option::Option<u32>,
 }
-/// A plugin that supplies a secret's values.
+/// A plugin that supplied a secret's values. Only 0.10 wrote this message, and it is now ignored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Driver {
     /// The secret's ID, or empty if the enclosing message identifies it.

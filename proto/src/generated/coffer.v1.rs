@@ -2243,12 +2243,6 @@ pub struct SecretSpec {
     /// `golang` renders the value as a template for each task. If empty, the value is used as is.
     #[prost(string, tag = "3")]
     pub template_driver: ::prost::alloc::string::String,
-    /// A plugin that supplies the values. If set, the request carries no value.
-    #[prost(string, tag = "4")]
-    pub driver: ::prost::alloc::string::String,
-    /// The interval in seconds for refreshing from the plugin, or 0 for never.
-    #[prost(uint32, tag = "5")]
-    pub driver_refresh: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Version {

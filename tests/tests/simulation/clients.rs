@@ -34,7 +34,6 @@ pub fn new_secret(name: &str) -> NewSecret {
         labels: Labels::default(),
         limit: VersionLimit::parse(100).expect("the limit is valid"),
         is_template: false,
-        driver: None,
         value: Plaintext::new(b"0".to_vec()),
         is_object: false,
         expiry: ExpiryChange::default(),

@@ -107,7 +107,6 @@ fn config(node: usize) -> Config {
         is_rootless: false,
         engine: None,
         docker_host: None,
-        plugins: PathBuf::from("/nowhere"),
         inheritance: Inheritance::default(),
         volumes: None,
         serve_nodes: coffer_daemon::start::serve_nodes,

@@ -6,7 +6,6 @@ mod crash;
 pub(crate) mod credentials;
 mod delivery;
 mod dev;
-mod drivers;
 mod engine;
 mod environment;
 mod guides;

@@ -274,8 +274,6 @@ pub const NODE_LOST_SECS: u64 = 86_400;
 pub const HOSTNAME_BYTES_MAX: usize = 63;
 /// The maximum length of a hostname template, enough to use each of Swarm's fields several times.
 pub const HOSTNAME_TEMPLATE_BYTES_MAX: usize = 1_024;
-/// The maximum length of a secret driver's name.
-pub const DRIVER_NAME_BYTES_MAX: usize = 64;
 /// The maximum length of an image repository name, as enforced by registries.
 pub const IMAGE_NAME_BYTES_MAX: usize = 255;
 /// The maximum length of an image reference, including its tag and digest.

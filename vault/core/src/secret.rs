@@ -4,7 +4,6 @@
 pub mod canary;
 pub mod canary_timers;
 pub mod class;
-pub mod driver;
 pub mod expiry;
 pub mod fields;
 pub mod lifecycle;

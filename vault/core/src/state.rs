@@ -36,7 +36,6 @@ use crate::node::Node;
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryOutcome;
-use crate::secret::driver::Driver;
 use crate::secret::trash::Trash;
 use crate::secret::{Class, Meta, Secret, VersionRef};
 use crate::service::Service;
@@ -132,8 +131,6 @@ pub struct State {
     configs: SecretTable,
     /// The index of the last entry that deleted one of Consul's keys.
     key_deletion_index: u64,
-    /// The driver configuration of each secret whose value comes from a plugin.
-    drivers: OrdMap<ObjectId, Arc<Driver>>,
     /// The outcome of the most recent canary of each secret or config.
     canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
     /// The identity or group that started each running canary. Canaries started by root have no
@@ -180,7 +177,6 @@ impl Default for State {
             secrets: SecretTable::new(Class::Secret),
             configs: SecretTable::new(Class::Config),
             key_deletion_index: 0,
-            drivers: OrdMap::new(),
             canary_outcomes: OrdMap::new(),
             canary_authors: OrdMap::new(),
             mounts: OrdMap::new(),

@@ -204,7 +204,7 @@ pub struct Args {
     #[arg(long, env = "COFFERD_TLS_KEY", value_name = "FILE", requires = "tls_ca")]
     pub tls_key: Option<PathBuf>,
 
-    /// Directory with the sockets of secret plugins, on a manager
+    /// Docker's plugin directory, where the volume driver creates its socket
     #[arg(
         long,
         env = "COFFERD_PLUGIN_DIR",

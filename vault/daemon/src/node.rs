@@ -42,7 +42,6 @@ use coffer_manager::controllers::peer_poll::PeerPoll;
 use coffer_manager::controllers::raft_membership::RaftMembership;
 use coffer_manager::controllers::root_rotation::RootRotation;
 use coffer_manager::controllers::scheduler::Scheduler;
-use coffer_manager::controllers::secret_drivers::SecretDrivers;
 use coffer_manager::controllers::secret_rollout::SecretRollout;
 use coffer_manager::controllers::secret_rotation::SecretRotation;
 use coffer_manager::controllers::stored_certificates::StoredCertificates;
@@ -102,8 +101,6 @@ pub struct Config {
     pub network_pool: NetworkPool,
     /// The socket of the Docker Engine that `docker` can reach through our socket.
     pub docker_host: Option<PathBuf>,
-    /// The directory with the plugins' sockets.
-    pub plugins: PathBuf,
     pub inheritance: Inheritance,
     /// Serves secrets to containers and systemd units that are not tasks. `None` on a rootless
     /// node.
@@ -334,11 +331,6 @@ impl Daemon {
         Ok(self.config.state_dir.join(secret_access::DIRECTORY))
     }
 
-    /// Returns the directory with the plugins' sockets.
-    pub(crate) fn plugin_dir(&self) -> &Path {
-        &self.config.plugins
-    }
-
     /// Starts the manager role at the address in this node's record.
     async fn start_manager(&self, manager: Arc<Manager>, port: NodePort) {
         self.start_manager_at(manager, port, String::new()).await;
@@ -355,8 +347,6 @@ impl Daemon {
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRotation, Arc::clone(&manager)));
         tokio::spawn(controllers::run(Cases::default(), Arc::clone(&manager)));
-        let drivers = SecretDrivers::at(self.config.plugins.clone());
-        tokio::spawn(controllers::run(drivers, Arc::clone(&manager)));
         let checks =
             controllers::instance_checks::InstanceChecks::with_excluded_ports(self.local_ports());
         tokio::spawn(controllers::run(checks, Arc::clone(&manager)));

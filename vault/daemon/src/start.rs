@@ -291,7 +291,6 @@ fn config(
             log: log::Options { segment_bytes: args.log_segment_bytes, ..log::Options::default() },
         },
         is_rootless,
-        plugins: args.plugin_dir,
         inheritance,
         volumes,
         serve_nodes,

@@ -1,5 +1,5 @@
-//! An HTTP client for local Unix sockets, used for the Docker Engine and its plugins. Each request
-//! opens its own connection.
+//! An HTTP client for local Unix sockets, used for the Docker Engine. Each request opens its own
+//! connection.
 
 use std::io;
 use std::path::{Path, PathBuf};

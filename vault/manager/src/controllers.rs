@@ -17,7 +17,6 @@ pub mod peer_watch;
 pub mod raft_membership;
 pub mod root_rotation;
 pub mod scheduler;
-pub mod secret_drivers;
 pub mod secret_rollout;
 pub mod secret_rotation;
 pub mod stored_certificates;

@@ -34,7 +34,6 @@ use coffer_core::id::IdError;
 use coffer_core::keys::seal::KeyDigest;
 use coffer_core::labels::LabelsError;
 use coffer_core::name::{NameError, TargetError};
-use coffer_core::secret::driver::DriverNameError;
 use coffer_core::secret::{VersionLabelError, VersionLimitError};
 use coffer_proto::bound::{self, BoundError};
 use coffer_proto::stored;
@@ -76,8 +75,6 @@ pub enum CodecError {
     Target(#[from] TargetError),
     #[error("invalid service spec")]
     Spec(#[from] MessageError),
-    #[error("invalid driver name")]
-    Driver(#[from] DriverNameError),
     #[error("invalid labels")]
     Labels(#[from] LabelsError),
     #[error("invalid version label")]

@@ -154,7 +154,6 @@ fn watchers_wake_only_for_workload_changes() {
         labels: Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
-        driver: None,
         sealed: sealed(1),
         form: Form::default(),
         expiry: ExpiryChange::default(),

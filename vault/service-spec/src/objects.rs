@@ -35,8 +35,6 @@ struct Spec<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    driver: Option<Driver<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     templating: Option<Driver<'a>>,
 }
 
@@ -139,7 +137,6 @@ pub fn value(value: &v1::Secret, is_config: bool) -> impl Serialize {
             name: &spec.name,
             labels: &spec.labels,
             data: is_config.then(|| STANDARD.encode(&value.data)),
-            driver: driver(&spec.driver),
             templating: driver(&spec.template_driver),
         },
     }

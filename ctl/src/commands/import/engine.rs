@@ -132,7 +132,9 @@ fn parse_object(value: &Value) -> Option<SwarmValue> {
             "it is a template that renders differently for each task: create it with --template-driver",
         )
     } else if is_set(spec.driver) {
-        Some("its value comes from a plugin: create it with --driver")
+        Some(
+            "its value comes from a plugin, and secret drivers are not supported: store the value with 'coffer secret create'",
+        )
     } else {
         None
     };

@@ -62,10 +62,6 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
         secret.spec().labels.iter().map(label).fold(heading.to_owned(), |text, line| text + &line);
     let id = &secret.id;
     let name = &secret.spec().name;
-    let driver = match secret.spec().driver.as_str() {
-        "" => String::new(),
-        driver => format!("Driver:            {driver}\n"),
-    };
     let versions = holders::pretty_versions(secret);
     let rotation = secret.rotation.as_ref().map(schedule::pretty).unwrap_or_default();
     let created = human::pretty_time(secret.created_at);
@@ -79,7 +75,7 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     };
     match class {
         Class::Secret => format!(
-            "ID:                {id}\nName:              {name}\n{labels}{driver}\
+            "ID:                {id}\nName:              {name}\n{labels}\
              Created at:        {created}\nUpdated at:        {updated}\n{expiry}\
              {certificate}{rotation}{versions}"
         ),
@@ -137,10 +133,6 @@ mod tests {
         assert_eq!(pretty(&[]), format!("{start}{end}"));
         let labels = "Labels:\n - a=b\n - c d [2J\n";
         assert_eq!(pretty(&[("a", "b"), ("c\nd\u{1b}[2J", "")]), format!("{start}{labels}{end}"));
-        let mut driven = object(&[]);
-        driven.spec.as_mut().unwrap().driver = "vault".to_owned();
-        let driver = "Driver:            vault\n";
-        assert_eq!(pretty_text(Class::Secret, &driven), format!("{start}{driver}{end}"));
     }
 
     #[test]

@@ -16,7 +16,6 @@ use crate::{clock, human, natural_order};
 const SECRET_COLUMNS: &[Column] = &[
     ID_COLUMN.optional(),
     shown("Name", "NAME"),
-    shown("Driver", "DRIVER"),
     shown("CreatedAt", "CREATED").optional(),
     shown("UpdatedAt", "UPDATED"),
     shown("LastRotation", "LAST ROTATION").hide_if_empty().optional(),
@@ -70,10 +69,8 @@ fn listing(class: Class, secrets: Vec<v1::Secret>, now: i64) -> Listing {
 
 fn row(class: Class, secret: v1::Secret, now: i64) -> Row {
     let spec = secret.spec.unwrap_or_default();
-    let driver = (class == Class::Secret).then_some(spec.driver);
     let times = [secret.created_at, secret.updated_at];
     let mut cells = vec![secret.id, spec.name];
-    cells.extend(driver);
     cells.extend(times.map(|timestamp| human::age(now, timestamp)));
     if class == Class::Secret {
         cells.extend(
@@ -100,8 +97,8 @@ mod tests {
         for (class, expected) in [
             (
                 Class::Secret,
-                "ID        NAME      DRIVER    CREATED          UPDATED         HELD BY\n\
-                 i         n                   16 seconds ago   3 seconds ago   3: web (2)\n",
+                "ID        NAME      CREATED          UPDATED         HELD BY\n\
+                 i         n         16 seconds ago   3 seconds ago   3: web (2)\n",
             ),
             (
                 Class::Config,

@@ -21,7 +21,7 @@ const STDIN: &str = "-";
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
     // These flags take no files, so every argument is a name.
-    let has_no_files = args.fetch || args.content.generate.is_some() || !args.field_rm.is_empty();
+    let has_no_files = args.content.generate.is_some() || !args.field_rm.is_empty();
     let sources = if has_no_files {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
@@ -35,7 +35,6 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         let value = match args.content.generate {
             Some(length) => generate(class, length)?,
             None if !args.field_rm.is_empty() => fields::removal_patch(&args.field_rm),
-            None if args.fetch => Plaintext::none(),
             None => Plaintext::read_or_prompt(class, name, file.map(Path::new))?,
         };
         values.push(((*name).to_owned(), value));

@@ -160,7 +160,7 @@ async fn warn_about_shared_networks(client: &Client, services: &[StackService]) 
     }
 }
 
-/// A secret or config being deployed. External and driver-backed objects have no plaintext.
+/// A secret or config being deployed. External objects have no plaintext.
 struct PlannedValue {
     value: StackValue,
     plaintext: Option<Plaintext>,
@@ -185,7 +185,7 @@ fn read_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue
                 let bytes = Zeroizing::new(std::mem::take(&mut **text).into_bytes());
                 Some(Plaintext::from_bytes(class, &value.key, bytes)?)
             }
-            Source::Driver(_) | Source::External => None,
+            Source::External => None,
         };
         Ok(PlannedValue { value, plaintext, existing: None })
     };
@@ -207,7 +207,6 @@ async fn look_up(
             Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
-        let driver = if let Source::Driver(driver) = source { driver.as_str() } else { "" };
         match (&planned.existing, source) {
             (None, Source::External) => {
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
@@ -219,9 +218,7 @@ async fn look_up(
                 let hint = "mark it as external or rename it in the Compose file";
                 return Err(StackError::Foreign(class.to_string(), name.clone(), hint).into());
             }
-            (Some(existing), _)
-                if existing.spec().driver == driver
-                    && existing.spec().template_driver == *template_driver => {}
+            (Some(existing), _) if existing.spec().template_driver == *template_driver => {}
             (Some(_), _) => return Err(StackError::OtherKind { class, name: name.clone() }.into()),
         }
         resolved.push(planned);
@@ -266,12 +263,9 @@ async fn apply_values(
                     });
                 }
             }
-            (None, source) => {
+            (None, _) => {
                 out::progress(format_args!("Creating {class} {name}"))?;
-                let driver =
-                    if let Source::Driver(driver) = source { driver } else { String::new() };
-                let options =
-                    CreateOptions { labels, template_driver, driver, ..CreateOptions::default() };
+                let options = CreateOptions { labels, template_driver, ..CreateOptions::default() };
                 let value = plaintext.unwrap_or_else(Plaintext::none);
                 let ids =
                     client.create_secrets(class, vec![(name.clone(), value)], &options).await?;

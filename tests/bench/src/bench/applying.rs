@@ -80,7 +80,6 @@ impl CommandGenerator {
             labels: Labels::default(),
             limit: VersionLimit::default(),
             is_template: false,
-            driver: None,
             sealed: sealed(self.size),
             form: Form::default(),
             expiry: ExpiryChange::default(),

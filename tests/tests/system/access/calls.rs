@@ -3,7 +3,6 @@
 
 use std::error::Error as _;
 use std::fs;
-use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 use coffer_core::access::{CALLS, CallRule, Kind, Role, Verb};
@@ -297,27 +296,12 @@ fn reader_sees_hidden_holders_and_the_daemon_version() {
 
 #[test]
 #[ignore = "needs OpenSSH: run .ci/run"]
-fn authorization_precedes_plugin_calls_and_value_comparisons() {
+fn authorization_precedes_value_comparisons() {
     let [node] = serving_nodes();
-    let plugins = node.scratch().path("plugins");
-    fs::create_dir(&plugins).unwrap();
-    let plugin = UnixListener::bind(plugins.join("safe.sock")).unwrap();
-    plugin.set_nonblocking(true).unwrap();
-    let environment = [
-        ("COFFERD_PLUGIN_DIR", plugins.display().to_string()),
-        ("COFFERD_API_ADDR", api_addr(&node)),
-    ];
-    let node =
-        node.with_environment(environment.map(|(name, value)| (name.to_owned(), value)).into());
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
     as_root(&node, "access grant dev deployer bank-*");
     node.create_secret("bank-db", b"guess");
-    assert_refused(
-        dev.coffer("secret create --driver safe shop-db"),
-        "may not choose what is requested from a plugin",
-    );
-    assert!(plugin.accept().is_err(), "the plugin was called");
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
         let rotate_request =

@@ -238,3 +238,20 @@ fn backup_from_0_10_has_every_kind_of_record() {
     }
     assert_eq!(absent, ABSENT);
 }
+
+#[test]
+fn secret_with_a_driver_is_restored_as_ordinary() {
+    let node = Node::for_test().with_address();
+    let _daemon = restore(&node);
+    as_root(&node, "secret undelete driven-trashed");
+
+    // 0.10 refused to rename or schedule these secrets.
+    for name in ["driven", "driven-trashed"] {
+        as_root(&node, &format!("secret mv {name} new-{name}"));
+        assert_eq!(as_root(&node, &format!("secret read new-{name}")), "from the plugin");
+        as_root(&node, &format!("secret update --rotate-every 30d new-{name}"));
+    }
+
+    // If the driver returned no value, 0.10 did not create the secret at all.
+    assert!(!as_root(&node, "secret ls").contains("driven-failed"));
+}

@@ -139,7 +139,6 @@ pub(crate) async fn create_cluster_image(scratch: &Scratch) -> Image {
         labels: Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
-        driver: None,
         value: Plaintext::new(value(index)),
         is_object: false,
         expiry: ExpiryChange::default(),

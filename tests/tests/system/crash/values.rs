@@ -49,7 +49,6 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces)
         labels: coffer_core::labels::Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
-        driver: None,
         value: Plaintext::new(b"the same value".to_vec()),
         is_object: false,
         expiry: ExpiryChange::default(),

@@ -125,16 +125,21 @@ fn parse_spec(
             class.name()
         )));
     }
+    templating.reject_unknown_fields(&["Name"])?;
+
+    // Some clients send an empty object when there is no driver.
     let driver = fields.object("Driver")?;
-    for options in [templating, driver] {
-        options.reject_unknown_fields(&["Name"])?;
+    if !driver.text("Name")?.is_empty() {
+        return Err(HttpError::bad_request(
+            "Driver is not supported: send the value in Data, and change it with 'coffer secret rotate'",
+        ));
     }
+    driver.reject_unknown_fields(&["Name"])?;
+
     let spec = v1::SecretSpec {
         name: fields.text("Name")?,
         labels: fields.labels("Labels")?,
         template_driver: templating.text("Name")?,
-        driver: driver.text("Name")?,
-        driver_refresh: 0,
     };
     let data = STANDARD.decode(fields.text("Data")?);
     // Discard the decoder's error, which would quote a byte of the value.
@@ -174,7 +179,14 @@ pub(crate) async fn update(
     let expected = query.version(class.name())?;
     let (spec, same_value) = parse_spec(class, JsonObject::from_value(body)?, u32::MAX)?;
     let existing = find(backend, class, reference).await?;
-    require_same_drivers(&spec, &existing.spec.unwrap_or_default())?;
+
+    // A client may either omit the template driver or echo the current one.
+    if !spec.template_driver.is_empty() && spec.template_driver != existing.spec().template_driver {
+        return Err(HttpError::bad_request(
+            "only updates to Labels are allowed, not to Templating",
+        ));
+    }
+
     let request = v1::UpdateSecretRequest {
         reference: existing.id,
         expected,
@@ -185,24 +197,6 @@ pub(crate) async fn update(
     };
     ask!(backend, class, update, request)?;
     empty_response(StatusCode::OK)
-}
-
-/// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
-fn require_same_drivers(
-    requested: &v1::SecretSpec,
-    existing: &v1::SecretSpec,
-) -> Result<(), HttpError> {
-    for (name, requested, existing) in [
-        ("Driver", &requested.driver, &existing.driver),
-        ("Templating", &requested.template_driver, &existing.template_driver),
-    ] {
-        if !requested.is_empty() && requested != existing {
-            return Err(HttpError::bad_request(format!(
-                "only updates to Labels are allowed, not to {name}"
-            )));
-        }
-    }
-    Ok(())
 }
 
 pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> HttpResult {
@@ -220,8 +214,7 @@ mod tests {
         let spec = v1::SecretSpec {
             name: "my.sec_1".to_owned(),
             labels: [("a", "b"), ("c", "\"")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
-            driver: "testsec".to_owned(),
-            ..v1::SecretSpec::default()
+            template_driver: "golang".to_owned(),
         };
         let value = v1::Secret {
             id: "6hjk9oafr86gaf6gk1okad813".to_owned(),
@@ -238,10 +231,10 @@ mod tests {
             String::from_utf8(text).unwrap()
         };
         let config = text(Class::Config);
-        assert!(config.contains(r#""Data":"bmV2ZXI=","Driver""#), "{config}");
+        assert!(config.contains(r#""Data":"bmV2ZXI=","Templating""#), "{config}");
         assert_eq!(
             text(Class::Secret),
-            r#"{"ID":"6hjk9oafr86gaf6gk1okad813","Version":{"Index":11},"CreatedAt":"1970-01-01T00:00:01Z","UpdatedAt":"1970-01-01T00:00:01.5Z","Spec":{"Name":"my.sec_1","Labels":{"a":"b","c":"\""},"Driver":{"Name":"testsec"}}}"#
+            r#"{"ID":"6hjk9oafr86gaf6gk1okad813","Version":{"Index":11},"CreatedAt":"1970-01-01T00:00:01Z","UpdatedAt":"1970-01-01T00:00:01.5Z","Spec":{"Name":"my.sec_1","Labels":{"a":"b","c":"\""},"Templating":{"Name":"golang"}}}"#
         );
     }
 
@@ -251,6 +244,24 @@ mod tests {
         let error =
             parse_spec(Class::Secret, JsonObject::from_value(&body).unwrap(), 51).unwrap_err();
         assert!(!error.message.contains("hunter2"), "{}", error.message);
+    }
+
+    #[test]
+    fn secret_driver_is_refused_by_name() {
+        for (driver, expected) in [
+            (json!({ "Name": "vault" }), Some("Driver is not supported: send the value in Data")),
+            (json!({ "Name": "vault", "Options": { "a": "b" } }), Some("Driver is not supported")),
+            (json!({ "Options": { "a": "b" } }), Some("Options")),
+            (json!({ "Name": "" }), None),
+            (Value::Null, None),
+        ] {
+            let body = json!({ "Name": "x", "Data": "eA==", "Driver": driver });
+            let result = parse_spec(Class::Secret, JsonObject::from_value(&body).unwrap(), 51);
+            match expected {
+                Some(text) => assert!(result.unwrap_err().message.contains(text), "{driver}"),
+                None => assert!(result.is_ok(), "{driver}"),
+            }
+        }
     }
 
     #[test]

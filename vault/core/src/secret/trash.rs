@@ -6,7 +6,6 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::Secret;
-use super::driver::Driver;
 use crate::access::{Names, SubjectName};
 use crate::id::ObjectId;
 use crate::keys::seal::Epoch;
@@ -42,7 +41,6 @@ pub enum TrashStep {
 pub struct DeletedSecret {
     /// The secret, whose last change is its deletion.
     pub secret: Secret,
-    pub driver: Option<Arc<Driver>>,
 }
 
 impl DeletedSecret {

@@ -77,9 +77,7 @@ impl State {
         }
         let PolicyChange::SetIssuer(issuer) = step else { return Ok(()) };
         let is_stored = self.client_secret(issuer).is_some_and(|secret| {
-            !secret.is_template
-                && self.driver(secret.id).is_none()
-                && self.refuse_deleted(secret, secret.current(), self.clock).is_ok()
+            !secret.is_template && self.refuse_deleted(secret, secret.current(), self.clock).is_ok()
         });
         if is_stored || issuer.client_secret().is_none() {
             return Ok(());

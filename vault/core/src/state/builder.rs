@@ -19,7 +19,6 @@ use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
 use crate::node::Node;
 use crate::secret::canary::CanaryOutcome;
-use crate::secret::driver::Driver;
 use crate::secret::trash::DeletedSecret;
 use crate::secret::{Class, Secret};
 use crate::service::Service;
@@ -91,11 +90,6 @@ impl StateBuilder {
     /// Restores the record of a removed node.
     pub fn removed_node(&mut self, id: NodeId, expiry_secs: u64) {
         self.0.removed.insert(id, expiry_secs);
-    }
-
-    /// Restores a secret's driver.
-    pub fn driver(&mut self, id: ObjectId, driver: Driver) {
-        self.0.drivers.insert(id, Arc::new(driver));
     }
 
     /// Restores the outcome of an object's last canary.

@@ -25,7 +25,6 @@ use crate::keys::seal::{Epoch, KeyDigest, Sealed};
 use crate::labels::Labels;
 use crate::name::SecretName;
 use crate::node::{Availability, KeyPin, Machine, Node, Role};
-use crate::secret::driver::Driver;
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
 use crate::secret::{VersionLabel, VersionLimit};
@@ -124,8 +123,6 @@ pub struct NewObject {
     pub limit: VersionLimit,
     /// Whether the values are templates that are rendered for each task.
     pub is_template: bool,
-    /// The plugin that supplies the values, if any.
-    pub driver: Option<Driver>,
     pub expiry: ExpiryChange,
     pub sealed: Sealed,
     pub form: Form,

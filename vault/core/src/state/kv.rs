@@ -55,8 +55,8 @@ impl State {
                 }
                 (Verb::Write, &put.key, extra)
             }
-            KvAction::Configure(key, _, labels) => {
-                (Verb::Write, key, self.needs_to_update(Class::Secret, key.id, labels.is_some()))
+            KvAction::Configure(key, ..) => {
+                (Verb::Write, key, self.needs_to_update(Class::Secret, key.id))
             }
             KvAction::Mark(key, ..) | KvAction::Remove(key) => {
                 (Verb::Remove, key, Vec::from_iter(self.need_for_api_secret(key.id)))

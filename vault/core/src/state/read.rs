@@ -10,7 +10,6 @@ use crate::feature::Level;
 use crate::id::{NodeId, ObjectId};
 use crate::keys::seal::{Epoch, KeyDigest, SealContext, Sealed, SealedAt};
 use crate::node::Node;
-use crate::secret::driver::Driver;
 use crate::secret::{Class, Secret};
 use crate::service::Service;
 use crate::state::command::outcome_cache::OutcomeCache;
@@ -112,16 +111,6 @@ impl State {
 
     pub fn secrets(&self) -> &Table<Secret> {
         self.secrets.table()
-    }
-
-    /// Returns the secrets whose values come from a plugin, each with its driver.
-    pub fn drivers(&self) -> impl Iterator<Item = (ObjectId, &Arc<Driver>)> {
-        self.drivers.iter().map(|(id, driver)| (*id, driver))
-    }
-
-    /// Returns a secret's driver, if it has one.
-    pub fn driver(&self, id: ObjectId) -> Option<&Arc<Driver>> {
-        self.drivers.get(&id)
     }
 
     pub fn configs(&self) -> &Table<Secret> {

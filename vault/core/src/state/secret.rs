@@ -207,9 +207,7 @@ impl State {
         let ids = objects.iter().map(|object| object.id).collect();
         stamp.audit_expiry(objects.iter().map(|object| object.expiry));
         for new in objects {
-            let NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form } =
-                new;
-            self.drivers.extend(driver.map(|driver| (id, Arc::new(driver))));
+            let NewObject { id, name, labels, limit, is_template, expiry, sealed, form } = new;
             stamp.record_event(class.into(), EventAction::Create, id, name.shared());
             let mut object = Secret::first(id, stamp.meta(), name, sealed, form);
             self.schedule_deletion(class, &mut object, 1);
@@ -243,7 +241,6 @@ impl State {
         if is_key(class, &object.name) {
             self.key_deletion_index = stamp.index;
         }
-        self.drivers.remove(&id);
         self.canary_outcomes.remove(&id);
         self.canary_authors.remove(&id);
         if self.holders(id).next().is_some() {
@@ -518,7 +515,6 @@ impl State {
             || self.services_granted(id).next().is_some()
             || self.holders(id).next().is_some()
             || object.rotation().is_some()
-            || self.driver(id).is_some()
             || self.need_for_api_secret(id).is_some()
     }
 

@@ -111,7 +111,6 @@ fn action(state: &State, step: &SimCommand) -> Action {
                 labels,
                 limit,
                 is_template: false,
-                driver: None,
                 sealed,
                 form: Form::default(),
                 expiry: ExpiryChange::default(),

@@ -62,7 +62,6 @@ pub(crate) fn new_secret(n: u8, name: &str) -> NewObject {
         labels: Labels::default(),
         limit: VersionLimit::default(),
         is_template: false,
-        driver: None,
         sealed: sealed(),
         form: Form::default(),
         expiry: ExpiryChange::default(),

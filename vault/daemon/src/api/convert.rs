@@ -215,7 +215,6 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
         })
     });
     let holders = state.holders(object.id).map(to_holder).chain(consumers);
-    let driver = state.driver(object.id);
     v1::Secret {
         id: object.id.to_string(),
         version_index: object.meta.version_index,
@@ -225,8 +224,6 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             name: object.name.to_string(),
             labels: object.labels.as_map().clone(),
             template_driver: if object.is_template { DRIVER.to_owned() } else { String::new() },
-            driver: driver.map_or_else(String::new, |driver| driver.name.to_string()),
-            driver_refresh: driver.map_or(0, |driver| driver.refresh_secs),
         }),
         current: object.current(),
         expiry: super::expiry::message(object),

@@ -5,7 +5,6 @@ use coffer_core::keys::seal::ValueSizeError;
 use coffer_core::labels::LabelsError;
 use coffer_core::limits::BATCH_MAX;
 use coffer_core::name::{NameError, TargetError};
-use coffer_core::secret::driver::DriverNameError;
 use coffer_core::secret::fields::FieldsError;
 use coffer_core::secret::rotation::ScheduleError;
 use coffer_core::secret::{VersionLabelError, VersionLimitError};
@@ -49,13 +48,9 @@ pub(super) enum RequestError {
     Schedule(#[from] ScheduleError),
     #[error("the secret has no rotation schedule yet; pass --rotate-every to set one")]
     NoInterval,
-    #[error(transparent)]
-    Plugin(#[from] DriverNameError),
     /// Matches Swarm's error message.
     #[error("only updates to Labels are allowed")]
     OnlyLabels,
-    #[error("specify either a value or a driver, not both")]
-    ValueAndDriver,
     #[error("configs cannot expire: omit the expiry settings, or store the value as a secret")]
     ConfigExpiry,
     #[error(transparent)]

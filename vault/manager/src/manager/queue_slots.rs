@@ -93,7 +93,6 @@ mod tests {
                 labels: coffer_core::labels::Labels::default(),
                 limit: coffer_core::secret::VersionLimit::default(),
                 is_template: false,
-                driver: None,
                 value: Plaintext::new(vec![0; 600_000]),
                 is_object: false,
                 expiry: ExpiryChange::default(),

@@ -12,7 +12,6 @@ use coffer_core::id::{ENTROPY_BYTES, ObjectId};
 use coffer_core::keys::seal::{Kind, NONCE_BYTES, Plaintext, seal, wipe_stack};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
-use coffer_core::secret::driver::Driver;
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef};
@@ -34,8 +33,6 @@ pub struct NewSecret {
     pub limit: VersionLimit,
     /// Whether the values are templates that are rendered for each task.
     pub is_template: bool,
-    /// The plugin that supplies the values, if any.
-    pub driver: Option<Driver>,
     pub expiry: ExpiryChange,
     pub value: Plaintext,
     /// Whether the value is a JSON object, as returned by `fields::parse_object`.
@@ -108,14 +105,13 @@ impl Manager {
             let nonce = nonce.try_into().expect("the rest is a nonce");
             let form = self.form_of(class, id, draft.is_object, &draft.value)?;
             let sealed = seal(key, &seal_context, nonce, &draft.value);
-            let NewSecret { name, labels, limit, is_template, driver, .. } = draft;
+            let NewSecret { name, labels, limit, is_template, .. } = draft;
             let name = name.clone();
             let labels = labels.clone();
             let limit = *limit;
             let is_template = *is_template;
-            let driver = driver.clone();
             let expiry = draft.expiry;
-            Ok(NewObject { id, name, labels, limit, is_template, driver, expiry, sealed, form })
+            Ok(NewObject { id, name, labels, limit, is_template, expiry, sealed, form })
         };
         drafts.iter().zip(&random).map(seal_one).collect()
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use coffer_core::id::ObjectId;
 use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
-use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::{Class, Meta};
 use coffer_core::service::task::{TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
@@ -106,18 +105,6 @@ pub(crate) fn decode_role(number: u32) -> Result<Role, CodecError> {
 
 pub(super) fn decode_canary(tasks: u32) -> Result<u8, CodecError> {
     u8::try_from(tasks).map_err(|_| CodecError::Range { field: "canary" })
-}
-
-pub(super) fn encode_driver(id: Option<ObjectId>, driver: &Driver) -> stored::Driver {
-    stored::Driver {
-        id: id.map_or_else(String::new, |id| id.to_string()),
-        name: driver.name.to_string(),
-        refresh: driver.refresh_secs,
-    }
-}
-
-pub(super) fn decode_driver(driver: &stored::Driver) -> Result<Driver, CodecError> {
-    Ok(Driver { name: DriverName::parse(&driver.name)?, refresh_secs: driver.refresh })
 }
 
 pub(super) fn decode_state(number: i32) -> Result<TaskState, CodecError> {

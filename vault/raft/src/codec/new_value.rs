@@ -11,7 +11,7 @@ use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 
 use super::CodecError;
-use super::common::{decode_canary, decode_driver, decode_sealed, encode_driver, encode_sealed};
+use super::common::{decode_canary, decode_sealed, encode_sealed};
 use super::exposure::{decode_fingerprints, encode_fingerprints};
 
 pub(super) fn encode_new_object(object: &NewObject) -> stored::NewValue {
@@ -22,7 +22,6 @@ pub(super) fn encode_new_object(object: &NewObject) -> stored::NewValue {
         limit: object.limit.setting(),
         sealed: Some(encode_sealed(&object.sealed)),
         is_template: object.is_template,
-        driver: object.driver.as_ref().map(|driver| encode_driver(None, driver)),
         fields: object.form.to_stored(),
         fingerprints: encode_fingerprints(object.form.fingerprints()),
         expiry: encode_expiry(object.expiry),
@@ -36,7 +35,6 @@ pub(super) fn decode_new_object(value: stored::NewValue) -> Result<NewObject, Co
         labels: Labels::parse(value.labels)?,
         limit: VersionLimit::from_setting(value.limit)?,
         is_template: value.is_template,
-        driver: value.driver.as_ref().map(decode_driver).transpose()?,
         sealed: decode_sealed(value.sealed)?,
         form: decode_form(value.fields, &value.fingerprints)?,
         expiry: decode_expiry(value.expiry),

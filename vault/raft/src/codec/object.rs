@@ -26,8 +26,8 @@ use coffer_service_spec::message::{port_from_message, port_message};
 use coffer_service_spec::volume_report::{decode_held, encode_held};
 
 use super::common::{
-    decode_class, decode_driver, decode_meta, decode_sealed, decode_state, decode_status,
-    encode_class, encode_driver, encode_meta, encode_sealed, encode_status,
+    decode_class, decode_meta, decode_sealed, decode_state, decode_status, encode_class,
+    encode_meta, encode_sealed, encode_status,
 };
 use super::new_value::decode_form;
 use super::node::{decode_node, encode_node};
@@ -62,8 +62,6 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     let deleted =
         state.trash().oldest_first().map(trash::encode_deleted).map(Record::DeletedSecret);
     let values = objects_of(Class::Secret).chain(objects_of(Class::Config)).chain(deleted);
-    let drivers = state.drivers();
-    let drivers = drivers.map(|(id, driver)| Record::Driver(encode_driver(Some(id), driver)));
     let canaries = state.canary_outcomes();
     let canaries =
         canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::encode_canary(id, outcome)));
@@ -75,7 +73,7 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     });
     let volumes = state.volume_reports();
     let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::encode_volumes(id, report)));
-    let values = values.chain(drivers).chain(canaries).chain(authors).chain(volumes);
+    let values = values.chain(canaries).chain(authors).chain(volumes);
     let services = state.services().iter().map(|service| Record::Service(encode_service(service)));
     let tasks = state.tasks().iter().map(|task| Record::Task(encode_task(task)));
     let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
@@ -192,9 +190,8 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.add_object(class, decode_versioned(value)?);
         }
         Record::DeletedSecret(deleted) => state.add_deleted_secret(trash::decode_deleted(deleted)?),
-        Record::Driver(driver) => {
-            state.driver(ObjectId::parse(&driver.id)?, decode_driver(&driver)?);
-        }
+        // In 0.10, a driver's values were stored as versions, so the secret is complete without it.
+        Record::Driver(_) => {}
         Record::CanaryOutcome(outcome) => {
             let (id, outcome) = delivery::decode_canary(outcome)?;
             state.canary_outcome(id, outcome);

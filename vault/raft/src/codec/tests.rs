@@ -237,7 +237,6 @@ fn new_secret() -> NewObject {
         labels: labels(),
         limit: VersionLimit::parse(7).unwrap(),
         is_template: false,
-        driver: None,
         sealed: sealed(7),
         form: Form::default(),
         expiry: ExpiryChange::default(),
@@ -262,7 +261,6 @@ fn later_actions() -> Vec<(&'static str, Action)> {
         ("end-hold", TimeChange::EndHold.into()),
         ("raise-level", Action::Cluster(ClusterAction::RaiseLevel(raise))),
         ("create-template", values::create()),
-        ("create-secret-driver", values::create_by_driver()),
         ("rotate-canary", values::rotate()),
         (
             "destroy-version-forced",

@@ -1,7 +1,5 @@
 //! Encoding of deleted secrets, and of the commands that undelete, purge, rename and copy secrets.
 
-use std::sync::Arc;
-
 use coffer_core::id::ObjectId;
 use coffer_core::name::SecretName;
 use coffer_core::secret::Class;
@@ -12,7 +10,6 @@ use coffer_proto::stored::change_trash::Step;
 use coffer_proto::stored::command::Action as Stored;
 
 use super::access::decode_subject;
-use super::common::{decode_driver, encode_driver};
 use super::new_value::{decode_new_object, encode_new_object};
 use super::object::{decode_versioned, encode_versioned};
 use super::{CodecError, required};
@@ -20,15 +17,12 @@ use super::{CodecError, required};
 pub(super) fn encode_deleted(deleted: &DeletedSecret) -> stored::DeletedSecret {
     stored::DeletedSecret {
         secret: Some(encode_versioned(Class::Secret, &deleted.secret)),
-        driver: deleted.driver.as_ref().map(|driver| encode_driver(None, driver)),
+        driver: None,
     }
 }
 
 pub(super) fn decode_deleted(deleted: stored::DeletedSecret) -> Result<DeletedSecret, CodecError> {
-    Ok(DeletedSecret {
-        secret: decode_versioned(required("secret", deleted.secret)?)?,
-        driver: deleted.driver.as_ref().map(decode_driver).transpose()?.map(Arc::new),
-    })
+    Ok(DeletedSecret { secret: decode_versioned(required("secret", deleted.secret)?)? })
 }
 
 pub(super) fn encode_change(change: &TrashChange) -> Stored {

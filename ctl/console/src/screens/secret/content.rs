@@ -24,7 +24,6 @@ pub(super) enum Source {
     Typed,
     Generate,
     Json,
-    Driver,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -89,14 +88,13 @@ impl ValueForm {
         tag.as_ref().iter().copied().take(REQUEST_ID_BYTES).collect()
     }
 
-    /// Returns the bytes to send. They are empty if the manager is to ask the driver.
+    /// Returns the bytes to send.
     pub(super) fn bytes(&self, cluster: &Cluster) -> Result<Vec<u8>, ConsoleError> {
         let text = match self.source {
-            Source::Generate | Source::Driver if !self.value.is_empty() => {
+            Source::Generate if !self.value.is_empty() => {
                 let text = "The typed value would be ignored. Choose Text, or leave it empty.";
                 return Err(ConsoleError::invalid(text));
             }
-            Source::Driver => return Ok(Vec::new()),
             Source::Generate => self.generate(cluster)?,
             Source::Typed | Source::Json => normalize(self.kind, &self.value),
         };

@@ -55,7 +55,6 @@ async fn create(cluster: &Cluster, form: &ValueForm) -> Result<(), ConsoleError>
         name: form.target().name,
         labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         template_driver: form.template_driver.clone(),
-        ..Default::default()
     };
     let date = form.expiry(cluster)?;
     let value = v1::NewValue {

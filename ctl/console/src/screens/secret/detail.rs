@@ -178,8 +178,6 @@ impl Facts<'_> {
                     .map(|version| count(version.size, "byte")),
             ),
             ("Template", Some(spec.template_driver.clone())),
-            ("Driver", Some(spec.driver.clone())),
-            ("Fetched every", period(spec.driver_refresh)),
         ];
         let present = settings.into_iter().filter_map(|(term, text)| Some((term, text?)));
         present.filter(|(_, text)| !text.is_empty()).collect()

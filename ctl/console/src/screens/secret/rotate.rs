@@ -41,10 +41,7 @@ pub(super) async fn show(
     Query(target): Query<Target>,
 ) -> Result<Page, ConsoleError> {
     let value = target.inspect(&cluster).await?;
-    let mut form = ValueForm::blank(target);
-    if !value.spec().driver.is_empty() {
-        form.source = Source::Driver;
-    }
+    let form = ValueForm::blank(target);
     Ok(page(&cluster, &value, &form, None))
 }
 

@@ -59,16 +59,11 @@ impl State {
 
     fn rights_for_secret_action(&self, action: &SecretAction) -> Vec<RequiredRight> {
         match action {
-            SecretAction::Create(class, objects) => {
-                let write_rights = objects
-                    .iter()
-                    .map(|object| RequiredRight::new(Verb::Write, *class, object.name.shared()));
-                let has_driver = objects.iter().any(|object| object.driver.is_some());
-                write_rights.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
-            }
-            SecretAction::Update(class, update) => {
-                self.needs_to_update(*class, update.id, update.labels.is_some())
-            }
+            SecretAction::Create(class, objects) => objects
+                .iter()
+                .map(|object| RequiredRight::new(Verb::Write, *class, object.name.shared()))
+                .collect(),
+            SecretAction::Update(class, update) => self.needs_to_update(*class, update.id),
             SecretAction::Consul(action) => vec![action.right()],
             SecretAction::Kv(action) => self.required_rights_for_kv(action),
             SecretAction::Rotate(class, versions) => {
@@ -112,12 +107,9 @@ impl State {
         &self,
         class: Class,
         id: ObjectId,
-        sets_labels: bool,
     ) -> Vec<RequiredRight> {
-        let changes_request = sets_labels && self.driver(id).is_some();
         let object_right = self.need_on_value(Verb::Write, class, id);
-        let needs = object_right.into_iter().chain(self.need_for_api_secret(id));
-        needs.chain(changes_request.then(RequiredRight::to_ask_drivers)).collect()
+        object_right.into_iter().chain(self.need_for_api_secret(id)).collect()
     }
 
     fn rights_for_service_action(&self, action: &ServiceAction) -> Vec<RequiredRight> {
@@ -240,14 +232,6 @@ impl RequiredRight {
     /// scheduled on it, so a worker join token effectively gives access to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
         [Self::on_all(Verb::Write, Kind::Node), Self::on_all(Verb::Read, Kind::Secret)]
-    }
-
-    /// Returns the right required to query plugins. A secret's name and labels form the request to
-    /// its plugin, so a caller who controls them can fetch any of the plugin's values.
-    pub fn to_ask_drivers() -> Self {
-        Self::on_all(Verb::Write, Kind::Secret).with_action(
-            "choose what is requested from a plugin: that needs 'write' on all secrets",
-        )
     }
 }
 

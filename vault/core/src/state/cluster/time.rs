@@ -219,7 +219,7 @@ impl State {
         }
         for deleted in self.trash.clone().oldest_first() {
             let secret = rewind_secret(&deleted.secret, &rewind);
-            self.trash.insert(DeletedSecret { secret, driver: deleted.driver.clone() });
+            self.trash.insert(DeletedSecret { secret });
         }
         self.time.begin_era(to, unmoved);
         self.clock = to;

@@ -73,7 +73,6 @@ fn new_object(n: u8) -> NewObject {
         labels,
         limit: VersionLimit::default(),
         is_template: false,
-        driver: None,
         sealed: sealed(),
         form: Form::default(),
         expiry: ExpiryChange::default(),

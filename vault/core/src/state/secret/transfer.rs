@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Kind, RefusalKind, RequiredRight, Rights, Verb};
+use crate::access::{Kind, RequiredRight, Rights, Verb};
 use crate::consul_kv;
 use crate::id::ObjectId;
 use crate::name::SecretName;
@@ -70,13 +70,6 @@ impl State {
             is_move && source.name != *target && source.name.folded() == target.folded();
         if self.secrets().by_name(&target.folded()).is_some() && !only_changes_case {
             return Err(Refusal::NameTaken { kind: ObjectKind::Secret, name: target.to_string() });
-        }
-        if is_move && self.driver(source.id).is_some() {
-            let text = format!(
-                "cannot rename secret '{}', because its driver looks up the value by name. Create a new secret with --driver instead",
-                source.name
-            );
-            return Err(RefusalKind::Invalid.with_message(text).into());
         }
         Ok(())
     }

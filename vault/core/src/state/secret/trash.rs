@@ -171,9 +171,8 @@ impl State {
         }
         if self.trash_retention_secs() > 0 {
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
-            let driver = self.drivers.get(&secret.id).cloned();
             let secret = Secret { meta, canary: 0, ..secret.clone() };
-            self.trash.insert(DeletedSecret { secret, driver });
+            self.trash.insert(DeletedSecret { secret });
         } else {
             self.exposure.sightings.release_all(secret);
         }
@@ -239,10 +238,9 @@ impl State {
         }
         for id in ids {
             let Some(deleted) = self.trash.remove(*id) else { continue };
-            let DeletedSecret { secret, driver } = Arc::unwrap_or_clone(deleted);
+            let DeletedSecret { secret } = Arc::unwrap_or_clone(deleted);
             let meta = Meta { created_at: secret.meta.created_at, ..stamp.meta() };
             stamp.record_event(kind, EventAction::Create, secret.id, secret.name.shared());
-            self.drivers.extend(driver.map(|driver| (secret.id, driver)));
             let mut secret = Secret { meta, ..secret };
             secret.pause_rotation(stamp.index);
             // Its versions count as new ones, and no longer as those in the trash.

@@ -26,8 +26,6 @@ use crate::access::{
 };
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
-use crate::secret::driver::DriverName;
-use crate::secret::expiry::ExpiryChange;
 use crate::service::tests::with;
 use crate::state::command::{
     Actor, ClusterAction, KeysAction, NodeAction, NodeUpdate, SecretAction, ServiceAction,
@@ -223,11 +221,6 @@ fn each_role_allows_exactly_its_actions() {
     let world = shop();
     let read = |name| Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
     let scaled = ServiceSpec { replicas: 3, ..spec_with_secrets("shop-pay", &["bank-db"]) };
-    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    let create_with_driver = Action::Secret(SecretAction::Create(
-        Class::Secret,
-        vec![NewObject { driver, ..new_secret(9, "shop-x") }],
-    ));
     let id = NodeId::from_entropy(entropy(2));
     let availability = Some(Availability::Drain);
     let drain = Action::Node(NodeAction::Update(NodeUpdate {
@@ -254,7 +247,6 @@ fn each_role_allows_exactly_its_actions() {
         (update(with(scaled.clone(), |task| task.env = vec!["A=b".into()])), "boss"),
         (update(with(scaled, |task| task.forced = 1)), "lead dev ci ops boss"),
         (Action::Service(ServiceAction::Remove(id_of("shop-web").into())), "lead dev ci boss"),
-        (create_with_driver, "boss"),
         (drain, "ops boss"),
         (token(Role::Worker), "boss"),
         (token(Role::Manager), "boss"),
@@ -281,8 +273,8 @@ fn each_role_allows_exactly_its_actions() {
 }
 
 #[test]
-fn registry_credentials_and_plugin_labels_require_extra_rights() {
-    let mut world = shop();
+fn registry_credentials_require_the_right_to_use_them() {
+    let world = shop();
     let registry_spec = |name| {
         with(spec_with_secrets("shop-x", &[name]), |task| {
             task.grants[0].purpose = crate::service::Purpose::Registry;
@@ -290,25 +282,6 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
     };
     assert_eq!(world.error_for("ci", create(registry_spec("shop-db"))), "");
     assert!(world.error_for("ci", create(registry_spec("bank-db"))).starts_with("ci may not use"));
-    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    world.apply_as_root([Action::Secret(SecretAction::Create(
-        Class::Secret,
-        vec![NewObject { driver, ..new_secret(9, "shop-y") }],
-    ))]);
-    let relabel = |id| {
-        Action::Secret(SecretAction::Update(
-            Class::Secret,
-            UpdateObject {
-                id,
-                expected: None,
-                labels: Some(Labels::default()),
-                limit: None,
-                expiry: ExpiryChange::default(),
-            },
-        ))
-    };
-    assert_eq!(world.error_for("dev", relabel(id_of("shop-db"))), "");
-    assert!(world.error_for("dev", relabel(id(9))).contains("what is requested from a plugin"));
 }
 
 #[test]

@@ -51,7 +51,6 @@ async fn daemon() -> (TestDir, Arc<Daemon>) {
         is_rootless: false,
         engine: None,
         docker_host: None,
-        plugins: dir.path().to_owned(),
         inheritance: Inheritance::default(),
         volumes: None,
         serve_nodes: crate::api::serve_nodes,

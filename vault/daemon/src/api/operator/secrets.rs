@@ -7,13 +7,11 @@ use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
 use coffer_core::name::SecretName;
-use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::rotation::RotationChange;
 use coffer_core::secret::{Class, Secret, VersionLabel, VersionLimit, VersionRef, fields};
 use coffer_core::state::command::{RolledBack, UpdateObject};
 use coffer_core::state::{FolderNotices, State, Transfer};
 use coffer_core::template;
-use coffer_manager::controllers::secret_drivers;
 use coffer_manager::{
     Changed, GuessCharge, Manager, NewSecret, NextVersion, ReadValue, Readers, RequestContext,
     SecretChanges,
@@ -63,7 +61,6 @@ fn parse_draft(class: Class, value: v1::NewValue) -> Result<NewSecret, RequestEr
     let value = Plaintext::new(value);
     let spec = required_field("spec", spec)?;
     let is_template = template::is_template_driver(&spec.template_driver)?;
-    let driver = driver_of(&spec)?;
     let (name, labels) = convert::value_spec(spec)?;
     let value = parse_value(class, name.as_str(), is_object, value)?;
     let limit = VersionLimit::from_setting(version_limit)?;
@@ -72,7 +69,6 @@ fn parse_draft(class: Class, value: v1::NewValue) -> Result<NewSecret, RequestEr
         labels,
         limit,
         is_template,
-        driver,
         expiry: expiry::parse_change(class, expiry)?,
         value,
         is_object,
@@ -85,16 +81,7 @@ pub(in crate::api) async fn create_secrets(
     request: Request<v1::CreateSecretsRequest>,
 ) -> Result<Response<v1::CreateSecretsResponse>, Status> {
     let context = request_context(&request, &request.get_ref().request_id);
-    let has_driver =
-        |value: &v1::NewValue| value.spec.as_ref().is_some_and(|spec| !spec.driver.is_empty());
-    if request.get_ref().values.iter().any(has_driver) {
-        // Check the permission before calling any plugin.
-        daemon.view_for(&request).await?.2.require(&RequiredRight::to_ask_drivers()).or_status()?;
-    }
-    let mut values = request.into_inner().values;
-    for value in &mut values {
-        fetch_first_value(daemon, class, value).await?;
-    }
+    let values = request.into_inner().values;
     let drafts: Result<Vec<_>, _> = check_batch_size(values)
         .and_then(|values| values.into_iter().map(|value| parse_draft(class, value)).collect());
     let (context, drafts) = context.and_then(|context| Ok((context, drafts?)))?;
@@ -106,48 +93,7 @@ pub(in crate::api) async fn create_secrets(
     Ok(convert::response_for_objects(v1::CreateSecretsResponse { ids, index, notices }, objects))
 }
 
-/// Returns the plugin that supplies a new secret's values, if any.
-fn driver_of(spec: &v1::SecretSpec) -> Result<Option<Driver>, RequestError> {
-    let name = Some(&spec.driver).filter(|name| !name.is_empty());
-    let name = name.map(|name| DriverName::parse(name)).transpose()?;
-    Ok(name.map(|name| Driver { name, refresh_secs: spec.driver_refresh }))
-}
-
-/// Fetches a secret's first value from its plugin, if it has one.
-async fn fetch_first_value(
-    daemon: &Daemon,
-    class: Class,
-    value: &mut v1::NewValue,
-) -> Result<(), Status> {
-    let Some(spec) = value.spec.as_ref() else { return Ok(()) };
-    let checked = driver_of(spec).and_then(|driver| match driver {
-        Some(_) if !value.value.is_empty() || !class.is_secret() => {
-            Err(RequestError::ValueAndDriver)
-        }
-        Some(driver) => Ok(Some((driver, convert::value_spec(spec.clone())?))),
-        None => Ok(None),
-    })?;
-    if let Some((driver, (name, labels))) = checked {
-        value.value = fetch(daemon, &driver.name, &name, &labels).await?;
-    }
-    Ok(())
-}
-
-async fn fetch(
-    daemon: &Daemon,
-    driver: &DriverName,
-    name: &SecretName,
-    labels: &Labels,
-) -> Result<Vec<u8>, Status> {
-    let fetched = secret_drivers::fetch(daemon.plugin_dir(), driver, name, labels).await;
-    // The caller wraps this copy in `Plaintext`, which wipes it.
-    fetched
-        .map(|value| value.expose().to_vec())
-        .map_err(|error| Status::unknown(coffer_os::error_chain::chain(&error)))
-}
-
-/// Resolves a reference and checks for write permission. Must be called before a plugin is queried
-/// or a value is compared.
+/// Resolves a reference and checks for write permission. Must be called before a value is compared.
 fn resolve_writable<'a>(
     state: &'a State,
     rights: &Rights,
@@ -157,19 +103,6 @@ fn resolve_writable<'a>(
     let object = rights.find_secret(state, class, reference).or_status()?;
     rights.require(&RequiredRight::new(Verb::Write, class, object.name.shared())).or_status()?;
     Ok(object)
-}
-
-/// Fetches the value of a new version from the secret's plugin.
-async fn fetch_next_value(
-    daemon: &Daemon,
-    state: &State,
-    rights: &Rights,
-    version: &mut v1::NewVersion,
-) -> Result<(), Status> {
-    let secret = resolve_writable(state, rights, Class::Secret, &version.reference)?;
-    let Some(driver) = state.driver(secret.id) else { return Ok(()) };
-    version.value = fetch(daemon, &driver.name, &secret.name, &secret.labels).await?;
-    Ok(())
 }
 
 /// Records which objects a read requests, so that a denial can be found by object name in the
@@ -279,28 +212,14 @@ pub(in crate::api) async fn rotate_secrets(
     if request.get_ref().batch.is_some() {
         return Box::pin(change_secrets(daemon, context?, class, request.into_inner())).await;
     }
-    let v1::RotateSecretsRequest { versions, only_changed, .. } = request.get_ref();
-    let has_driver = |version: &v1::NewVersion| version.value.is_empty() && class.is_secret();
-    let needs_view = *only_changed || versions.iter().any(has_driver);
+    let needs_view = request.get_ref().only_changed;
     let snapshot = if needs_view { Some(daemon.view_for(&request).await?) } else { None };
-    let v1::RotateSecretsRequest {
-        mut versions,
-        keep_pending,
-        label,
-        canary,
-        only_changed,
-        merge,
-        ..
-    } = request.into_inner();
+    let v1::RotateSecretsRequest { versions, keep_pending, label, canary, merge, .. } =
+        request.into_inner();
     // Check the batch size before doing any per-version lookups.
-    versions = check_batch_size(versions)?;
+    let versions = check_batch_size(versions)?;
     if merge && !matches!(versions.as_slice(), [only] if only.is_object) {
         return Err(RequestError::Merge.into());
-    }
-    if let Some((_, view, rights)) = &snapshot {
-        for version in versions.iter_mut().filter(|version| has_driver(version)) {
-            fetch_next_value(daemon, &view.state, rights, version).await?;
-        }
     }
     let canary_count = u8::try_from(canary).unwrap_or(u8::MAX);
     let readers =
@@ -313,7 +232,7 @@ pub(in crate::api) async fn rotate_secrets(
     let manager = daemon.manager()?;
     let mut is_stored: Vec<bool> = vec![true; versions.len()];
     let mut guess = None;
-    if let Some((_, view, rights)) = snapshot.filter(|_| only_changed) {
+    if let Some((_, view, rights)) = snapshot {
         guess = Some(manager.charge_guess(&context, &rights)?);
         let mut compared = Vec::new();
         for (is_new, version) in is_stored.iter_mut().zip(&versions) {
@@ -431,12 +350,9 @@ async fn change_secrets(
         is_dry_run: dry_run,
     };
     let has_options = keep_pending || only_changed || merge || canary > 0 || !label.is_empty();
-    if has_options
-        || !class.is_secret()
-        || changes.created.iter().any(|draft| draft.driver.is_some())
-    {
+    if has_options || !class.is_secret() {
         return Err(Status::invalid_argument(
-            "a batch is only for secrets without a driver, and takes no option but force",
+            "a batch is only for secrets, and takes no option but force",
         ));
     }
     let (index, notices) = daemon.manager()?.change_secrets(context, &changes).await?;

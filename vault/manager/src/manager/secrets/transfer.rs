@@ -154,8 +154,7 @@ fn decrypt_backup_secrets(
         let key = backup.keyring.key(sealed.epoch);
         let key = key.ok_or(ValueError::Epoch { epoch: sealed.epoch.0 })?;
         let value = seal::open(key, &context, sealed).map_err(ValueError::from)?;
-        let driver = state.driver(secret.id).map(|driver| driver.as_ref().clone());
-        drafts.push(NewSecret { driver, ..new_secret_from_version(secret, version, value) });
+        drafts.push(new_secret_from_version(secret, version, value));
     }
     Ok(drafts)
 }
@@ -177,7 +176,6 @@ fn new_secret_from_version(secret: &Secret, version: &Version, value: Plaintext)
         labels: secret.labels.clone(),
         limit: secret.limit,
         is_template: secret.is_template,
-        driver: None,
         expiry: secret.expiry_of_copy(),
         value,
         is_object: version.form.is_object(),

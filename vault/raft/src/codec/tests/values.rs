@@ -1,6 +1,5 @@
-//! Tests the encoding of templates, secret drivers and canary versions.
+//! Tests the encoding of templates, the trash and canary versions.
 
-use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
 use coffer_core::secret::trash::{TrashChange, TrashStep};
@@ -25,7 +24,6 @@ fn template() -> NewObject {
         labels: Labels::default(),
         limit: VersionLimit::default(),
         is_template: true,
-        driver: None,
         sealed: sealed(14),
         form: Form::default(),
         expiry: ExpiryChange {
@@ -54,15 +52,8 @@ pub(super) fn create() -> Action {
     Action::Secret(SecretAction::Create(Class::Config, vec![template()]))
 }
 
-/// Returns an action that creates a secret provided by a plugin.
-pub(super) fn create_by_driver() -> Action {
-    let driver = Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 60 };
-    let object = NewObject { is_template: false, driver: Some(driver), ..template() };
-    Action::Secret(SecretAction::Create(Class::Secret, vec![object]))
-}
-
 #[test]
-fn driver_is_kept_until_its_secret_is_removed() {
+fn deleted_secret_survives_a_snapshot() {
     let mut state = State::default();
     let create_action = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     let apply = |state: &mut State, index, action| {
@@ -70,17 +61,12 @@ fn driver_is_kept_until_its_secret_is_removed() {
         state.apply(index, Command { at: timestamp, era: 0, request: None, actor: None, action });
     };
     apply(&mut state, 1, create_action);
-    apply(&mut state, 2, create_by_driver());
+    apply(&mut state, 2, Action::Secret(SecretAction::Create(Class::Secret, vec![template()])));
+    apply(&mut state, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
+
     let mut builder = StateBuilder::default();
     snapshot_records(&state).for_each(|record| restore(record, &mut builder).unwrap());
-    let mut restored = builder.finish();
-    let driver = restored.driver(template().id).unwrap();
-    assert_eq!((driver.name.as_str(), driver.refresh_secs), ("safe", 60));
-    apply(&mut restored, 3, Action::Secret(SecretAction::Remove(Class::Secret, template().id)));
-    assert_eq!(restored.drivers().count(), 0);
-    let mut builder = StateBuilder::default();
-    snapshot_records(&restored).for_each(|record| restore(record, &mut builder).unwrap());
-    let deleted = restored.trash().get(template().id).unwrap();
+    let deleted = state.trash().get(template().id).unwrap();
     assert_eq!(builder.finish().trash().get(template().id), Some(deleted));
 }
 

@@ -185,8 +185,8 @@ impl State {
         };
         let has_field =
             |name| FieldName::parse(name).is_ok_and(|name| current.form.has(secret.id, &name));
-        let reason = if secret.is_template || self.driver(secret.id).is_some() {
-            "a template, or a value that comes from a driver, cannot be generated"
+        let reason = if secret.is_template {
+            "a template cannot be generated"
         } else if schedule.users.is_some()
             && !(has_field(USERNAME_FIELD) && has_field(PASSWORD_FIELD))
         {
@@ -240,7 +240,7 @@ impl State {
             RotationChange::Set(schedule) => self.required_rights_for_schedule(secret, schedule),
             // The schedule's author has already allowed everything that a running round does.
             RotationChange::Force if self.round_waits_for(secret).is_some() => {
-                self.needs_to_update(Class::Secret, secret.id, false)
+                self.needs_to_update(Class::Secret, secret.id)
             }
             RotationChange::Start | RotationChange::Force => self.required_rights_for_round(
                 secret,
@@ -259,7 +259,7 @@ impl State {
         secret: &Secret,
         schedule: Option<&Schedule>,
     ) -> Vec<RequiredRight> {
-        let mut needs = self.needs_to_update(Class::Secret, secret.id, false);
+        let mut needs = self.needs_to_update(Class::Secret, secret.id);
         needs.extend(self.need_on_value(Verb::Remove, Class::Secret, secret.id));
         let job = schedule.and_then(|schedule| schedule.job.as_ref());
         needs.extend(job.map(|job| RequiredRight::new(Verb::Write, Kind::Service, job.as_str())));

@@ -98,19 +98,6 @@ fn only_admins_rename_the_api_ports_secrets() {
 }
 
 #[test]
-fn driver_survives_undeletion_and_prevents_a_rename() {
-    let mut world = shop();
-    let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
-    let object = NewObject { id: id_of("a"), driver, ..new_secret(0, "a") };
-    world.apply_as_root([
-        Action::Secret(SecretAction::Create(Class::Secret, vec![object])),
-        remove("a"),
-    ]);
-    world.apply_as_root([trash(TrashStep::Undelete, &["a"])]);
-    assert!(world.error_for("boss", rename("a", "b")).contains("its driver"));
-}
-
-#[test]
 fn deleted_secret_expires_after_seven_days() {
     let mut world = with_deleted(&["a"]);
     world.now = world.later(7 * 86_400 - 1);
