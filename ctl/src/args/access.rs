@@ -143,7 +143,7 @@ pub(crate) enum AccessCommand {
     )]
     LoginLine {
         /// Address that users connect to [default: this manager's API address]
-        #[arg(long, value_name = "HOST:PORT")]
+        #[arg(long, value_name = "HOST[:PORT]")]
         addr: Option<String>,
         /// Rotate the API root CA first. Everyone is logged out and needs the new line
         #[arg(long)]
@@ -187,7 +187,7 @@ pub(crate) struct InviteArgs {
     #[command(flatten)]
     pub(crate) end: EndArgs,
     /// Address that the person connects to [default: this manager's API address]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) addr: Option<String>,
     /// Do not ask for confirmation when granting a role on '*'
     #[arg(short, long)]

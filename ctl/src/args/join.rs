@@ -17,7 +17,7 @@ pub(crate) struct JoinArgs {
     /// Serve secret volumes to this node's Docker Engine (persists across restarts)
     #[arg(long)]
     pub(crate) volumes: bool,
-    /// A manager's address
-    #[arg(value_name = "HOST:PORT")]
+    /// A manager's host name or IP address. The port defaults to 2377
+    #[arg(value_name = "HOST[:PORT]")]
     pub(crate) remote: String,
 }

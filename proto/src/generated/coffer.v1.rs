@@ -1494,7 +1494,7 @@ pub struct InspectSwarmResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
-    /// The "IP:PORT" of an existing manager.
+    /// The host name or IP address of an existing manager, with an optional port.
     #[prost(string, tag = "1")]
     pub remote: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]

@@ -10,6 +10,7 @@ use coffer_agent::Delivery;
 use coffer_daemon::node::{Config, Daemon, Inheritance, UnlockError};
 use coffer_manager::{Limits, remove_draft};
 use coffer_os::disk_space::Space;
+use coffer_os::host_port::{HostPort, ResolvedHosts};
 use coffer_storage::log;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -102,7 +103,7 @@ fn config(node: usize) -> Config {
         run_dir: PathBuf::from("/nowhere"),
         listen: ([0, 0, 0, 0], addr.port()).into(),
         advertise: Some(addr),
-        managers: manager_addrs(node),
+        managers: ResolvedHosts::start(manager_addrs(node).into_iter().map(HostPort::Ip)),
         limits,
         is_rootless: false,
         engine: None,

@@ -4,6 +4,7 @@
 mod audit;
 mod external;
 mod forced;
+mod host_names;
 mod interrupted;
 mod joining;
 mod keys;

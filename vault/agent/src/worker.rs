@@ -7,7 +7,6 @@ mod session;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use coffer_manager::client::certificate::{ANY_MANAGER, certify};
 use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::{CLUSTER, ManagerError};
 use coffer_memory::GuardError;
+use coffer_os::host_port::ResolvedHosts;
 use coffer_os::state_dir::StateDirError;
 use coffer_os::{clock, entropy, simulation};
 use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
@@ -108,7 +108,7 @@ pub struct Worker {
     refreshing: tokio::sync::Mutex<()>,
     /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
     /// a known key.
-    hints: Vec<SocketAddr>,
+    hints: ResolvedHosts,
     /// The manager list from the latest session. It comes from a single manager and is not trusted,
     /// so a change only prompts this worker to query all managers.
     announced: watch::Sender<Vec<Peer>>,
@@ -176,7 +176,7 @@ impl Worker {
             addresses: Mutex::new(addresses),
             trusted: Mutex::new(trusted),
             refreshing: tokio::sync::Mutex::new(()),
-            hints: Vec::new(),
+            hints: ResolvedHosts::default(),
             announced: watch::Sender::new(Vec::new()),
             session_status: watch::Sender::new(SessionStatus::default()),
             assigned: WorkerAssignments::default(),
@@ -188,7 +188,7 @@ impl Worker {
 
     /// Adds more addresses at which to look for managers.
     #[must_use]
-    pub fn with_hints(self, hints: Vec<SocketAddr>) -> Self {
+    pub fn with_hints(self, hints: ResolvedHosts) -> Self {
         Self { hints, ..self }
     }
 
@@ -306,7 +306,7 @@ impl Worker {
             .into_iter()
             .map(|manager| manager.addr)
             .chain(known_peers.into_iter().map(|peer| peer.addr))
-            .chain(self.hints.iter().map(ToString::to_string));
+            .chain(self.hints.addresses());
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
         let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
         let responses = poller.poll_known_managers(&before.candidates(), addrs).await;

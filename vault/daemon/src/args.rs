@@ -11,7 +11,9 @@ use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
 use coffer_core::time::parse_duration_secs;
 use coffer_manager::unlock_command::UnlockCommand;
+use coffer_os::address;
 use coffer_os::filter::Filter;
+use coffer_os::host_port::HostPort;
 use coffer_runner::NetworkPool;
 use rustls::pki_types::ServerName;
 
@@ -80,18 +82,20 @@ pub struct Args {
         long,
         env = "COFFERD_LISTEN_ADDR",
         value_name = "IP:PORT",
-        default_value_t = coffer_os::address::DEFAULT_LISTEN
+        default_value_t = address::DEFAULT_LISTEN
     )]
     pub listen_addr: SocketAddr,
 
-    /// Address at which other nodes reach this node, if different from the listen address
-    #[arg(long, env = "COFFERD_ADVERTISE_ADDR", value_name = "IP:PORT")]
-    pub advertise_addr: Option<SocketAddr>,
+    /// Address at which other nodes reach this node, if different from the listen address. The
+    /// port defaults to that of --listen-addr
+    #[arg(long, env = "COFFERD_ADVERTISE_ADDR", value_name = "IP[:PORT]", value_parser = parse_advertise_addr)]
+    advertise_addr: Option<SocketAddr>,
 
-    /// Address of a manager, for when the addresses that this node knows are out of date; may be
-    /// repeated
-    #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "IP:PORT", value_delimiter = ',')]
-    pub manager_addr: Vec<SocketAddr>,
+    /// Host name or IP address of a manager, for when the addresses that this node knows are out of
+    /// date; may be repeated. The port defaults to 2377
+    #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    #[arg(value_parser = |text: &str| HostPort::parse(text, address::PORT))]
+    pub manager_addr: Vec<HostPort>,
 
     /// Memory limit for secrets, configs and services, in bytes; writes beyond it are rejected
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]
@@ -232,6 +236,15 @@ pub struct Args {
 }
 
 impl Args {
+    /// Returns the address to advertise, with the listen port unless it has its own.
+    pub(crate) fn advertise_addr(&self) -> Option<SocketAddr> {
+        let mut addr = self.advertise_addr?;
+        if addr.port() == 0 {
+            addr.set_port(self.listen_addr.port());
+        }
+        Some(addr)
+    }
+
     /// Returns the socket of the Docker Engine that runs containers and serves `docker` requests.
     pub fn docker_host(&self) -> Option<PathBuf> {
         let default_socket = || PathBuf::from(DOCKER_SOCKET);
@@ -265,6 +278,16 @@ impl Args {
             Some(TlsFiles { ca, certificate, key: self.tls_key.clone()? })
         };
         HostOverride { addr: self.api_addr, names: self.api_name.clone(), files: files() }
+    }
+}
+
+/// Parses `IP` or `IP:PORT`. Port 0 stands for a missing port.
+fn parse_advertise_addr(text: &str) -> Result<SocketAddr, &'static str> {
+    match HostPort::parse(text, 0) {
+        Ok(HostPort::Ip(addr)) => Ok(addr),
+        Ok(HostPort::Name(..)) | Err(_) => Err(
+            "expected an IP address with an optional port, because managers must reach each other without DNS",
+        ),
     }
 }
 

@@ -58,6 +58,7 @@ use coffer_manager::{
 use coffer_os::address::AddressError;
 use coffer_os::completion::Completions;
 use coffer_os::cpu_share::CpuShares;
+use coffer_os::host_port::ResolvedHosts;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::side_runtime::{NICE, SideRuntime};
 use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
@@ -89,7 +90,7 @@ pub struct Config {
     pub listen: SocketAddr,
     pub advertise: Option<SocketAddr>,
     /// The addresses of other managers, if they differ from those in their records.
-    pub managers: Vec<SocketAddr>,
+    pub managers: ResolvedHosts,
     pub limits: Limits,
     pub is_rootless: bool,
     pub confiner: Confiner,

@@ -24,6 +24,7 @@ use coffer_audit::secret_access::{self, OpenLog};
 use coffer_manager::{Limits, ManagerError};
 use coffer_os::disk_space::Space;
 use coffer_os::error_chain::chain;
+use coffer_os::host_port::ResolvedHosts;
 use coffer_os::oom;
 use coffer_os::rootless::{self, RootlessError};
 use coffer_os::state_dir::{RunDir, StateDir, StateDirError};
@@ -263,6 +264,7 @@ fn config(
     inheritance: Inheritance,
     volumes: Option<Arc<Volumes>>,
 ) -> Config {
+    let advertise = args.advertise_addr();
     let audit = args.audit();
     let unlock_command = args.unlock_command(is_rootless).map(Arc::new);
     let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
@@ -279,8 +281,8 @@ fn config(
         state_dir: args.state_dir,
         run_dir: args.run_dir,
         listen: args.listen_addr,
-        advertise: args.advertise_addr,
-        managers: args.manager_addr,
+        advertise,
+        managers: ResolvedHosts::start(args.manager_addr),
         limits: Limits {
             memory_budget: args.memory_budget,
             prefix_share: args.prefix_share,

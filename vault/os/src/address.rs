@@ -8,7 +8,7 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::{SockaddrIn6, SockaddrStorage};
 
 /// Swarm's default port.
-const PORT: u16 = 2377;
+pub const PORT: u16 = 2377;
 /// The default listen address, as in Swarm.
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
 
@@ -101,8 +101,8 @@ pub fn require_listener(requested: &str, listen: SocketAddr) -> Result<(), Addre
     Err(AddressError::ListenMismatch { requested: requested.to_owned(), suggested, listen })
 }
 
-fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {
-    let address = text.parse::<SocketAddr>().ok();
+pub(crate) fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {
+    let address = text.parse().or_else(|_| format!("{text}:{port}").parse()).ok();
     address.or_else(|| text.parse().ok().map(|ip| SocketAddr::new(ip, port)))
 }
 

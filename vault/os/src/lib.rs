@@ -11,6 +11,7 @@ pub mod entropy;
 pub mod error_chain;
 pub mod fail_stop;
 pub mod filter;
+pub mod host_port;
 pub mod login_user;
 pub mod oom;
 pub mod per_key;

@@ -94,7 +94,7 @@ pub(crate) struct ProgramArgs {
     #[arg(long, requires = "role", value_parser = Names::parse)]
     pub(crate) names: Option<Names>,
     /// Address that the program connects to [default: this manager's API address]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) addr: Option<String>,
     /// Do not ask for confirmation when granting a role on '*'
     #[arg(short, long)]

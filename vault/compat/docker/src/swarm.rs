@@ -16,7 +16,6 @@ use crate::root_change::RootChange;
 use crate::swarm_settings::{self, refuse};
 use crate::{Backend, nodes, root_certificate, time};
 
-const PORT: &str = "2377";
 const STILL_JOINING: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";
 const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 
@@ -94,9 +93,8 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
     let remotes = fields.texts("RemoteAddrs")?;
     let mut last_error = HttpError::bad_request("at least 1 RemoteAddr is required to join");
     for remote in remotes {
-        let has_port = remote.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let request = v1::JoinRequest {
-            remote: if has_port { remote } else { format!("{remote}:{PORT}") },
+            remote,
             token: fields.text("JoinToken")?,
             advertise_addr: fields.text("AdvertiseAddr")?,
             availability: nodes::parse_availability(&fields.text("Availability")?)?.into(),

@@ -7,6 +7,7 @@ use coffer_manager::recovery::restore::RestoreError;
 pub(super) use coffer_manager::status::{call_error_status, refusal_status};
 use coffer_manager::{ClusterInitError, LockingError};
 use coffer_os::error_chain::chain;
+use coffer_os::host_port::HostPortError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -131,10 +132,13 @@ pub(super) fn unlock_status(error: &UnlockError) -> Status {
 fn join_status(error: &JoinError) -> Status {
     let code = match error {
         JoinError::Token(_)
+        | JoinError::Address(HostPortError::Syntax)
         | JoinError::Refused(_)
         | JoinError::OtherRoot { .. }
         | JoinError::DockerSwarm { .. } => Code::InvalidArgument,
-        JoinError::Dial { .. } | JoinError::Broken(_) => Code::Unavailable,
+        JoinError::Address(HostPortError::Lookup { .. })
+        | JoinError::Dial { .. }
+        | JoinError::Broken(_) => Code::Unavailable,
         JoinError::Clock { .. } => Code::FailedPrecondition,
         JoinError::Certificate(_)
         | JoinError::InvalidResponse(_)

@@ -4,6 +4,7 @@
 //! All files are written to a draft directory first, as when a cluster is created.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::own_certificate::RenewError;
 use coffer_manager::{CLUSTER, DRAFT, Files, Limits, Manager, ManagerError, client};
 use coffer_memory::GuardError;
-use coffer_os::{clock, entropy};
+use coffer_os::host_port::{HostPort, HostPortError};
+use coffer_os::{address, clock, entropy};
 use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::leaf::Role;
@@ -36,6 +38,8 @@ use coffer_storage::peer::PeerKeys;
 use coffer_storage::worker::Peer;
 use coffer_storage::{home, managers, rollovers};
 use coffer_tls::{Tls, TlsError, dial_once, dial_with_chain};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -52,7 +56,7 @@ const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
 
 /// The parameters for joining a cluster.
 pub struct JoinOptions {
-    /// A manager's address, as `IP:PORT`.
+    /// A manager's host name or IP address, with an optional port.
     pub remote: String,
     pub token: Zeroizing<String>,
     pub availability: Availability,
@@ -73,6 +77,8 @@ pub enum JoinedNode {
 pub enum JoinError {
     #[error("{0}. Copy the whole token (SWMTKN-1-...) from 'coffer cluster join-token'")]
     Token(TokenError),
+    #[error(transparent)]
+    Address(#[from] HostPortError),
     #[error(
         "cannot reach a manager at {addr}: {text}. Use the address that 'coffer cluster \
          join-token' prints, which has the manager's node port"
@@ -182,7 +188,6 @@ async fn join_in(
     options: JoinOptions,
     limits: Limits,
 ) -> Result<JoinedNode, JoinError> {
-    let addr = options.remote.as_str();
     let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
     let csr = KeyAndCsr::generate(&entropy::source())?;
     let mut record = None;
@@ -202,7 +207,7 @@ async fn join_in(
     let credentials = Credentials { chain, key: Zeroizing::new(csr.key.expose().to_vec()), roots };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
-    let channel = contact.dial(addr, &credentials, cluster).await?;
+    let channel = contact.dial(&credentials, cluster).await?;
     if claim.role == Role::Manager && record.is_none() {
         let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
@@ -359,8 +364,11 @@ async fn obtain_certificate(
     csr: &KeyAndCsr,
     record: Option<&RecordClaim>,
 ) -> Result<((Contact, String), (Claim, String)), JoinError> {
+    let remote = HostPort::parse(&options.remote, address::PORT)?;
+    let addrs = remote.resolve().await?;
+
     let attempt = async || {
-        let (contact, roots) = first_contact(&options.remote, digest).await?;
+        let (contact, roots) = contact_any(&remote, &addrs, digest).await?;
         if options
             .returning
             .as_ref()
@@ -406,6 +414,7 @@ impl Attempts {
 
 /// The first manager contacted, which is the only one that receives the token.
 struct Contact {
+    addr: String,
     channel: Channel,
     cluster: String,
     node: String,
@@ -416,7 +425,6 @@ impl Contact {
     /// Reconnects to the same manager with this node's certificate.
     async fn dial(
         &self,
-        addr: &str,
         credentials: &Credentials,
         cluster: ClusterId,
     ) -> Result<Channel, JoinError> {
@@ -425,8 +433,8 @@ impl Contact {
         loop {
             // The manager may rotate its key at any time, even between this query and the
             // connection.
-            let key = self.fetch_current_key(addr, &tls, cluster).await;
-            match dial(tls.pinned_client(vec![key])?, addr).await {
+            let key = self.fetch_current_key(&tls, cluster).await;
+            match dial(tls.pinned_client(vec![key])?, &self.addr).await {
                 Err(error @ JoinError::Dial { .. }) => attempts.wait_to_retry(error).await?,
                 result => return result,
             }
@@ -435,15 +443,42 @@ impl Contact {
 
     /// Returns the manager's current key: the one that it first presented, or a successor signed by
     /// that key.
-    async fn fetch_current_key(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
+    async fn fetch_current_key(&self, tls: &Tls, cluster: ClusterId) -> KeyDigest {
         let poller = ManagerPoller { tls, cluster };
-        let newer = poller.poll_address(addr.to_owned()).await.ok().filter(|response| {
+        let newer = poller.poll_address(self.addr.clone()).await.ok().filter(|response| {
             let node = (cluster.as_str(), self.node.as_str());
             let presented_key = response.presented.claim.key;
             rollover::is_key_trusted(&[self.key], &response.rollovers, node, presented_key)
         });
         newer.map_or(self.key, |response| response.presented.claim.key)
     }
+}
+
+/// Contacts all of a host's addresses at once, so that one that drops packets delays nothing.
+/// Returns the first that belongs to a manager of the token's cluster.
+async fn contact_any(
+    remote: &HostPort,
+    addrs: &[SocketAddr],
+    digest: RootDigest,
+) -> Result<(Contact, String), JoinError> {
+    let addrs: Vec<_> = addrs.iter().map(ToString::to_string).collect();
+    let mut attempts: FuturesUnordered<_> =
+        addrs.iter().map(|addr| first_contact(addr, digest)).collect();
+    let mut errors = Vec::new();
+    while let Some(result) = attempts.next().await {
+        match result {
+            Ok(contact) => return Ok(contact),
+            Err(error) => errors.push(error),
+        }
+    }
+
+    // A server that responded explains more than an address that could not be reached.
+    let error = errors.into_iter().max_by_key(|error| !matches!(error, JoinError::Dial { .. }));
+    let mut error = error.expect("a resolved host has an address");
+    if let (JoinError::Dial { addr, .. }, HostPort::Name(..)) = (&mut error, remote) {
+        *addr = format!("{remote} ({})", addrs.join(", "));
+    }
+    Err(error)
 }
 
 /// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
@@ -472,7 +507,13 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
         ));
     }
     Ok((
-        Contact { channel, cluster: claim.cluster, node: claim.node, key: claim.key },
+        Contact {
+            addr: addr.to_owned(),
+            channel,
+            cluster: claim.cluster,
+            node: claim.node,
+            key: claim.key,
+        },
         root_info.roots,
     ))
 }

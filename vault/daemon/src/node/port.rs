@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use coffer_os::address::{self, DEFAULT_LISTEN};
+use coffer_os::host_port::HostPort;
 use coffer_os::port_holder::port_holder;
 use coffer_os::simulation::{self, Port};
 use coffer_raft::RpcHandler;
@@ -115,7 +116,8 @@ impl Daemon {
         requested: String,
         advertise: &str,
     ) -> String {
-        let is_fallback_port = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
+        let is_fallback_port = HostPort::parse(remote, SWARM_PORT)
+            .is_ok_and(|remote| remote.port() == SECOND_LISTEN.port());
         let use_fallback =
             requested.is_empty() && is_fallback_port && self.may_use_second_port(advertise);
         if use_fallback { SECOND_LISTEN.to_string() } else { requested }

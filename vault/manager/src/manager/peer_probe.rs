@@ -14,6 +14,7 @@ use coffer_core::limits::PROBE_TIMEOUT;
 use coffer_core::node::KeyPin;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::{Exclusion, MemberList, ProbeReply, exclusion};
+use coffer_os::host_port::ResolvedHosts;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use futures_util::future::join_all;
@@ -33,7 +34,7 @@ struct Shared {
     /// This manager's `--listen-addr`, unless it has a wildcard address or port.
     listening: Option<SocketAddr>,
     /// The addresses given with `--manager-addr`.
-    configured: Vec<SocketAddr>,
+    configured: ResolvedHosts,
     /// The chain of signatures that links this manager's earlier peer keys to its current one.
     rollovers: Vec<Rollover>,
     /// The manager addresses that each peer has reported, keyed by the peer's Raft ID.
@@ -53,7 +54,7 @@ impl Probes {
         &self,
         advertised: String,
         listen: Option<SocketAddr>,
-        configured: Vec<SocketAddr>,
+        configured: ResolvedHosts,
     ) {
         let mut shared = self.0.lock();
         shared.listening = listen.filter(|addr| !addr.ip().is_unspecified() && addr.port() != 0);
@@ -134,7 +135,7 @@ impl Manager {
         shared.hints.retain(|from, _| peers.iter().any(|peer| peer.raft_id == *from));
         let hints = shared.hints.values().flatten().filter(|(id, _)| **id != self.node_id());
         addresses.extend(hints.map(|(_, addr)| addr.clone()));
-        addresses.extend(shared.configured.iter().map(ToString::to_string));
+        addresses.extend(shared.configured.addresses());
         addresses.extend(peers.into_iter().map(|peer| peer.addr));
         addresses.remove("");
         shared.replies.retain(|addr, _| addresses.contains(addr));

@@ -38,7 +38,7 @@ async fn daemon() -> (TestDir, Arc<Daemon>) {
         run_dir: dir.path().to_owned(),
         listen: random_loopback(),
         advertise: None,
-        managers: Vec::new(),
+        managers: coffer_os::host_port::ResolvedHosts::default(),
         limits: Limits {
             memory_budget: 1 << 20,
             prefix_share: 100,

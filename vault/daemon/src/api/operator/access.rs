@@ -247,7 +247,7 @@ impl Access for Daemon {
         view.state.authorize(&rights, &action, manager.now()).or_status()?;
         let line = login::build_login_line(
             &manager,
-            login::resolve_login_addr(&manager, &view.state, addr)?,
+            login::resolve_login_addr(&manager, &view.state, &addr)?,
             Some(code),
         )
         .await?;
@@ -347,7 +347,7 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::LoginLineRequest { addr, rotate } = request.into_inner();
-        let addr = login::resolve_login_addr(&manager, &view.state, addr)?;
+        let addr = login::resolve_login_addr(&manager, &view.state, &addr)?;
         if rotate {
             manager.set_api_root(context, true).await?;
         }

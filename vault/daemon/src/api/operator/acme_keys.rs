@@ -26,7 +26,7 @@ impl AcmeKeys for Daemon {
             request.into_inner();
         let spec = KeySpec::parse(&profile, &service, &dns, &ip, uses).or_status()?;
         let (id, secret) = manager.create_acme_key(&context, &spec, ttl_secs).await?;
-        let addr = resolve_login_addr(&manager, &manager.consensus().view().state, String::new());
+        let addr = resolve_login_addr(&manager, &manager.consensus().view().state, "");
         Ok(Response::new(v1::CreateAcmeKeyResponse {
             id: id.to_string(),
             hmac_key: secret.to_string(),

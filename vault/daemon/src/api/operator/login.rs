@@ -12,6 +12,7 @@ use coffer_manager::{
     JwtLoginError, Manager, OidcAttempt, OidcGrant, RateLimitKind, RequestContext,
 };
 use coffer_os::entropy;
+use coffer_os::host_port::HostPort;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::login::{self, LoginLine, SSH_NAMESPACE};
 use coffer_pki::public::KeyDigest;
@@ -28,6 +29,9 @@ use super::subjects::{invalid, name_from};
 use super::trust;
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
+
+/// The port of a login line whose address has none, while the API port is off.
+const USUAL_API_PORT: u16 = 2376;
 
 /// How much longer a client waits between attempts when a provider asks for that (RFC 8628).
 const SLOW_DOWN_SECS: u64 = 5;
@@ -221,13 +225,18 @@ fn other_manager_addrs(state: &State, manager: &Manager, port: u16) -> Vec<Strin
 pub(super) fn resolve_login_addr(
     manager: &Manager,
     state: &State,
-    requested: String,
+    requested: &str,
 ) -> Result<String, Status> {
+    let port = manager.metrics().clients.port();
     if !requested.is_empty() {
-        let invalid_addr = || Status::invalid_argument("expected the address as HOST:PORT");
-        return login::is_addr(&requested).then_some(requested).ok_or_else(invalid_addr);
+        let default_port = port.map_or(USUAL_API_PORT, |port| port.addr.port());
+        let addr = HostPort::parse(requested, default_port).ok().map(|addr| addr.to_string());
+        return addr
+            .filter(|addr| login::is_addr(addr))
+            .ok_or_else(|| Status::invalid_argument("expected the address as HOST or HOST:PORT"));
     }
-    let port = manager.metrics().clients.port().ok_or_else(|| {
+
+    let port = port.ok_or_else(|| {
         Status::failed_precondition(
             "logins from other machines are disabled on this manager. Turn the API port on, then try again: coffer cluster update --api-addr 0.0.0.0:2376",
         )

@@ -118,7 +118,7 @@ pub(super) async fn add_login(
     } else {
         login::build_login_line(
             manager,
-            login::resolve_login_addr(manager, &view.state, addr)?,
+            login::resolve_login_addr(manager, &view.state, &addr)?,
             None,
         )
         .await?
