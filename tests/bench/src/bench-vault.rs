@@ -1,6 +1,8 @@
 //! Benchmarks Vault's API on three managers: reads and writes compared with three OpenBao nodes,
 //! listing a folder, and how fast a write reaches running tasks. Needs `openssl` for OpenBao's
 //! certificate.
+//!
+//! `--full-store` measures something else: a team's writes in a full store and in an empty one.
 
 use std::fs;
 use std::ops::Range;
@@ -18,11 +20,14 @@ use bench::renewing::{self, last_switch_ns};
 use bench::vault::{OpenBaoCluster, Servers};
 use bench::{Failure, packages};
 use clap::Parser;
+use coffer_core::limits::MEMORY_BYTES_DEFAULT;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::Status;
 
 const VALUE_BYTES: usize = 1_024;
+/// The size of the values that fill the store.
+const FILLER_BYTES: usize = 400_000;
 /// The number of secrets that each client reads or overwrites in turn.
 const PATHS_PER_CLIENT: usize = 16;
 /// The numbers of nodes that the clients are spread across.
@@ -65,6 +70,13 @@ struct Args {
     /// Measure only the throughput on the leader
     #[arg(long)]
     brief: bool,
+    /// Measure only a team's writes once it has this many secrets and the store is over a quarter
+    /// full, compared with an empty store
+    #[arg(long, value_name = "SECRETS")]
+    full_store: Option<usize>,
+    /// The memory budget for --full-store, in bytes
+    #[arg(long, default_value_t = MEMORY_BYTES_DEFAULT)]
+    memory_budget: u64,
     #[arg(long)]
     json: bool,
     /// Run as a task that logs to this directory (used internally)
@@ -124,7 +136,9 @@ fn main() -> Result<(), Failure> {
     let bao = std::path::absolute(&args.bao)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut bench = Bench::start(args).await?;
-        if bench.args.brief {
+        if let Some(secrets) = bench.args.full_store {
+            bench.measure_full_store(secrets).await?;
+        } else if bench.args.brief {
             bench.measure_throughput(&bao, &PLACEMENTS[..1]).await?;
         } else {
             bench.measure_delivery(&bao).await?;
@@ -136,12 +150,22 @@ fn main() -> Result<(), Failure> {
     })
 }
 
+impl Args {
+    fn cofferd(&self) -> PathBuf {
+        self.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"))
+    }
+
+    fn mode(&self) -> Mode {
+        if self.full_store.is_some() { Mode::WithLimits(self.memory_budget) } else { Mode::WithApi }
+    }
+}
+
 async fn start_coffer(
     cofferd: &Path,
-    dir: &Path,
+    args: &Args,
     numbers: Range<u16>,
 ) -> Result<(Vec<Daemon>, Servers), Failure> {
-    let managers = Daemon::cluster_of(cofferd, dir, numbers, Mode::WithApi).await?;
+    let managers = Daemon::cluster_of(cofferd, &args.dir, numbers, args.mode()).await?;
     let run = |line| managers[0].coffer(line);
     let token = run("access token create -qy bench --role developer --names secret/*")?;
     let mut servers = Servers::with_ca(&run("cluster api --ca")?)?;
@@ -153,9 +177,12 @@ async fn start_coffer(
 
 impl Bench {
     async fn start(args: Args) -> Result<Self, Failure> {
-        let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling_binary("cofferd"));
-        let (managers, servers) = start_coffer(&cofferd, &args.dir, 0..3).await?;
-        let other = if args.before.is_some() { "before" } else { "OpenBao" };
+        let (managers, servers) = start_coffer(&args.cofferd(), &args, 0..3).await?;
+        let other = match (args.full_store, &args.before) {
+            (Some(_), _) => "empty store",
+            (None, Some(_)) => "before",
+            (None, None) => "OpenBao",
+        };
         let table = Table::new(&[
             "measurement",
             "Coffer",
@@ -226,7 +253,7 @@ impl Bench {
         placements: &[(usize, &str)],
     ) -> Result<(), Failure> {
         if let Some(before) = &self.args.before {
-            let (_managers, servers) = start_coffer(before, &self.args.dir, 3..6).await?;
+            let (_managers, servers) = start_coffer(before, &self.args, 3..6).await?;
             return self.compare_throughput(&servers, placements).await;
         }
         let cluster = OpenBaoCluster::start(bao, &self.args.dir).await?;
@@ -264,14 +291,52 @@ impl Bench {
                 let label = format!("{label} {placement} (ops/s)");
                 if label.contains(&self.args.only) {
                     let figures = self.measure_pairs(other, nodes, workload.clone()).await?;
-                    let mut cells = figures.map(|figure| json!(figure)).to_vec();
-                    cells.insert(3, json!(target));
-                    cells.insert(0, json!(label));
-                    self.table.add_row(cells);
+                    self.add_comparison_row(&label, figures, target);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Compares a team's writes with those in an empty store. A team's quota is checked only once
+    /// the whole store exceeds it.
+    async fn measure_full_store(&mut self, secrets: usize) -> Result<(), Failure> {
+        let (_managers, empty) = start_coffer(&self.args.cofferd(), &self.args, 3..6).await?;
+        for servers in [&self.servers, &empty] {
+            servers
+                .post_with_retry(0, "/secret/data/ready", json!({ "data": { "a": "b" } }))
+                .await?;
+        }
+        let many = self.workload("POST", "many", secrets.div_ceil(self.args.clients));
+        self.fill(&self.servers, &many).await?;
+
+        // A caller without a quota adds large values outside the team, up to a quarter of the
+        // budget. The team's own secrets come on top of that.
+        let mut admin = self.servers.clone();
+        admin.token =
+            self.managers[0].coffer("access token create -qy filler --role developer --names *")?;
+        let body = json!({ "data": { "value": "x".repeat(FILLER_BYTES) } }).to_string();
+        for number in 0..(self.args.memory_budget / 4).div_ceil(FILLER_BYTES as u64) {
+            admin.connect(0).await?.call("POST", &format!("/filler/data/{number}"), &body).await?;
+        }
+
+        let writes = self.workload("POST", "rewritten", PATHS_PER_CLIENT);
+        for (label, workload) in [
+            ("new versions, 1 client", Workload { clients: 1, ..writes.clone() }),
+            ("new versions", writes),
+        ] {
+            let figures = self.measure_pairs(&empty, 1, workload).await?;
+            let label = format!("{label}, beside {secrets} secrets (ops/s)");
+            self.add_comparison_row(&label, figures, ">= 0.5");
+        }
+        Ok(())
+    }
+
+    fn add_comparison_row(&mut self, label: &str, figures: [f64; 6], target: &str) {
+        let mut cells = figures.map(|figure| json!(figure)).to_vec();
+        cells.insert(3, json!(target));
+        cells.insert(0, json!(label));
+        self.table.add_row(cells);
     }
 
     /// Returns the medians of both rates and their ratio, and then the same for the CPU time.

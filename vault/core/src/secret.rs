@@ -8,6 +8,7 @@ pub mod expiry;
 pub mod fields;
 pub mod lifecycle;
 pub mod password;
+pub(crate) mod prefix_totals;
 pub mod rotation;
 pub mod trash;
 

@@ -80,6 +80,8 @@ pub enum Mode {
     Plain,
     Supervised,
     WithApi,
+    /// Like `WithApi`, with this memory budget, and otherwise the default limits.
+    WithLimits(u64),
     /// Logs to a file at the default level, instead of printing warnings.
     Logged,
     /// Like `Logged`, and serves volumes.
@@ -311,9 +313,13 @@ fn spawn(program: &Path, home: &Path, number: u16, mode: Mode) -> io::Result<Chi
     command.arg("--state-dir").arg(home.join("state"));
     command.arg("--run-dir").arg(home.join("run"));
     command.args(["--listen-addr", &addr, "--advertise-addr", &addr]);
-    command.args(["--memory-budget", "16000000000"]);
-    command.env("COFFERD_AUDIT_MAX_BYTES", AUDIT_MAX_BYTES.to_string());
-    if mode == Mode::WithApi {
+    if let Mode::WithLimits(memory_budget) = mode {
+        command.args(["--memory-budget", &memory_budget.to_string()]);
+    } else {
+        command.args(["--memory-budget", "16000000000"]);
+        command.env("COFFERD_AUDIT_MAX_BYTES", AUDIT_MAX_BYTES.to_string());
+    }
+    if matches!(mode, Mode::WithApi | Mode::WithLimits(_)) {
         command.args(["--api-addr", &api_addr(number)]);
     }
     if mode == Mode::WithVolumes {

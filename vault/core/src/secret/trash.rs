@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use super::Secret;
+use super::prefix_totals::PrefixTotals;
 use crate::access::{Names, SubjectName};
 use crate::id::ObjectId;
 use crate::keys::seal::Epoch;
@@ -70,6 +71,7 @@ pub struct Trash {
     /// The number of values sealed under each epoch.
     by_epoch: OrdMap<Epoch, u64>,
     memory_bytes: u64,
+    pub(crate) by_prefix: PrefixTotals,
 }
 
 impl Trash {
@@ -115,6 +117,7 @@ impl Trash {
         let id = deleted.secret.id;
         self.remove(id);
         self.memory_bytes = self.memory_bytes.saturating_add(deleted.secret.memory_bytes());
+        self.by_prefix.add(&deleted.secret);
         for version in &deleted.secret.versions {
             let count = self.by_epoch.entry(version.sealed.epoch).or_default();
             *count = count.saturating_add(1);
@@ -129,6 +132,7 @@ impl Trash {
         self.by_name.remove(&deleted.position());
         self.by_age.remove(&(deleted.index(), id));
         self.memory_bytes = self.memory_bytes.saturating_sub(deleted.secret.memory_bytes());
+        self.by_prefix.subtract(&deleted.secret);
         for epoch in deleted.secret.versions.iter().map(|version| version.sealed.epoch) {
             if let Some(count @ 2..) = self.by_epoch.remove(&epoch) {
                 self.by_epoch.insert(epoch, count.saturating_sub(1));

@@ -30,6 +30,7 @@ use crate::limits::VERSION_LABELS_MAX;
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryResult;
 use crate::secret::expiry::ExpiryChange;
+use crate::secret::prefix_totals::PrefixTotals;
 use crate::secret::{Class, Secret, Version, VersionLabel, VersionRef};
 use crate::service::Grant;
 use crate::state::command::{
@@ -47,6 +48,7 @@ pub struct SecretTable {
     /// The secrets that have a rotation schedule.
     scheduled: imbl::OrdSet<ObjectId>,
     memory_bytes: u64,
+    pub(super) by_prefix: PrefixTotals,
     /// The number of values sealed under each epoch.
     by_epoch: imbl::OrdMap<u32, u64>,
     /// The objects that have a canary in progress.
@@ -63,6 +65,7 @@ impl SecretTable {
             table: Table::default(),
             scheduled: imbl::OrdSet::new(),
             memory_bytes: 0,
+            by_prefix: PrefixTotals::default(),
             by_epoch,
             canaries,
             expiring: ExpiryIndex::default(),
@@ -87,6 +90,7 @@ impl SecretTable {
 
     pub(super) fn insert(&mut self, object: Secret) {
         self.memory_bytes = self.memory_bytes.saturating_add(object.memory_bytes());
+        self.by_prefix.add(&object);
         for version in &object.versions {
             let count = self.by_epoch.entry(version.sealed.epoch.0).or_default();
             *count = count.saturating_add(1);
@@ -120,6 +124,7 @@ impl SecretTable {
     fn subtract_from_totals(&mut self, before: &Secret) {
         self.expiring.remove(before);
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
+        self.by_prefix.subtract(before);
         for version in &before.versions {
             let epoch = version.sealed.epoch.0;
             let remaining = self.by_epoch.get(&epoch).map_or(0, |count| count.saturating_sub(1));

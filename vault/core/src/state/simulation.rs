@@ -11,6 +11,7 @@ use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
 use crate::secret::expiry::ExpiryChange;
 use crate::secret::fields::Form;
+use crate::secret::prefix_totals::PrefixTotals;
 use crate::secret::trash::{TrashChange, TrashStep};
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
@@ -81,7 +82,8 @@ fn sealed(n: u8, epoch: u8) -> Sealed {
 
 fn name(n: u8) -> SecretName {
     // Two of the names differ only in case.
-    SecretName::parse(["a", "A", "b", "c", "d", "e", "f", "g"][usize::from(n) % 8]).unwrap()
+    let names = ["a-1", "A-1", "a-b_1", "a-b_2", "d.1", "e", "f", "g"];
+    SecretName::parse(names[usize::from(n) % 8]).unwrap()
 }
 
 fn task(n: u8) -> TaskId {
@@ -282,6 +284,16 @@ fn invariant_cached_totals_are_correct(state: &State) {
     assert_eq!(state.count_sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 4);
 }
 
+fn invariant_prefix_totals_equal_a_recount(state: &State) {
+    let mut live = PrefixTotals::default();
+    state.secrets().iter().for_each(|secret| live.add(secret));
+    assert_eq!(state.secrets.by_prefix, live);
+
+    let mut deleted = PrefixTotals::default();
+    state.trash.oldest_first().for_each(|entry| deleted.add(&entry.secret));
+    assert_eq!(state.trash.by_prefix, deleted);
+}
+
 fn invariant_holder_counts_match_tasks(state: &State) {
     for secret in state.secrets().iter() {
         let holders: Vec<_> = state.holders(secret.id).collect();
@@ -378,6 +390,8 @@ let mut third = None;
             invariant_every_grant_names_a_secret_and_a_version(&state);
             invariant_names_are_found_whatever_their_case(&state);
             invariant_cached_totals_are_correct(&state);
+            invariant_prefix_totals_equal_a_recount(&state);
+            third.iter().for_each(invariant_prefix_totals_equal_a_recount);
             if usize::try_from(index).unwrap() == snapshot_after {
                 third = Some(restored(&state));
             }

@@ -10,7 +10,7 @@ use crate::labels::Labels;
 use crate::limits::{ROOT_RESERVE_DIVISOR, TASK_UNIT_BYTES, TASKS_MAX};
 use crate::name::{Folded, Named};
 use crate::secret::expiry::ExpiryChange;
-use crate::secret::{object_bytes, version_bytes};
+use crate::secret::{Secret, object_bytes, version_bytes};
 use crate::service::{FailureAction, Service, ServiceSpec, Update};
 use crate::state::State;
 use crate::state::command::{
@@ -256,17 +256,32 @@ impl State {
     }
 
     fn usage_of(&self, names: &Names) -> Growth {
+        let memory_bytes = self.totaled_bytes(names).unwrap_or_else(|| self.counted_bytes(names));
+
         let nodes = self.nodes().count();
-        let values =
-            matching_objects(self.secrets(), names).chain(matching_objects(self.configs(), names));
-        let deleted = self.trash.matching(names.clone(), None).map(|deleted| &deleted.secret);
-        let values = values.map(AsRef::as_ref).chain(deleted);
-        let values = values.map(|object| Growth { memory_bytes: object.memory_bytes(), tasks: 0 });
         let services = matching_objects(self.services(), names).map(|service| Growth {
             memory_bytes: service.memory_bytes(),
             tasks: tasks_of_service(service, nodes),
         });
-        values.chain(services).fold(Growth::default(), Growth::with)
+        services.fold(Growth { memory_bytes, tasks: 0 }, Growth::with)
+    }
+
+    /// Returns the memory of the secrets, deleted secrets and configs that match a pattern, if it
+    /// has running totals.
+    pub(in crate::state) fn totaled_bytes(&self, names: &Names) -> Option<u64> {
+        [&self.secrets.by_prefix, &self.configs.by_prefix, &self.trash.by_prefix]
+            .into_iter()
+            .try_fold(0_u64, |sum, totals| Some(sum.saturating_add(totals.memory_bytes(names)?)))
+    }
+
+    /// Like `totaled_bytes`, but visits every object. This is for a single name, or a prefix that
+    /// is too long to have a total.
+    pub(in crate::state) fn counted_bytes(&self, names: &Names) -> u64 {
+        let values =
+            matching_objects(self.secrets(), names).chain(matching_objects(self.configs(), names));
+        let deleted = self.trash.matching(names.clone(), None).map(|deleted| &deleted.secret);
+        let values = values.map(AsRef::as_ref).chain(deleted);
+        values.map(Secret::memory_bytes).fold(0, u64::saturating_add)
     }
 }
 

@@ -56,6 +56,42 @@ fn quota_uses_broadest_prefix_and_counts_pending_changes() {
 }
 
 #[test]
+fn team_totals_always_equal_a_recount() {
+    let mut world = World::with_bindings(&[]);
+    let names = ["Shop-A_db.x", "shop-b", "shopping", "shop-a/x", "prod/Shop/a-b", "p/a/b/c/d/e"];
+    let mut actions = Vec::from(names.map(secret));
+    let config = NewObject { id: id_of("config"), ..new_secret(0, "shop-config") };
+    actions.extend([
+        Action::Secret(SecretAction::Create(Class::Config, vec![config])),
+        rotate(vec![NewVersion { id: id_of("shop-b"), ..new_version(0, 2) }]),
+        Action::Secret(SecretAction::Rename(
+            id_of("shop-b"),
+            SecretName::parse("prod/shop/b").unwrap(),
+        )),
+        Action::Secret(SecretAction::Remove(Class::Secret, id_of("Shop-A_db.x"))),
+        Action::Secret(SecretAction::Purge(id_of("prod/Shop/a-b"))),
+    ]);
+
+    for action in actions {
+        world.apply_as_root([action]);
+        for team in ["shop-*", "shop-a_db.*", "shop-a/*", "prod/*", "prod/Shop/*", "p/a/b/c/*"] {
+            let team = Names::parse(team).unwrap();
+            let recount = world.state.counted_bytes(&team);
+            assert_eq!(world.state.totaled_bytes(&team), Some(recount), "{team}");
+        }
+    }
+
+    // The quota also holds for the patterns that have no total.
+    for team in ["shop-*", "shopping", "p/a/b/c/d/*"] {
+        let team = Names::parse(team).unwrap();
+        let used = world.state.counted_bytes(&team);
+        let share = Growth { memory_bytes: 1, tasks: 0 };
+        let result = world.state.check_prefix_share(&team, share, &[], share);
+        assert_eq!(result, Err(CapacityError::MemoryShare { used, share: 1 }), "{team}");
+    }
+}
+
+#[test]
 fn canary_fails_when_its_author_loses_write_access() {
     let mut world = shop();
     let id = id_of("shop-db");
