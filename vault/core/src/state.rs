@@ -77,7 +77,7 @@ pub use cluster::join_tokens::JoinTokens;
 pub(crate) use cluster::time::ExpiryMap;
 pub use cluster::time::RevivedCredentials;
 pub use command::cost::COST_MAX;
-pub use exposure::{Entry, Report};
+pub use exposure::{Entry, Report, ReportValidity};
 use node::table::NodeTable;
 pub use secret::SecretTable;
 pub use secret::expiry::{ExpiringSecret, ExpiryProblems};
@@ -102,6 +102,8 @@ pub struct State {
     time: TimeHistory,
     /// The index of the last applied entry.
     index: u64,
+    /// The index of the last entry that did more than log a read or the heads of an audit log.
+    change_index: u64,
     /// The index of the last entry that changed a node, service or task. The scheduler watches it.
     workload_index: u64,
     /// The index of the last entry that changed an instance or a node in the service catalog.
@@ -160,6 +162,7 @@ impl Default for State {
             clock: Timestamp::default(),
             time: TimeHistory::default(),
             index: 0,
+            change_index: 0,
             workload_index: 0,
             catalog_index: 0,
             delivery_index: 0,
@@ -248,6 +251,9 @@ impl State {
     /// same outcomes, on every manager and after every restart.
     pub fn apply(&mut self, index: u64, command: Command) -> Applied {
         self.index = index;
+        if !command.action.is_only_a_record() {
+            self.change_index = index;
+        }
         #[cfg(debug_assertions)]
         if planted::on(Bug::MemoryLeakedByEachEntry) {
             std::hint::black_box(Box::leak(Box::new([index; 32])));

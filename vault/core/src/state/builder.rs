@@ -46,7 +46,8 @@ impl StateBuilder {
     /// Restores the log index, clock and epoch.
     pub fn clock(&mut self, index: u64, clock: Timestamp, epoch: Epoch) {
         self.0.index = index;
-        // Advance both indexes so that their watchers examine the restored state once.
+        // Advance these indexes so that their watchers examine the restored state once.
+        self.0.change_index = index;
         self.0.workload_index = index;
         self.0.delivery_index = index;
         self.0.clock = clock;

@@ -8,9 +8,11 @@ mod keys;
 mod reach;
 mod report;
 mod subjects;
+mod validity;
 mod values;
 
 pub use report::{Entry, Report};
+pub use validity::ReportValidity;
 
 use crate::access::RefusalKind;
 use crate::exposure::Exposure;

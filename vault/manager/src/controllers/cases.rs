@@ -1,16 +1,17 @@
 //! Keeps open cases up to date, starts the rounds that they ask for, and closes them. Runs on the
 //! leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::state::State;
+use coffer_core::state::{ReportValidity, State};
 use coffer_raft::View;
 
 use super::{Controller, Next};
 use crate::{CallError, Manager};
 
-/// The interval between checks. Reports of held versions and expiries do not wake controllers.
+/// The interval for asking whether a case needs a check. Expiries do not wake controllers.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A check reads every secret, so it is followed by a pause this many times as long.
 const PAUSE_FACTOR: u32 = 9;
@@ -20,6 +21,8 @@ const PAUSE_FACTOR: u32 = 9;
 pub struct Cases {
     /// Tenants' cases take turns, so that any number of them delays the others only once.
     last_tenant_case: u64,
+    /// The cases that need no check, by number.
+    up_to_date: BTreeMap<u64, ReportValidity>,
 }
 
 impl Controller for Cases {
@@ -38,18 +41,80 @@ impl Controller for Cases {
         view: &View,
         is_leader: bool,
     ) -> Result<Next, CallError> {
-        let open = view.state.exposure().open_cases();
-        let (by_tenants, mut due): (Vec<_>, Vec<_>) = open.partition(|case| case.is_by_tenant);
-        let turn = by_tenants.into_iter().min_by_key(|case| case.number <= self.last_tenant_case);
-        self.last_tenant_case = turn.map_or(0, |case| case.number);
-        due.extend(turn);
-        if !is_leader || due.is_empty() {
+        let state = &view.state;
+        let now = manager.now();
+        self.up_to_date.retain(|_, validity| validity.holds(state, now));
+        if !is_leader || !self.watched(state) {
             return Ok(Next::Change);
         }
+
+        let open = state.exposure().open_cases();
+        let outdated = open.filter(|case| !self.up_to_date.contains_key(&case.number));
+        let (by_tenants, mut due): (Vec<_>, Vec<_>) = outdated.partition(|case| case.is_by_tenant);
+        let turn = by_tenants.into_iter().min_by_key(|case| case.number <= self.last_tenant_case);
+        self.last_tenant_case = turn.map_or(self.last_tenant_case, |case| case.number);
+        due.extend(turn);
+
         let mut busy = Duration::ZERO;
         for case in due {
-            busy += manager.advance_case(&case.subject).await?;
+            let (elapsed, validity) = manager.advance_case(&case.subject).await?;
+            self.up_to_date.insert(case.number, validity);
+            busy += elapsed;
         }
         Ok(Next::After(POLL_INTERVAL.max(busy * PAUSE_FACTOR)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::access::{
+        Binding, CodeDigest, FOREVER, IdentityChange, Names, PolicyChange, Role, SubjectName,
+    };
+    use coffer_core::exposure::{CaseAction, Subject};
+    use coffer_core::id::ObjectId;
+    use coffer_core::state::command::Action;
+    use coffer_core::time::Timestamp;
+
+    use super::*;
+    use crate::testing;
+
+    /// Opens a case about an admin, which stays open until the cluster's keys are replaced.
+    async fn open_case(manager: &Manager) {
+        let name = SubjectName::parse("boss").unwrap();
+        let mut identity = IdentityChange::new(name.clone(), ObjectId::from_entropy([1; 17]));
+        identity.invite = Some(CodeDigest([1; 32]));
+        let role = Role::Admin;
+        let binding = Binding { subject: name.clone(), role, names: Names::all(), until: FOREVER };
+        let subject = Subject::Identity(name);
+        let open = CaseAction::Open { subject, since: Timestamp::default(), note: String::new() };
+        for action in [
+            Action::Access(PolicyChange::Identity(Box::new(identity))),
+            Action::Access(PolicyChange::Grant(binding)),
+            Action::Case(open),
+        ] {
+            manager.act(action).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn unchanged_case_is_not_checked_again() {
+        let dir = coffer_testkit::temp_dir();
+        let manager = Arc::new(testing::manager(&dir).await);
+        open_case(&manager).await;
+
+        // The first check records the items, and the second finds nothing more to do.
+        let mut cases = Cases::default();
+        for _ in 0..2 {
+            cases.step(&manager, &manager.read().await.unwrap(), true).await.unwrap();
+        }
+        let unchanged = manager.read().await.unwrap();
+        assert!(cases.watched(&unchanged.state), "the case should be open");
+        manager.rotate_keys(crate::RequestContext::default()).await.unwrap();
+        let changed = manager.read().await.unwrap();
+
+        // A check begins with a read, which fails from here on.
+        manager.consensus().stop().await;
+        cases.step(&manager, &unchanged, true).await.unwrap();
+        cases.step(&manager, &changed, true).await.unwrap_err();
     }
 }

@@ -6,7 +6,7 @@ use coffer_core::access::{RefusalKind, Rights};
 use coffer_core::exposure::{CaseAction, Item, ItemKind, ItemState, Subject, matches_item};
 use coffer_core::limits::CASE_BATCH_MAX;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Entry, Report, State};
+use coffer_core::state::{Entry, Report, ReportValidity, State};
 use coffer_core::workload::CertAction;
 use coffer_pki::workload::Reason;
 use tokio::time::Instant;
@@ -36,22 +36,28 @@ pub struct Decided {
 }
 
 impl Manager {
-    /// Brings a subject's open case up to date. Returns how long it took to read the state.
-    pub async fn advance_case(&self, subject: &Subject) -> Result<Duration, CallError> {
+    /// Brings a subject's open case up to date. Returns how long it took to read the state, and
+    /// for how long there is no need to do so again.
+    pub async fn advance_case(
+        &self,
+        subject: &Subject,
+    ) -> Result<(Duration, ReportValidity), CallError> {
         let view = self.read().await?;
         let subject = subject.clone();
         let now = self.now();
         let started = Instant::now();
-        let steps = view
+        let (steps, validity) = view
             .run_blocking(move |state| {
-                state.case_steps(&state.exposure_report(&subject, None, now), now)
+                let steps = state.case_steps(&state.exposure_report(&subject, None, now), now);
+                (steps, state.report_validity(&subject, now))
             })
             .await;
         let elapsed = started.elapsed();
+
         for step in steps {
             self.act(Action::Case(step)).await?;
         }
-        Ok(elapsed)
+        Ok((elapsed, validity))
     }
 
     /// Applies a decision to the open items that match one of the patterns. `report` must come from

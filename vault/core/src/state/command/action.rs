@@ -204,6 +204,11 @@ pub enum ClusterAction {
 }
 
 impl Action {
+    /// Returns whether the action only logs a read or the heads of an audit log.
+    pub(in crate::state) fn is_only_a_record(&self) -> bool {
+        matches!(self, Self::Secret(SecretAction::Read(_)) | Self::Audit(_))
+    }
+
     /// Returns the spec with which the action creates or updates a service or volume.
     pub fn new_spec(&self) -> Option<&ServiceSpec> {
         let Self::Service(

@@ -130,6 +130,31 @@ impl World {
 }
 
 #[test]
+fn report_stays_valid_until_a_change_or_expiry() {
+    let mut world = world();
+    world.store("shop-db", "one");
+    let expiry = world.later(60);
+    world.in_turn([grant_role("bob reader shop-*", expiry)]);
+    let validity = world.state.report_validity(&person("bob"), world.now);
+
+    let read = Action::Secret(SecretAction::Read(vec![(id_of("shop-db"), 1)]));
+    world.in_turn([read.clone()]);
+    assert!(validity.holds(&world.state, world.later(59)));
+    assert!(!validity.holds(&world.state, expiry));
+
+    // The state's clock passes the expiry only with the next entry.
+    world.now = world.later(61);
+    let validity = world.state.report_validity(&person("bob"), world.now);
+    assert!(validity.holds(&world.state, world.later(1_000)));
+    world.in_turn([read]);
+    assert!(!validity.holds(&world.state, world.now));
+
+    let validity = world.state.report_validity(&person("bob"), world.now);
+    world.store("shop-db", "two");
+    assert!(!validity.holds(&world.state, world.now));
+}
+
+#[test]
 fn expired_binding_exposes_only_the_values_of_its_time() {
     let mut world = world();
     world.store("shop-db", "one");
