@@ -3,6 +3,7 @@
 //! certificate.
 //!
 //! `--full-store` measures something else: a team's writes in a full store and in an empty one.
+//! So does `--app-starts`: applications that connect, log in and read their secrets.
 
 use std::fs;
 use std::ops::Range;
@@ -11,14 +12,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bench::app_starts::{self, AppStarter, SECRETS_PER_APP};
 use bench::daemon::{Daemon, Mode, Scratch, sibling_binary};
 use bench::engine::Engine;
 use bench::figures::{Latencies, Table, median};
-use bench::load::{Client, run_load};
+use bench::load::{Client, Measurement, run_load};
 use bench::reader::{self, now_ns};
 use bench::renewing::{self, last_switch_ns};
 use bench::vault::{OpenBaoCluster, Servers};
-use bench::{Failure, packages};
+use bench::{Failure, packages, slow_disk};
 use clap::Parser;
 use coffer_core::limits::MEMORY_BYTES_DEFAULT;
 use serde_json::json;
@@ -74,7 +76,19 @@ struct Args {
     /// full, compared with an empty store
     #[arg(long, value_name = "SECRETS")]
     full_store: Option<usize>,
-    /// The memory budget for --full-store, in bytes
+    /// Measure only applications that connect, log in with AppRole and read 20 secrets
+    #[arg(long, conflicts_with_all = ["full_store", "before"])]
+    app_starts: bool,
+    /// Number of identities that the applications use in turn
+    #[arg(long, default_value_t = 200)]
+    identities: usize,
+    /// Number of sets of 20 secrets. An identity reads each set only once
+    #[arg(long, default_value_t = 50)]
+    sets: usize,
+    /// Add this many milliseconds to every flush of both systems; needs strace
+    #[arg(long, conflicts_with = "before", requires = "app_starts")]
+    flush_ms: Option<u64>,
+    /// The memory budget for --full-store and --app-starts, in bytes
     #[arg(long, default_value_t = MEMORY_BYTES_DEFAULT)]
     memory_budget: u64,
     #[arg(long)]
@@ -133,11 +147,20 @@ fn main() -> Result<(), Failure> {
         return reader::run(&["follow".into(), out_dir]);
     }
     args.dir = args.dir.canonicalize()?;
-    let bao = std::path::absolute(&args.bao)?;
+    let mut bao = std::path::absolute(&args.bao)?;
+
+    let scripts = Scratch::new(&args.dir, "scripts")?;
+    if let Some(flush_ms) = args.flush_ms {
+        args.cofferd = Some(slow_disk::wrap_cofferd(&args.cofferd(), flush_ms, scripts.path())?);
+        bao = slow_disk::wrap(&bao, flush_ms, scripts.path())?;
+    }
+
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut bench = Bench::start(args).await?;
         if let Some(secrets) = bench.args.full_store {
             bench.measure_full_store(secrets).await?;
+        } else if bench.args.app_starts {
+            bench.measure_app_starts(&bao).await?;
         } else if bench.args.brief {
             bench.measure_throughput(&bao, &PLACEMENTS[..1]).await?;
         } else {
@@ -156,7 +179,11 @@ impl Args {
     }
 
     fn mode(&self) -> Mode {
-        if self.full_store.is_some() { Mode::WithLimits(self.memory_budget) } else { Mode::WithApi }
+        if self.full_store.is_some() || self.app_starts {
+            Mode::WithLimits(self.memory_budget)
+        } else {
+            Mode::WithApi
+        }
     }
 }
 
@@ -332,6 +359,38 @@ impl Bench {
         Ok(())
     }
 
+    async fn measure_app_starts(&mut self, bao: &Path) -> Result<(), Failure> {
+        let Args { identities, sets, .. } = self.args;
+        let cluster = OpenBaoCluster::start(bao, &self.args.dir).await?;
+        let secrets = Workload {
+            clients: SECRETS_PER_APP,
+            ..self.workload("POST", app_starts::FOLDER, sets)
+        };
+        for servers in [&self.servers, &cluster.servers] {
+            servers
+                .post_with_retry(0, "/secret/data/ready", json!({ "data": { "a": "b" } }))
+                .await?;
+            self.fill(servers, &secrets).await?;
+        }
+        let ours = AppStarter::for_coffer(&self.managers[0], &self.servers, identities, sets)?;
+        let theirs = AppStarter::for_openbao(&cluster, identities, sets).await?;
+
+        let duration = Duration::from_secs_f64(self.args.secs);
+        for (clients, label, target) in [(1, "1 client", "aim 2"), (16, "16 clients", "aim 3")] {
+            let mut rounds = Vec::new();
+            for _ in 0..self.args.rounds {
+                let ours =
+                    run_load(vec![ours.clone(); clients], duration, ours.pids(), &[]).await?;
+                let theirs =
+                    run_load(vec![theirs.clone(); clients], duration, theirs.pids(), &[]).await?;
+                rounds.push(compare(&ours, &theirs));
+            }
+            let label = format!("connect, log in and read 20 secrets, {label} (starts/s)");
+            self.add_comparison_row(&label, medians(&rounds), target);
+        }
+        Ok(())
+    }
+
     fn add_comparison_row(&mut self, label: &str, figures: [f64; 6], target: &str) {
         let mut cells = figures.map(|figure| json!(figure)).to_vec();
         cells.insert(3, json!(target));
@@ -360,16 +419,9 @@ impl Bench {
             };
             let ours = run(&self.servers).await?;
             let theirs = run(other).await?;
-            rounds.push([
-                ours.per_second,
-                theirs.per_second,
-                ours.per_second / theirs.per_second,
-                ours.server_us,
-                theirs.server_us,
-                ours.server_us / theirs.server_us,
-            ]);
+            rounds.push(compare(&ours, &theirs));
         }
-        Ok(std::array::from_fn(|column| median(rounds.iter().map(|round| round[column]))))
+        Ok(medians(&rounds))
     }
 
     fn workload(&self, method: &'static str, folder: &str, paths: usize) -> Workload {
@@ -438,6 +490,22 @@ impl Bench {
             json!(null),
         ]);
     }
+}
+
+/// Returns both rates and their ratio, and then the same for the CPU time.
+fn compare(ours: &Measurement, theirs: &Measurement) -> [f64; 6] {
+    [
+        ours.per_second,
+        theirs.per_second,
+        ours.per_second / theirs.per_second,
+        ours.server_us,
+        theirs.server_us,
+        ours.server_us / theirs.server_us,
+    ]
+}
+
+fn medians(rounds: &[[f64; 6]]) -> [f64; 6] {
+    std::array::from_fn(|column| median(rounds.iter().map(|round| round[column])))
 }
 
 /// Returns a workload's clients, spread across the first `nodes` servers.

@@ -2,6 +2,7 @@
 
 pub mod agents;
 pub mod api;
+pub mod app_starts;
 pub mod applying;
 pub mod consul;
 pub mod creates;
@@ -22,6 +23,7 @@ pub mod renewing;
 pub mod rotating;
 pub mod session;
 pub mod signing;
+pub mod slow_disk;
 pub mod swarm;
 pub mod vault;
 pub mod wire;

@@ -109,6 +109,7 @@ impl Servers {
 /// Three voters with Raft storage, TLS and a file audit device, and KV v2 at `secret/`.
 pub struct OpenBaoCluster {
     pub servers: Servers,
+    pub root_token: String,
     children: Vec<Child>,
     scratch: Scratch,
 }
@@ -118,9 +119,11 @@ impl OpenBaoCluster {
     pub async fn start(program: &Path, parent: &Path) -> Result<Self, Failure> {
         let scratch = Scratch::new(parent, "openbao")?;
         let servers = Servers::self_signed(scratch.path())?;
-        let mut cluster = Self { servers, children: Vec::new(), scratch };
+        let mut cluster =
+            Self { servers, root_token: String::new(), children: Vec::new(), scratch };
         PORTS.into_iter().try_for_each(|port| cluster.spawn(program, port))?;
         cluster.unseal().await?;
+        cluster.root_token.clone_from(&cluster.servers.token);
         let servers = &mut cluster.servers;
         servers.post_with_retry(0, "/sys/mounts/secret", json!({ "type": "kv-v2" })).await?;
         let policy = r#"path "secret/*" { capabilities = ["create", "update", "read", "list"] }"#;
