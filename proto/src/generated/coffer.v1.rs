@@ -8153,6 +8153,9 @@ pub struct RaftAppendRequest {
     /// heartbeat, and in a message that continues the one before it.
     #[prost(message, repeated, tag = "8")]
     pub term_bounds: ::prost::alloc::vec::Vec<super::stored::v1::LogId>,
+    /// Why the sender became the leader, such as `timeout`.
+    #[prost(string, tag = "9")]
+    pub election_reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftAppendResponse {
@@ -8218,7 +8221,7 @@ pub struct RaftSnapshotResponse {
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<RaftVote>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftHandOverRequest {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<RaftVote>,
@@ -8226,6 +8229,9 @@ pub struct RaftHandOverRequest {
     pub to: u64,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<super::stored::v1::LogId>,
+    /// Why the leader steps down, such as `shutdown`.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftHandOverResponse {
@@ -8452,6 +8458,8 @@ pub struct ReportResponse {
     pub digests: ::prost::alloc::vec::Vec<StateDigest>,
     #[prost(bool, tag = "9")]
     pub has_audit_sink: bool,
+    #[prost(uint64, tag = "10")]
+    pub election_timeout_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateDigest {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coffer_agent::Delivery;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_daemon::node::{Config, Daemon, Inheritance, UnlockError};
 use coffer_manager::{Limits, remove_draft};
 use coffer_os::disk_space::Space;
@@ -87,6 +88,7 @@ fn config(node: usize) -> Config {
     let limits = Limits {
         memory_budget: 64 << 20,
         prefix_share: 100,
+        election_timeout: ElectionTimeout::default(),
         space: Space::watch(PathBuf::from("/")).expect("the root directory exists"),
         log,
         meters: Arc::default(),

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::secret::{Class, Secret};
 use coffer_manager::{Limits, Manager};
 use coffer_os::disk_space::Space;
@@ -72,6 +73,7 @@ fn format_1_state_directory_is_fully_readable() {
         let limits = Limits {
             memory_budget: u64::MAX,
             prefix_share: 100,
+            election_timeout: ElectionTimeout::default(),
             space,
             log,
             meters: Arc::default(),

@@ -27,6 +27,7 @@ use crate::limits::{
     NO_BACKUPS_WARN_SECS, RESPONSIVE_MS, ROOT_WARN_SECS, STORED_CERTIFICATE_WARN_SECS,
 };
 use crate::name::SecretName;
+use crate::node::election::ElectionTimeout;
 use crate::node::membership::MembershipView;
 use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceProblems;
@@ -82,13 +83,16 @@ pub struct ManagerFacts {
     /// This manager's clock offset from the reporting manager, or `None` if not yet measured.
     pub clock: Option<ClockOffset>,
     pub node: Option<NodeId>,
+    /// This manager's election timeout, or `None` if it did not report one.
+    pub election_timeout: Option<ElectionTimeout>,
 }
 
 impl ManagerFacts {
     /// Returns whether the manager counts as down. If the leader has never heard from the manager,
     /// `silent_ms` is only the time since the election, so other evidence is used as well.
-    fn is_down(&self) -> bool {
-        let is_silent_for = |ms| self.silent_ms.is_some_and(|silent| silent >= ms);
+    fn is_down(&self, timeout: ElectionTimeout) -> bool {
+        let is_silent_for =
+            |ms| self.silent_ms.is_some_and(|silent| silent >= timeout.scale_ms(ms));
         match (self.matched, self.is_voter, self.has_missed_call) {
             (None, false, false) => false,
             (None, true, true) => is_silent_for(0),
@@ -238,6 +242,7 @@ pub fn warnings(facts: &HealthFacts) -> Vec<Warning> {
 
 fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     raft::warn_about_managers(facts, warnings);
+    raft::warn_about_election_timeouts(&facts.managers, warnings);
     raft::warn_about_membership(&facts.membership_view, warnings);
     raft::warn_about_unlock_key(facts, warnings);
     unlock::warn_about_missing_commands(facts, warnings);

@@ -485,12 +485,12 @@ pub const STORED_CERTIFICATE_WARN_SECS: u64 = 30 * 86_400;
 pub const CERTIFICATE_LIFETIME_SECS_MAX: u64 = 3_650 * 86_400;
 /// How long before the root CA expires to start warning.
 pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
-/// How long a leader can be unresponsive before the cluster is considered to have no leader. This
-/// leaves enough time for two elections.
+/// How long a leader can be unresponsive before the cluster is considered to have no leader. Like
+/// the other limits on a manager's silence, it grows with the `ElectionTimeout`.
 pub const LEADER_SILENT_MS: u64 = 2_000;
-/// How long `status`, readiness and metrics wait for a linearizable read. This is long enough for
-/// an election.
-pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS);
+/// How long `status`, readiness and metrics wait for a leader or a linearizable read. This is long
+/// enough for an election.
+pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a status request waits for the other managers' reports, far longer than they normally
 /// need.
 pub const PEER_REPORT_TIMEOUT: Duration = Duration::from_secs(1);

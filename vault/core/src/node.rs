@@ -2,6 +2,7 @@
 
 pub mod addresses;
 pub mod connection_slots;
+pub mod election;
 pub mod handover;
 mod key_pin;
 pub mod listeners;

@@ -9,6 +9,7 @@ use clap::{Parser, ValueEnum};
 use coffer_audit::Sink;
 use coffer_core::audit::DAY_SECS;
 use coffer_core::limits::{MEMORY_BYTES_DEFAULT, MEMORY_LIMIT_BYTES_MIN, PREFIX_SHARE_DEFAULT};
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::time::parse_duration_secs;
 use coffer_manager::unlock_command::UnlockCommand;
 use coffer_os::address;
@@ -96,6 +97,11 @@ pub struct Args {
     #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "HOST[:PORT]", value_delimiter = ',')]
     #[arg(value_parser = |text: &str| HostPort::parse(text, address::PORT))]
     pub manager_addr: Vec<HostPort>,
+
+    /// How long the leader may be out of touch before the managers elect another, from 300ms to
+    /// 5s. Raise it for slow networks, and use the same value on every manager
+    #[arg(long, env = "COFFERD_ELECTION_TIMEOUT", value_name = "DURATION", default_value_t)]
+    pub election_timeout: ElectionTimeout,
 
     /// Memory limit for secrets, configs and services, in bytes; writes beyond it are rejected
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]

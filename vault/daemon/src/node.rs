@@ -28,6 +28,7 @@ use coffer_core::cluster::Cluster;
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::Kind;
+use coffer_core::node::election::ElectionReason;
 use coffer_core::node::{Availability, Role};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Relay;
@@ -576,7 +577,7 @@ impl Daemon {
             && !manager.consensus().is_alone()
         {
             // Transfer leadership first, so that the cluster does not have to wait for an election.
-            manager.consensus().hand_over().await;
+            manager.consensus().hand_over(ElectionReason::Shutdown).await;
         }
         running.stop.send_replace(true);
         self.release_agent(tasks).await;

@@ -286,6 +286,7 @@ fn config(
         limits: Limits {
             memory_budget: args.memory_budget,
             prefix_share: args.prefix_share,
+            election_timeout: args.election_timeout,
             space,
             audit,
             meters: Arc::default(),

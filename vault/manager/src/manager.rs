@@ -64,6 +64,8 @@ use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::LabelsError;
+use coffer_core::limits::DISK_HANGS_AFTER;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::secret::Class;
 use coffer_core::service::volume::VolumeInUse;
 use coffer_core::service::{ChangeError, SpecError};
@@ -224,6 +226,7 @@ pub struct Limits {
     pub memory_budget: u64,
     /// The percentage of the memory budget and task limit that one name prefix may use.
     pub prefix_share: u8,
+    pub election_timeout: ElectionTimeout,
     pub space: Space,
     pub log: log::Options,
     pub audit: Settings,
@@ -322,6 +325,7 @@ impl Manager {
             cluster: membership.cluster,
             raft_id: membership.raft_id,
             recovery_epoch: membership.recovery_epoch,
+            election_timeout: limits.election_timeout,
             dialer: Arc::clone(&dialer),
             keys: Arc::clone(&keys),
             log_key,
@@ -330,7 +334,11 @@ impl Manager {
             snapshot_folder: snapshot_dir,
             audit: audit.clone(),
             on_fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            disk_timeouts: DiskTimeouts::default(),
+            // A leader whose disk hangs steps down, and a paused machine looks the same.
+            disk_timeouts: DiskTimeouts {
+                hangs_after: limits.election_timeout.scale(DISK_HANGS_AFTER),
+                ..DiskTimeouts::default()
+            },
             on_disk_timeout: Box::new(coffer_os::fail_stop::after_disk_lost),
         })
         .await?;

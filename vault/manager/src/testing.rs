@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use coffer_core::node::election::ElectionTimeout;
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
 use coffer_testkit::TestDir;
@@ -16,6 +17,7 @@ pub(crate) fn limits(path: &Path) -> Limits {
     Limits {
         memory_budget: 1 << 20,
         prefix_share: 100,
+        election_timeout: ElectionTimeout::default(),
         space,
         log,
         meters: std::sync::Arc::default(),

@@ -10,6 +10,7 @@ use coffer_audit::Audit;
 use coffer_core::feature::Level;
 use coffer_core::id::ClusterId;
 use coffer_core::limits::LEADER_SILENT_MS;
+use coffer_core::node::election::{ElectionReason, ElectionTimeout};
 use coffer_core::node::handover::{Candidate, Fitness, fitter_successor, successor};
 use coffer_core::node::manager_list::ListedManager;
 #[cfg(debug_assertions)]
@@ -38,6 +39,7 @@ use super::digests::Digests;
 use super::events::Events;
 use super::followers::Followers;
 use super::housekeeping::{Housekeeping, run_housekeeping};
+use super::leader_changes::LeaderChanges;
 use super::leadership::{self, step_down_on_disk_hang, watch_leadership};
 use super::machine::{Machine, SnapshotContext, View};
 use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
@@ -57,6 +59,7 @@ pub struct ConsensusOptions {
     pub cluster: ClusterId,
     pub raft_id: u64,
     pub recovery_epoch: u32,
+    pub election_timeout: ElectionTimeout,
     /// Connects to the other managers.
     pub dialer: Arc<Dialer>,
     pub keys: Arc<Keys>,
@@ -180,10 +183,14 @@ impl Consensus {
         pulses.push(("log", log.pulse()));
         let disk = DiskWatch::start(pulses, options.disk_timeouts, options.on_disk_timeout);
         let disk = disk.map_err(StartError::Watch)?;
-        let mut config = config(&options.cluster).map_err(StartError::Raft)?;
+        let election_timeout = options.election_timeout;
+        let mut config = config(&options.cluster, election_timeout).map_err(StartError::Raft)?;
         config.enable_elect = conflict.index().is_none();
         let config = Arc::new(config);
+        let leader_changes = LeaderChanges::new(Arc::clone(&options.dialer), log.vote());
         let peers = Peers {
+            election_timeout,
+            leader_changes: leader_changes.clone(),
             envelope: local,
             dialer: options.dialer,
             keys: Arc::clone(&keys),
@@ -221,11 +228,12 @@ impl Consensus {
             dialer: Arc::clone(&peers.dialer),
             log,
             conflict,
+            leader_changes: leader_changes.clone(),
         };
         let reads = ReadBatcher::start(raft.clone(), peers.clone());
-        tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.followers.clone()));
+        tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.clone()));
         let leader_since = LastEventTime::new();
-        let is_leader = watch_leadership(&raft, leader_since.clone());
+        let is_leader = watch_leadership(&raft, leader_since.clone(), leader_changes);
         let log = log_keys;
         Ok(Self {
             raft,
@@ -525,7 +533,8 @@ impl Consensus {
             (false, _) => self.rpc_handler.leader_contact.elapsed_millis(),
         };
         // Raft keeps reporting a leader long after it has gone.
-        raft_status.leader = raft_status.leader.filter(|_| silent_millis < LEADER_SILENT_MS);
+        let silent_millis_max = self.election_timeout().scale_ms(LEADER_SILENT_MS);
+        raft_status.leader = raft_status.leader.filter(|_| silent_millis < silent_millis_max);
         if *self.leads.borrow() {
             // A member that never responded to this leader counts as silent since the election.
             let leading_millis = self.leader_since.elapsed_millis();
@@ -538,6 +547,15 @@ impl Consensus {
             }
         }
         raft_status
+    }
+
+    pub fn election_timeout(&self) -> ElectionTimeout {
+        self.peers.election_timeout
+    }
+
+    /// Returns how often the leader has changed for this reason since this manager started.
+    pub fn leader_changes(&self, reason: ElectionReason) -> u64 {
+        self.peers.leader_changes.count(reason)
     }
 
     /// Returns a receiver that tracks whether this manager is the leader.
@@ -560,22 +578,18 @@ impl Consensus {
     }
 
     /// Transfers leadership to another voter, and returns whether one has taken it.
-    pub async fn hand_over(&self) -> bool {
-        leadership::hand_over(&self.raft, successor(&self.candidates())).await
+    pub async fn hand_over(&self, reason: ElectionReason) -> bool {
+        leadership::hand_over(&self.raft, &self.peers, successor(&self.candidates()), reason).await
     }
 
     /// Transfers leadership if a caught-up voter is fitter than `local`. Returns whether it tried.
     pub async fn hand_over_to_fitter(&self, local: Fitness) -> bool {
         let candidates = self.candidates();
         let Some(next) = fitter_successor(local, &candidates) else { return false };
-        let Fitness { has_responsive_disk, has_free_space, has_agreed_clock } = local;
-        tracing::warn!(
-            has_responsive_disk,
-            has_free_space,
-            has_agreed_clock,
-            "handing leadership to a fitter manager"
-        );
-        leadership::hand_over(&self.raft, Some(next)).await;
+
+        let reason = local.weakness();
+        tracing::warn!(reason = reason.label(), "handing leadership to a fitter manager");
+        leadership::hand_over(&self.raft, &self.peers, Some(next), reason).await;
         true
     }
 

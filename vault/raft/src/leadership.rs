@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use coffer_core::node::election::ElectionReason;
 use coffer_core::node::handover::{Candidate, successor};
 use coffer_storage::watch::DiskState;
 use openraft::async_runtime::WatchReceiver;
@@ -11,9 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::followers::Followers;
+use super::leader_changes::LeaderChanges;
 use super::machine::Machine;
 use super::members;
-use super::network::LastEventTime;
+use super::network::{LastEventTime, Peers};
 use super::types::Types;
 
 /// The delay after a failed leadership transfer.
@@ -29,12 +31,18 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn watch_leadership(
     raft: &Raft<Types, Machine>,
     elected_at: LastEventTime,
+    changes: LeaderChanges,
 ) -> watch::Receiver<bool> {
     let (sender, receiver) = watch::channel(false);
     let mut metrics = raft.server_metrics();
     tokio::spawn(async move {
         loop {
-            let is_leader = metrics.borrow_watched().state == ServerState::Leader;
+            let latest = metrics.borrow_watched().clone();
+            let is_leader = latest.state == ServerState::Leader;
+            if is_leader {
+                changes.record_local_leader(latest.vote);
+            }
+
             if is_leader && !*sender.borrow() {
                 elected_at.record();
             }
@@ -51,14 +59,14 @@ pub(super) fn watch_leadership(
 pub(super) async fn step_down_on_disk_hang(
     raft: Raft<Types, Machine>,
     mut disk: watch::Receiver<DiskState>,
-    followers: Followers,
+    peers: Peers,
 ) {
     loop {
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
         }
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && is_current_leader(&raft) {
-            let candidates = candidates(&raft, &followers, &[]);
+            let candidates = candidates(&raft, &peers.followers, &[]);
             let next = successor(&candidates);
             if next
                 .and_then(|next| next.fitness)
@@ -66,7 +74,7 @@ pub(super) async fn step_down_on_disk_hang(
             {
                 // No voter would do better.
                 sleep(RETRY_DELAY).await;
-            } else if !hand_over(&raft, next).await {
+            } else if !hand_over(&raft, &peers, next, ElectionReason::HungDisk).await {
                 // No reachable manager accepted the transfer. Stop the heartbeats to force an
                 // election.
                 raft.runtime_config().heartbeat(false);
@@ -87,10 +95,11 @@ pub(super) fn candidates(
     demoted: &[u64],
 ) -> Vec<Candidate> {
     let status = members::raft_status(raft);
+    let recent_ms = status.election_timeout.scale_ms(RECENT_RESPONSE_MS);
     let others = status.members.iter().filter(|member| member.raft_id != *raft.node_id());
     let candidates = others.filter(|member| member.is_voter).map(|voter| Candidate {
         raft_id: voter.raft_id,
-        is_responsive: voter.silent_millis.is_some_and(|millis| millis < RECENT_RESPONSE_MS),
+        is_responsive: voter.silent_millis.is_some_and(|millis| millis < recent_ms),
         is_being_demoted: demoted.contains(&voter.raft_id),
         fitness: followers.fitness(voter.raft_id),
         lag: voter.matched.map_or(u64::MAX, |matched| status.last_index.saturating_sub(matched)),
@@ -99,15 +108,24 @@ pub(super) fn candidates(
 }
 
 /// Transfers leadership to `next`, and returns whether another manager is now the leader.
-pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candidate>) -> bool {
+pub(super) async fn hand_over(
+    raft: &Raft<Types, Machine>,
+    peers: &Peers,
+    next: Option<&Candidate>,
+    reason: ElectionReason,
+) -> bool {
     if !is_current_leader(raft) {
         return true;
     }
     let Some(next) = next else { return false };
-    let local_id = *raft.node_id();
+
+    let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
+    peers.leader_changes.record_handover(term, reason);
     if raft.trigger().transfer_leader(next.raft_id).await.is_err() {
         return false;
     }
+
+    let local_id = *raft.node_id();
     let transferred = async {
         let mut metrics = raft.server_metrics();
         while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == local_id) {
@@ -116,7 +134,7 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, next: Option<&Candida
             }
         }
     };
-    timeout(TRANSFER_TIMEOUT, transferred).await.is_ok()
+    timeout(peers.election_timeout.scale(TRANSFER_TIMEOUT), transferred).await.is_ok()
 }
 
 fn is_current_leader(raft: &Raft<Types, Machine>) -> bool {

@@ -13,6 +13,7 @@ pub mod events;
 mod followers;
 mod history;
 mod housekeeping;
+mod leader_changes;
 mod leadership;
 mod machine;
 mod members;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use coffer_core::limits::{LEADER_SILENT_MS, RESPONSIVE_MS};
 use coffer_core::node::KeyPin;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_os::clock::Stamps;
 use coffer_tls::Dialer;
@@ -15,6 +16,7 @@ use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Raft, ServerState};
 use tokio::time::sleep;
 
+use super::config::election_timeout;
 use super::machine::Machine;
 use super::network::LastEventTime;
 use super::types::{
@@ -44,6 +46,7 @@ pub struct RaftStatus {
     pub membership_index: u64,
     pub is_membership_committed: bool,
     pub members: Vec<MemberStatus>,
+    pub election_timeout: ElectionTimeout,
 }
 
 /// One manager in Raft's membership.
@@ -95,7 +98,14 @@ pub enum MemberChangeError {
 impl RaftStatus {
     /// Returns whether this manager is a leader that has not heard from a majority recently.
     pub fn has_lost_quorum(&self) -> bool {
-        self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)
+        let limit = self.election_timeout.scale_ms(LEADER_SILENT_MS);
+        self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= limit)
+    }
+
+    /// Returns whether a member has responded to the leader recently.
+    pub fn is_responsive(&self, member: &MemberStatus) -> bool {
+        let limit = self.election_timeout.scale_ms(RESPONSIVE_MS);
+        member.silent_millis.is_some_and(|millis| millis < limit)
     }
 
     /// Returns the leader's entry in the membership.
@@ -177,14 +187,15 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
             members.filter(|member| member.silent_millis.is_some_and(|silence| silence <= millis));
         members.map(|member| member.raft_id).chain([local_id]).collect()
     };
-    let expected = responded_within(RESPONSIVE_MS);
+    let limit = election_timeout(raft.config()).scale_ms(RESPONSIVE_MS);
+    let expected = responded_within(limit);
     // If Raft has stopped, there will simply be no responses.
     raft.trigger().heartbeat().await.ok();
     loop {
         sleep(CHECK_EVERY).await;
         let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         let responders = responded_within(elapsed);
-        if responders.is_superset(&expected) || elapsed >= RESPONSIVE_MS {
+        if responders.is_superset(&expected) || elapsed >= limit {
             return responders;
         }
     }
@@ -224,8 +235,8 @@ pub(super) fn wait_until_voter(
 pub(super) fn has_lost_quorum(raft: &Raft<Types, Machine>) -> bool {
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
     // Only a leader receives acknowledgments, so this is always false on a follower.
-    let is_stale =
-        acked.is_some_and(|acked| acked.elapsed() >= Duration::from_millis(LEADER_SILENT_MS));
+    let limit = Duration::from_millis(election_timeout(raft.config()).scale_ms(LEADER_SILENT_MS));
+    let is_stale = acked.is_some_and(|acked| acked.elapsed() >= limit);
     is_stale && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
 }
 
@@ -276,6 +287,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
         is_membership_committed: metrics.membership_config.log_id()
             == metrics.committed_membership_config.log_id(),
         members: members.collect(),
+        election_timeout: election_timeout(raft.config()),
     }
 }
 

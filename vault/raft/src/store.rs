@@ -117,6 +117,10 @@ impl LogStore {
         Ok(Self(Arc::new(Shared { cache, writer, reader, appended, flushed })))
     }
 
+    pub(super) fn vote(&self) -> Option<Vote> {
+        self.0.cache.lock().vote
+    }
+
     /// Sets a vote from the last applied entry if none is stored. This happens when a snapshot was
     /// written outside Raft, such as by a restore, and ensures that the next term is higher than
     /// the term of the snapshot's last entry.

@@ -13,6 +13,7 @@ use coffer_core::labels::Labels;
 use coffer_core::limits::LEADER_SILENT_MS;
 use coffer_core::name::SecretName;
 use coffer_core::node::KeyPin;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::fields::Form;
@@ -221,6 +222,7 @@ async fn consensus_with_id(dir: &TestDir, raft_id: u64) -> Consensus {
     let disk_key = Arc::clone(&log_key.disk_key);
     let ring = Keyring::with_first_key(|key| key.fill(1)).unwrap();
     let started = Consensus::start(ConsensusOptions {
+        election_timeout: ElectionTimeout::default(),
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id,
         recovery_epoch: 1,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use coffer_audit::Audit;
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::keys::seal::Epoch;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::state::command::{Action, Command, KeysAction};
 use coffer_core::time::Timestamp;
@@ -33,6 +34,7 @@ async fn start_manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static
     let keys = Keys::new(ring, healthy_disk.clone(), Arc::clone(&disk_key), Vec::new());
     let (sender, lost_receiver) = mpsc::channel();
     let consensus = Consensus::start(ConsensusOptions {
+        election_timeout: ElectionTimeout::default(),
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id: 1,
         recovery_epoch: 1,

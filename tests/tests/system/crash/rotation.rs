@@ -9,6 +9,7 @@ use std::time::Duration;
 use coffer_core::keys::seal::{Epoch, Plaintext};
 use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::secret::expiry::ExpiryChange;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::controllers::data_key_rotation::sync_data_keys;
@@ -118,6 +119,7 @@ fn limits(scratch: &Scratch) -> Limits {
     Limits {
         memory_budget: 1 << 30,
         prefix_share: 100,
+        election_timeout: ElectionTimeout::default(),
         space,
         log,
         meters: Arc::default(),

@@ -82,9 +82,10 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     // Managers with different data have their own warnings. Demoting one at once would erase it.
     let agrees = |manager: &&ManagerFacts| !manager.has_conflict && !manager.has_other_history;
+    let timeout = facts.managers.iter().filter_map(|manager| manager.election_timeout).max();
     for manager in facts.managers.iter().filter(agrees) {
         let name = &manager.hostname;
-        if manager.is_down() {
+        if manager.is_down(timeout.unwrap_or_default()) {
             // Use the node ID in the hint, because a machine that was wiped and then rejoined
             // appears twice under the same hostname.
             let id = manager.node.map_or_else(|| name.clone(), |id| id.to_string());
@@ -133,6 +134,25 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
             Topic::for_cluster("re-encrypting"),
         ));
     }
+}
+
+pub(super) fn warn_about_election_timeouts(managers: &[ManagerFacts], warnings: &mut Vec<Warning>) {
+    let timeouts: Vec<_> = managers
+        .iter()
+        .filter_map(|manager| Some((manager.election_timeout?, &manager.hostname)))
+        .collect();
+    if timeouts.array_windows().all(|[(first, _), (second, _)]| first == second) {
+        return;
+    }
+
+    let list: Vec<_> =
+        timeouts.iter().map(|(timeout, name)| format!("{timeout} on {name}")).collect();
+    warnings.push(warning(
+        false,
+        format!("the managers have different election timeouts: {}", list.join(", ")),
+        "give every manager the same --election-timeout, and restart them one at a time",
+        Topic::for_cluster("election-timeouts"),
+    ));
 }
 
 pub(super) fn warn_about_membership(membership_view: &MembershipView, warnings: &mut Vec<Warning>) {

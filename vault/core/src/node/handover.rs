@@ -1,6 +1,7 @@
 //! Ranks the managers for every kind of leadership transfer.
 
 use crate::limits::CAUGHT_UP_ENTRIES;
+use crate::node::election::ElectionReason;
 
 /// How well a manager could lead. The fields are in order of importance, and greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +28,17 @@ pub struct Candidate {
 impl Fitness {
     pub const BEST: Self =
         Self { has_responsive_disk: true, has_free_space: true, has_agreed_clock: true };
+
+    /// Returns the most important reason to replace a leader whose fitness is not the best.
+    pub fn weakness(self) -> ElectionReason {
+        if !self.has_responsive_disk {
+            ElectionReason::HungDisk
+        } else if !self.has_free_space {
+            ElectionReason::FullDisk
+        } else {
+            ElectionReason::WrongClock
+        }
+    }
 }
 
 impl Candidate {

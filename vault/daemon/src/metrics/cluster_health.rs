@@ -268,6 +268,11 @@ fn managers(
                 }),
                 clock: if is_local { Some(ClockOffset::default()) } else { clock },
                 node: NodeId::parse(&member.node_id).ok(),
+                election_timeout: match reports.get(&member.node_id) {
+                    _ if is_local => Some(raft_status.election_timeout),
+                    Some(PeerReport::Report(report)) => report.election_timeout,
+                    Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => None,
+                },
             },
         }
     });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coffer_core::feature::Level;
 use coffer_core::health::warnings;
 use coffer_core::node::NodeStatus;
+use coffer_core::node::election::ElectionReason;
 use coffer_core::secret::Class;
 use coffer_manager::Manager;
 use coffer_memory::WipingAllocator;
@@ -51,6 +52,7 @@ pub(crate) async fn render_page(daemon: Arc<Daemon>) -> String {
         );
         let health = ClusterHealth::collect(&manager).await;
         write_consensus(&mut text, &health);
+        write_leader_changes(&mut text, &manager);
         write_members(&mut text, &health.managers);
         write_disk(&mut text, &manager, &health);
         write_state_gauges(&mut text, &health);
@@ -207,6 +209,16 @@ fn write_consensus(text: &mut MetricsWriter, health: &ClusterHealth) {
     ] {
         text.gauge(metric_family(name, help), value);
     }
+}
+
+fn write_leader_changes(text: &mut MetricsWriter, manager: &Manager) {
+    let labels = ElectionReason::ALL.map(|reason| ([("reason", reason.label())], reason));
+    let samples = labels
+        .each_ref()
+        .map(|(labels, reason)| (&labels[..], number(manager.consensus().leader_changes(*reason))));
+
+    let help = "Changes of leader that this manager has seen, by reason.";
+    text.counters(metric_family("coffer_raft_leader_changes_total", help), &samples);
 }
 
 /// Writes a family with one sample for each manager that has a value.

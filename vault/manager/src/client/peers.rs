@@ -12,6 +12,7 @@ use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{
     MANAGER_LIST_BYTES_MAX, MANAGERS_LISTED_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
 };
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::node::{KeyPin, PINS_MAX};
@@ -258,6 +259,7 @@ pub struct Report {
     pub api: Option<v1::ApiListener>,
     pub has_conflict: bool,
     pub digests: Vec<StateDigest>,
+    pub election_timeout: Option<ElectionTimeout>,
 }
 
 /// The leader's view of a follower.
@@ -301,6 +303,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         api: response.api,
         has_conflict: response.has_conflict,
         digests: digests.collect(),
+        election_timeout: ElectionTimeout::from_millis(response.election_timeout_ms).ok(),
     })
 }
 

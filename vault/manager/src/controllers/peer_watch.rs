@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use coffer_core::limits::{PROBE_TIMEOUT, RESPONSIVE_MS, START_PROBE_MAX};
+use coffer_core::limits::{PROBE_TIMEOUT, START_PROBE_MAX};
 use coffer_core::node::peer_set::{
     Exclusion, ProbeReply, is_history_abandoned, is_removal_certain,
 };
@@ -38,8 +38,7 @@ async fn probe_silent_learners(manager: &Manager) -> Infallible {
         let raft_status = manager.consensus().raft_status();
         let learners =
             raft_status.members.iter().filter(|member| raft_status.is_leader && !member.is_voter);
-        let silent =
-            learners.filter(|member| member.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
+        let silent = learners.filter(|member| !raft_status.is_responsive(member));
         let addresses = silent.filter_map(|member| manager.dialer().address_of(&member.node_id));
         manager.probe_all(addresses.collect::<Vec<_>>(), PROBE_TIMEOUT).await;
     }

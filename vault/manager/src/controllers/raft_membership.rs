@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::limits::MANAGER_SILENT_MS;
+use coffer_core::node::election::ElectionReason;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::membership::{MembershipStep, MembershipView, RecordedManager};
 use coffer_core::node::raft_peer::RaftPeerChange;
@@ -166,7 +167,7 @@ async fn apply_step(
         MembershipStep::UpdateMember(record) => MemberChange::SetMember(to_listed(record)),
         MembershipStep::RemoveLearner(raft_id) => MemberChange::RemoveLearner(raft_id),
         MembershipStep::HandOver => {
-            let is_done = manager.consensus().hand_over().await;
+            let is_done = manager.consensus().hand_over(ElectionReason::Demotion).await;
             return if is_done { Ok(()) } else { Err(MemberChangeError::NoSuccessor.into()) };
         }
         MembershipStep::ChangeRaftPeer(id, raft_id, change) => {
@@ -222,7 +223,8 @@ impl RaftMembership {
             return None;
         }
         let silent_ms = member.silent_millis.unwrap_or_default();
-        if node.id != manager.node_id() && silent_ms >= MANAGER_SILENT_MS {
+        let silent_ms_max = raft_status.election_timeout.scale_ms(MANAGER_SILENT_MS);
+        if node.id != manager.node_id() && silent_ms >= silent_ms_max {
             return Some(NodeStatus::Down);
         }
         // Report a member as ready only once it has responded to this leader. Skip a manager that

@@ -1,5 +1,6 @@
 //! Tests for the controller driver.
 
+use coffer_core::node::election::ElectionTimeout;
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
 
@@ -43,6 +44,7 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
     let space = Space::watch(dir.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
     let limits = Limits {
+        election_timeout: ElectionTimeout::default(),
         memory_budget: 1 << 20,
         prefix_share: 100,
         space,

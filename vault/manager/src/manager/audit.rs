@@ -148,6 +148,7 @@ impl Manager {
 #[cfg(test)]
 mod tests {
     use coffer_audit::{Record, RecordedCall};
+    use coffer_core::node::election::ElectionTimeout;
     use coffer_core::state::command::Actor;
     use coffer_os::disk_space::Space;
     use coffer_storage::log;
@@ -162,6 +163,7 @@ mod tests {
         let audit = Settings::default();
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };
         let limits = Limits {
+            election_timeout: ElectionTimeout::default(),
             memory_budget: 1 << 20,
             prefix_share: 100,
             space,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use coffer_core::id::NodeId;
-use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS, RESPONSIVE_MS};
+use coffer_core::limits::{HEALTH_READ_TIMEOUT, MANAGER_SILENT_MS};
 use coffer_core::node::KeyPin;
 use coffer_core::node::membership::{Blocker, Member, MembershipView, has_majority};
 use coffer_core::state::State;
@@ -29,7 +29,7 @@ pub fn membership_view(raft_status: &RaftStatus, state: &State) -> MembershipVie
         keys: member.keys.clone(),
         is_voter: member.is_voter,
         is_responsive: Some(member.raft_id) == raft_status.leader
-            || member.silent_millis.is_some_and(|ms| ms < RESPONSIVE_MS),
+            || raft_status.is_responsive(member),
         matched: member.matched,
     });
     let next_voters =
@@ -79,7 +79,8 @@ impl Manager {
     /// Returns whether a linearizable read succeeds, which requires a leader that can currently
     /// reach a majority.
     pub async fn can_read(&self) -> bool {
-        matches!(timeout(HEALTH_READ_TIMEOUT, self.consensus.catch_up()).await, Ok(Ok(_)))
+        let limit = self.consensus.election_timeout().scale(HEALTH_READ_TIMEOUT);
+        matches!(timeout(limit, self.consensus.catch_up()).await, Ok(Ok(_)))
     }
 
     /// Checks that a voter can be demoted. Fails unless a majority of the remaining voters is
@@ -125,7 +126,8 @@ impl Manager {
                 reachable.push(id);
             }
         };
-        timeout(Duration::from_millis(MANAGER_SILENT_MS), collecting).await.ok();
+        let limit_ms = self.consensus.election_timeout().scale_ms(MANAGER_SILENT_MS);
+        timeout(Duration::from_millis(limit_ms), collecting).await.ok();
         reachable
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coffer_core::limits::{LEADER_SILENT_MS, PEER_REPORT_TIMEOUT, REPORT_CACHE_TTL};
+use coffer_core::limits::{HEALTH_READ_TIMEOUT, PEER_REPORT_TIMEOUT, REPORT_CACHE_TTL};
 use coffer_raft::RaftStatus;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -86,7 +86,8 @@ impl Reports {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let elected = timeout(Duration::from_millis(LEADER_SILENT_MS), elected).await.is_ok();
+        let limit = manager.consensus().election_timeout().scale(HEALTH_READ_TIMEOUT);
+        let elected = timeout(limit, elected).await.is_ok();
         self.is_leaderless.store(!elected, Ordering::Relaxed);
     }
 }
@@ -121,8 +122,9 @@ pub fn with_leaders_report(mut raft_status: RaftStatus, reports: &PeerReports) -
 
 /// Requests reports from all peers concurrently.
 pub(super) async fn fetch_all(manager: &Manager) -> PeerReports {
+    let limit = manager.consensus().election_timeout().scale(PEER_REPORT_TIMEOUT);
     let calls = manager.peers().into_iter().map(|peer| async move {
-        let report = timeout(PEER_REPORT_TIMEOUT, fetch_report(manager, peer.id.as_str())).await;
+        let report = timeout(limit, fetch_report(manager, peer.id.as_str())).await;
         (peer.id.to_string(), report.unwrap_or(PeerReport::Silence))
     });
     join_all(calls).await.into_iter().collect()

@@ -5,7 +5,10 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coffer_core::limits::{FORWARD_MS_MAX, PEER_MESSAGE_BYTES_MAX, SNAPSHOT_PIECE_BYTES};
+use coffer_core::limits::{
+    FORWARD_MS_MAX, LEADER_SILENT_MS, PEER_MESSAGE_BYTES_MAX, SNAPSHOT_PIECE_BYTES,
+};
+use coffer_core::node::election::{ElectionReason, ElectionTimeout};
 use coffer_core::state::command::{Command, Outcome};
 use coffer_os::simulation;
 use coffer_proto::v1;
@@ -34,6 +37,7 @@ use super::wire;
 use crate::codec::{self, CodecError};
 use crate::conflict::Conflict;
 use crate::followers::Followers;
+use crate::leader_changes::LeaderChanges;
 use crate::machine::{Snapshot, SnapshotFile, View};
 use crate::store::LogStore;
 use crate::types::{LogId, Member, Types, Vote};
@@ -53,6 +57,8 @@ pub(crate) struct Peers {
     pub followers: Followers,
     pub views: watch::Receiver<View>,
     pub log: LogStore,
+    pub election_timeout: ElectionTimeout,
+    pub leader_changes: LeaderChanges,
 }
 
 type AppendRpcResult = Result<AppendResult<Types>, RPCError<Types>>;
@@ -94,13 +100,21 @@ impl Peers {
         [view.term_bounds(), self.log.term_bounds_after(view.applied_index())].concat()
     }
 
+    fn encode_append(&self, request: &AppendEntriesRequest<Types>) -> v1::RaftAppendRequest {
+        let reason = self.leader_changes.record_local_leader(request.vote);
+        v1::RaftAppendRequest {
+            election_reason: reason.label().to_owned(),
+            ..wire::encode_append(request, &self.log, &self.views)
+        }
+    }
+
     /// Encodes a stream's next message. It outlines the log unless it continues from `last_sent`.
     fn encode_streamed(
         &self,
         request: &AppendEntriesRequest<Types>,
         last_sent: &mut Option<LogId>,
     ) -> v1::RaftAppendRequest {
-        let mut message = wire::encode_append(request, &self.log, &self.views);
+        let mut message = self.encode_append(request);
         if request.prev_log_id != *last_sent {
             message.term_bounds = self.term_bounds().iter().map(wire::encode_id).collect();
         }
@@ -118,7 +132,7 @@ impl Peers {
         let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let message = v1::ProposeRequest { command: Some(codec::command_to(command)) };
         let call = client.propose(self.envelope.request(target, message));
-        let time_limit = Duration::from_millis(FORWARD_MS_MAX);
+        let time_limit = Duration::from_millis(self.election_timeout.scale_ms(FORWARD_MS_MAX));
         let response = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
         let response = response.map_err(|status| forward_error(&status))?.into_inner();
         let outcome = codec::decode_outcome(response.outcome).map_err(|_| ForwardError::Unknown)?;
@@ -133,7 +147,7 @@ impl Peers {
     ) -> Result<u64, ForwardError> {
         let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let call = client.read_index(self.envelope.request(target, v1::ReadIndexRequest {}));
-        let time_limit = Duration::from_millis(FORWARD_MS_MAX);
+        let time_limit = Duration::from_millis(self.election_timeout.scale_ms(FORWARD_MS_MAX));
         let response = timeout(time_limit, call).await.map_err(|_| ForwardError::NotAccepted)?;
         Ok(response.map_err(|_| ForwardError::NotAccepted)?.into_inner().index)
     }
@@ -211,15 +225,11 @@ impl Peer {
         self.peers.client(&self.member, lane).map_err(|status| unreachable(&status))
     }
 
-    async fn append_one(
-        &self,
-        request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> AppendRpcResult {
+    async fn append_one(&self, request: AppendEntriesRequest<Types>) -> AppendRpcResult {
         let mut client = self.client(self.lane)?;
-        let message = wire::encode_append(&request, &self.peers.log, &self.peers.views);
+        let message = self.peers.encode_append(&request);
         let call = client.heartbeat(self.peers.envelope.request(self.target, message));
-        let response = with_rpc_timeout(option, call).await?;
+        let response = self.wait_for_response(call).await?;
         wire::decode_appended(response).map_err(|error| decode_error(&error))
     }
 
@@ -227,26 +237,26 @@ impl Peer {
         &self,
         request: VoteRequest<Types>,
         is_pre_vote: bool,
-        option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::encode_vote_request(&request, is_pre_vote, &self.peers.term_bounds());
         let call = client.vote(self.peers.envelope.request(self.target, message));
-        let response = with_rpc_timeout(option, call).await?;
+        let response = self.wait_for_response(call).await?;
         wire::decode_vote_response(response).map_err(|error| decode_error(&error))
     }
-}
 
-/// Waits for a response, up to Raft's RPC timeout.
-async fn with_rpc_timeout<T>(
-    option: RPCOption,
-    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, RPCError<Types>> {
-    match timeout(option.hard_ttl(), call).await {
-        Ok(response) => {
-            response.map(tonic::Response::into_inner).map_err(|status| rpc_error(&status))
+    /// Waits for a response. Raft suggests giving up on a heartbeat when the next one is due, but
+    /// a late response still renews the leader's lease, and a late vote still counts.
+    async fn wait_for_response<T>(
+        &self,
+        call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+    ) -> Result<T, RPCError<Types>> {
+        let limit = Duration::from_millis(self.peers.election_timeout.scale_ms(LEADER_SILENT_MS));
+        match timeout(limit, call).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(rpc_error(&status)),
+            Err(elapsed) => Err(RPCError::Unreachable(unreachable(&elapsed))),
         }
-        Err(elapsed) => Err(RPCError::Unreachable(unreachable(&elapsed))),
     }
 }
 
@@ -256,9 +266,9 @@ impl RaftNetworkV2<Types> for Peer {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> AppendRpcResult {
-        self.append_one(request, option).await
+        self.append_one(request).await
     }
 
     /// Uses a constant delay, so that a manager that comes back is contacted promptly.
@@ -269,7 +279,7 @@ impl RaftNetworkV2<Types> for Peer {
     fn stream_append<S>(
         &mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'_, Result<BoxStream<'_, AppendRpcResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
@@ -279,8 +289,7 @@ impl RaftNetworkV2<Types> for Peer {
             if matches!(peer.lane, Lane::Pulse) {
                 // Heartbeats also arrive here, as one-item streams. Send them as unary calls, so
                 // that they neither queue behind entries nor open a stream ten times a second.
-                let heartbeats =
-                    input.then(move |request| peer.append_one(request, option.clone()));
+                let heartbeats = input.then(move |request| peer.append_one(request));
                 return Ok(heartbeats.boxed());
             }
             let mut client = peer.client(Lane::Log)?;
@@ -304,17 +313,17 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(request, false, option).await
+        self.request_vote(request, false).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.request_vote(request, true, option).await
+        self.request_vote(request, true).await
     }
 
     async fn full_snapshot(
@@ -361,12 +370,16 @@ impl RaftNetworkV2<Types> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::encode_hand_over(&request);
+        // Raft hands over on its own only when the leader has been removed from the voters.
+        let reason =
+            self.peers.leader_changes.handover_reason(request.from_leader().leader_id.term);
+        let message = wire::encode_hand_over(&request, reason.unwrap_or(ElectionReason::Demotion));
+
         let call = client.hand_over(self.peers.envelope.request(self.target, message));
-        if with_rpc_timeout(option, call).await?.accepted {
+        if self.wait_for_response(call).await?.accepted {
             return Ok(Ok(()));
         }
         let from = *request.from_leader();

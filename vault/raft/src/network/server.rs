@@ -8,6 +8,7 @@ use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
 use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
 use coffer_core::node::KeyPin;
+use coffer_core::node::election::ElectionReason;
 #[cfg(debug_assertions)]
 use coffer_core::planted::{self, Bug};
 use coffer_os::clock::Stamps;
@@ -34,6 +35,7 @@ use super::wire;
 use crate::batcher::{ProposalBatcher, RaftStopped};
 use crate::codec::{self, CodecError};
 use crate::conflict::{self, Conflict, LeaderLog};
+use crate::leader_changes::LeaderChanges;
 use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::store::LogStore;
 use crate::types::{Proposal, StampedId, Types};
@@ -61,6 +63,7 @@ pub struct RpcHandler {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) log: LogStore,
     pub(crate) conflict: Arc<Conflict>,
+    pub(crate) leader_changes: LeaderChanges,
 }
 
 /// The manager that made a call.
@@ -145,7 +148,9 @@ impl RpcHandler {
             request.earlier_command.map(StampedId::decode).transpose().map_err(decode_error)?;
         let term_bounds: Vec<_> =
             request.term_bounds.iter().copied().map(wire::decode_id).collect();
+        let reason = ElectionReason::from_label(&request.election_reason);
         let append = wire::decode_append(request).map_err(decode_error)?;
+
         let leader = LeaderLog {
             vote: append.vote,
             ids: &[append.prev_log_id, append.leader_commit],
@@ -154,6 +159,8 @@ impl RpcHandler {
             entries: &append.entries,
         };
         self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
+
+        self.leader_changes.record(append.vote, reason);
         Ok(append)
     }
 
@@ -309,7 +316,10 @@ impl RaftCalls for RpcHandler {
         request: Request<v1::RaftHandOverRequest>,
     ) -> Result<Response<v1::RaftHandOverResponse>, Status> {
         self.authenticate_vote(&request, request.get_ref().from.as_ref())?;
+        let reason = ElectionReason::from_label(&request.get_ref().reason);
         let transfer = wire::decode_hand_over(request.into_inner()).map_err(decode_error)?;
+
+        self.leader_changes.record_handover(transfer.from_leader().leader_id.term, reason);
         let response = self.raft.handle_transfer_leader(transfer).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftHandOverResponse { accepted: response.is_ok() }))
     }

@@ -1,6 +1,7 @@
 //! Converts Raft messages between openraft's types and protobuf, validating incoming ones.
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
+use coffer_core::node::election::ElectionReason;
 use coffer_proto::{stored, v1};
 use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::log::Position;
@@ -141,6 +142,7 @@ pub(super) fn encode_append(
         committed: request.leader_commit.as_ref().map(encode_id),
         keys: Vec::new(),
         term_bounds: Vec::new(),
+        election_reason: String::new(),
         earlier_command: request
             .prev_log_id
             .and_then(|id| remembered_command(id, log, views))
@@ -219,11 +221,15 @@ pub(super) fn decode_meta(head: v1::RaftSnapshotHead) -> Result<(Vote, SnapshotM
     Ok((decode_vote(head.vote)?, meta))
 }
 
-pub(super) fn encode_hand_over(request: &TransferLeaderRequest<Types>) -> v1::RaftHandOverRequest {
+pub(super) fn encode_hand_over(
+    request: &TransferLeaderRequest<Types>,
+    reason: ElectionReason,
+) -> v1::RaftHandOverRequest {
     v1::RaftHandOverRequest {
         from: Some(encode_vote(request.from_leader())),
         to: *request.to_node_id(),
         last: request.last_log_id().map(encode_id),
+        reason: reason.label().to_owned(),
     }
 }
 

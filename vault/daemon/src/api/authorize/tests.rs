@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use coffer_agent::Delivery;
 use coffer_audit::{Filter, Span};
 use coffer_core::access::{Policy, PolicyChange};
+use coffer_core::node::election::ElectionTimeout;
 use coffer_core::state::command::Action;
 use coffer_manager::Limits;
 use coffer_os::disk_space::Space;
@@ -42,6 +43,7 @@ async fn daemon() -> (TestDir, Arc<Daemon>) {
         limits: Limits {
             memory_budget: 1 << 20,
             prefix_share: 100,
+            election_timeout: ElectionTimeout::default(),
             space,
             log,
             meters: Arc::default(),

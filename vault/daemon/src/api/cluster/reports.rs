@@ -30,6 +30,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     v1::ReportResponse {
         has_conflict: facts.conflict_index.is_some(),
         digests: digests.collect(),
+        election_timeout_ms: raft_status.election_timeout.millis(),
         term: raft_status.term,
         leader_id: raft_status
             .leader_member()
