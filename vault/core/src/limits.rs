@@ -348,6 +348,12 @@ pub const MANAGER_POLL_MS_MAX: u64 = 2_000;
 pub const DIAL_PAUSE_MS: u64 = 20;
 /// The TLS handshake timeout, after which half-open connections are closed.
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
+/// How long a peer may take to answer the manager's part of a handshake, before it has to give its
+/// slot to a newcomer. This is several round trips on a slow network.
+pub const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a manager holds a connection for the leader while there is none. It covers an election,
+/// and leaves the worker time for its handshake.
+pub const LEADER_WAIT: Duration = Duration::from_secs(3);
 /// How long a follower waits for the leader's response before retrying.
 pub const FORWARD_MS_MAX: u64 = 5_000;
 /// The maximum size of a message between managers. A log entry can be as large as a request, and is
@@ -398,19 +404,21 @@ pub const ENROLLMENT_SILENCE: Duration = Duration::from_secs(80);
 /// The maximum length of a node's self-reported hostname or version.
 pub const HOST_BYTES_MAX: usize = 255;
 /// The maximum number of authenticated node connections on the node port, enough for the two that
-/// each worker holds. When this limit or one of the following limits is exceeded, the oldest
-/// connection from the address with the most connections is closed.
+/// each worker holds. When a limit on connections is exceeded, the oldest connection from the
+/// address with the most connections is closed.
 pub const NODE_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 /// The maximum number of connections from managers. They have a separate limit so that other nodes
 /// cannot crowd them out.
 pub const MANAGER_CONNECTIONS_MAX: usize = 1_024;
 /// The maximum number of concurrent handshakes from known nodes' addresses, enough for a thousand
-/// nodes reconnecting at once. Each takes a few milliseconds, unless the peer stalls.
+/// nodes reconnecting at once. When a limit on handshakes is reached, newcomers are refused, unless
+/// another peer has stalled.
 pub const NODE_HANDSHAKES_MAX: usize = 1_024;
 /// The maximum number of concurrent handshakes from a single known node address.
 pub const NODE_HANDSHAKES_EACH_MAX: usize = 256;
-/// The maximum number of concurrent handshakes from managers' addresses.
-pub const MANAGER_HANDSHAKES_MAX: usize = 256;
+/// The maximum number of concurrent handshakes from managers' addresses. A forwarded connection
+/// counts as one of these until its source has been read.
+pub const MANAGER_HANDSHAKES_MAX: usize = NODE_HANDSHAKES_MAX;
 /// The maximum number of concurrent handshakes from addresses that belong to no known node.
 pub const STRANGER_HANDSHAKES_MAX: usize = 256;
 /// The maximum number of bytes that a peer may send during a handshake. Coffer nodes send about a

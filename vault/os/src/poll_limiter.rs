@@ -26,15 +26,28 @@ impl PollLimiter {
 
     /// Runs a future, acquiring a permit for each poll.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
+        self.run_observed(work, |_| {}).await
+    }
+
+    /// Like `run`, and calls `set_waiting` with `true` when the future starts to wait for an event,
+    /// and with `false` when it only needs CPU time.
+    pub async fn run_observed<T>(
+        &self,
+        work: impl Future<Output = T>,
+        mut set_waiting: impl FnMut(bool),
+    ) -> T {
         let mut work = pin!(work);
         loop {
+            set_waiting(false);
             let permit = self.0.acquire().await;
             let step = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await;
             drop(permit);
-            match step {
-                Poll::Ready(output) => return output,
-                Poll::Pending => wait_for_wake().await,
+            if let Poll::Ready(output) = step {
+                return output;
             }
+
+            set_waiting(true);
+            wait_for_wake().await;
         }
     }
 }

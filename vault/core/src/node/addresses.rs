@@ -37,8 +37,9 @@ pub enum Route {
 pub struct KnownAddresses {
     /// The addresses in the managers' records.
     managers: BTreeSet<IpAddr>,
-    /// The addresses that nodes have authenticated from. These are tracked here because node
-    /// records hold only advertised addresses.
+    /// The addresses in the workers' records. A new leader has not seen most workers yet.
+    workers: BTreeSet<IpAddr>,
+    /// The addresses that nodes have authenticated from, which may not be the advertised ones.
     nodes: BTreeSet<IpAddr>,
     /// The entries of `nodes`, oldest first.
     proven: VecDeque<IpAddr>,
@@ -49,6 +50,11 @@ impl KnownAddresses {
     pub fn set_managers<'a>(&mut self, managers: impl Iterator<Item = &'a str>) {
         let addresses = managers.filter_map(|addr| addr.parse::<SocketAddr>().ok());
         self.managers = addresses.map(|addr| addr.ip().to_canonical()).collect();
+    }
+
+    /// Sets the workers' addresses from their records.
+    pub fn set_workers(&mut self, workers: impl Iterator<Item = IpAddr>) {
+        self.workers = workers.map(|address| address.to_canonical()).collect();
     }
 
     /// Records that a node authenticated from this address, evicting the oldest address if
@@ -82,7 +88,7 @@ impl KnownAddresses {
     fn rank(&self, address: IpAddr) -> Rank {
         if self.managers.contains(&address) {
             Rank::Manager
-        } else if self.nodes.contains(&address) {
+        } else if self.workers.contains(&address) || self.nodes.contains(&address) {
             Rank::Node
         } else {
             Rank::Stranger
@@ -113,13 +119,14 @@ mod tests {
         IpAddr::V4((0x0a00_0000 + n).into())
     }
 
-    /// Addresses 1 and 2 are managers, 3 is a worker, and 9 is unknown.
+    /// Addresses 1 and 2 are managers, 3 and 4 are workers, and 9 is unknown.
     fn known() -> KnownAddresses {
         let mut addresses = KnownAddresses::default();
         addresses.set_managers(
             ["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter(),
         );
         addresses.record_authenticated(address(3));
+        addresses.set_workers([address(4)].into_iter());
         addresses
     }
 
@@ -134,6 +141,7 @@ mod tests {
             (1, Direct, (1, Manager)),
             (2, Direct, (2, Manager)),
             (3, Direct, (3, Node)),
+            (4, Direct, (4, Node)),
             (9, Direct, (9, Stranger)),
             (1, forwarded(3), (3, Node)),
             (1, forwarded(2), (2, Manager)),

@@ -1,6 +1,7 @@
 //! A fixed number of connection slots, shared fairly among clients so that none can take them all.
 //! The table is generic over the connection type.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -89,12 +90,9 @@ impl<T> SlotTable<T> {
     /// the most connections has its oldest connection evicted. The evicted connection is returned
     /// for the caller to close.
     pub fn acquire(&mut self, key: LimitKey, connection: T) -> (u64, Option<T>) {
-        let number = self.next;
-        self.next = self.next.wrapping_add(1);
-        let connections = self.by_key.entry(key).or_default();
-        connections.push_back((number, connection));
-        self.taken = self.taken.saturating_add(1);
-        let evicted_key = if connections.len() > self.share.per_key {
+        let number = self.insert(key, connection);
+
+        let evicted_key = if self.count(key) > self.share.per_key {
             Some(key)
         } else if self.taken > self.share.total {
             self.fullest()
@@ -102,6 +100,61 @@ impl<T> SlotTable<T> {
             None
         };
         (number, evicted_key.and_then(|key| self.remove(key, None)))
+    }
+
+    /// Like `acquire`, for work that is wasted unless it finishes. When there is no free slot and
+    /// no connection to evict, it refuses the new connection and returns `None`.
+    pub fn try_acquire(
+        &mut self,
+        key: LimitKey,
+        connection: T,
+        is_stalled: impl Fn(&T) -> bool,
+    ) -> Option<(u64, Option<T>)> {
+        let is_full = self.taken >= self.share.total || self.count(key) >= self.share.per_key;
+        let mut evicted = None;
+        if is_full {
+            let (evicted_key, number) = self.choose_evicted(key, is_stalled)?;
+            evicted = self.remove(evicted_key, Some(number));
+        }
+
+        Some((self.insert(key, connection), evicted))
+    }
+
+    /// Chooses the connection that has to make room for one with the key `newcomer`.
+    fn choose_evicted(
+        &self,
+        newcomer: LimitKey,
+        is_stalled: impl Fn(&T) -> bool,
+    ) -> Option<(LimitKey, u64)> {
+        // A key never takes a slot from one that has fewer, or it could take them all.
+        let newcomer_count = self.count(newcomer);
+        let rivals =
+            self.by_key.iter().filter(|(_, connections)| connections.len() >= newcomer_count);
+        let stalled = rivals.filter_map(|(key, connections)| {
+            let (number, _) = connections.iter().find(|(_, connection)| is_stalled(connection))?;
+            Some((connections.len(), Reverse(*number), *key))
+        });
+        if let Some((_, Reverse(number), key)) = stalled.max() {
+            return Some((key, number));
+        }
+
+        // Otherwise, one address could keep out all others by keeping its slots busy. Its newest
+        // connection has cost the least so far.
+        let fullest = self.fullest()?;
+        let (number, _) = self.by_key.get(&fullest)?.back()?;
+        (self.count(fullest) > newcomer_count.saturating_add(1)).then_some((fullest, *number))
+    }
+
+    fn insert(&mut self, key: LimitKey, connection: T) -> u64 {
+        let number = self.next;
+        self.next = self.next.wrapping_add(1);
+        self.by_key.entry(key).or_default().push_back((number, connection));
+        self.taken = self.taken.saturating_add(1);
+        number
+    }
+
+    fn count(&self, key: LimitKey) -> usize {
+        self.by_key.get(&key).map_or(0, VecDeque::len)
     }
 
     /// Releases a slot. Does nothing if its connection was already evicted.
@@ -112,7 +165,7 @@ impl<T> SlotTable<T> {
     /// Returns the key with the most connections. Ties go to the key with the oldest connection.
     fn fullest(&self) -> Option<LimitKey> {
         let weight = |connections: &VecDeque<(u64, T)>| {
-            (connections.len(), std::cmp::Reverse(connections.front().map(|(number, _)| *number)))
+            (connections.len(), Reverse(connections.front().map(|(number, _)| *number)))
         };
         let fullest = self.by_key.iter().max_by_key(|(_, connections)| weight(connections));
         fullest.map(|(key, _)| *key)
@@ -189,6 +242,34 @@ mod tests {
                 expected,
                 "{total} {per_key} {sources:?}"
             );
+        }
+    }
+
+    #[test]
+    fn newcomer_is_refused_unless_another_stalls_or_hoards() {
+        // Each row has the addresses in the table, the indexes of the stalled connections, the
+        // newcomer's address, and the index that it evicts.
+        for (sources, stalled, newcomer, expected) in [
+            (&[1, 2, 3, 4][..], &[][..], 5, None),
+            (&[1, 2, 3, 4], &[2, 1], 5, Some(1)),
+            (&[1, 2, 2, 3], &[0, 2], 5, Some(2)),
+            // An address that has many slots cannot evict a slow one that has few.
+            (&[1, 2, 2, 3], &[0], 2, None),
+            (&[1, 2, 2, 2], &[], 5, Some(3)),
+            (&[1, 2, 2, 3], &[], 1, None),
+            // There is a free slot, but the address has reached its own limit.
+            (&[2, 2, 2], &[], 2, None),
+            (&[2, 2, 2], &[1], 2, Some(1)),
+        ] {
+            let mut slots = SlotTable::new(ConnectionLimits { total: 4, per_key: 3 });
+            for (index, source) in sources.iter().enumerate() {
+                assert_eq!(slots.try_acquire(address(*source), index, |_| true).unwrap().1, None);
+            }
+
+            let acquired = slots.try_acquire(address(newcomer), 9, |index| stalled.contains(index));
+            let evicted = acquired.map(|(_, evicted)| evicted.unwrap());
+            assert_eq!(evicted, expected, "{sources:?} {stalled:?} {newcomer}");
+            assert_eq!(slots.occupied(), sources.len());
         }
     }
 

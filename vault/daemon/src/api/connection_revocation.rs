@@ -128,7 +128,7 @@ impl OpenConnections {
         loop {
             let view = views.borrow_and_update().clone();
             let throttle = Throttle::begin();
-            slots.update_manager_addresses(&view.state);
+            slots.update_addresses(&view.state);
             let (pause, mut first_uses) =
                 self.check(&manager, &view.state, manager.wall_time().secs());
             // Add this manager's own node key. Other managers never see it in use, because managers

@@ -4,16 +4,27 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey, SlotTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::close_signal::CloseSignal;
 
 /// A pool of connection slots that is shared across tasks.
-pub(super) struct ConnectionSlots(Mutex<SlotTable<oneshot::Sender<()>>>);
+pub(super) struct ConnectionSlots(Mutex<SlotTable<Occupant>>);
+
+/// The pool's handle to a connection.
+struct Occupant {
+    close_tx: oneshot::Sender<()>,
+    /// Set only for a handshake.
+    stall: Option<StallTime>,
+}
+
+/// The time from which a handshake counts as stalled, or `None` while it is this manager's turn.
+pub(super) type StallTime = Arc<Mutex<Option<Instant>>>;
 
 /// A slot that is released on drop.
 pub(super) struct ConnectionSlot {
@@ -37,17 +48,47 @@ impl ConnectionSlots {
     pub(super) fn acquire(self: &Arc<Self>, key: impl Into<LimitKey>) -> ConnectionSlot {
         let key = key.into();
         let (close_tx, close_rx) = oneshot::channel();
-        let (number, evicted) = self.0.lock().acquire(key, close_tx);
+        let (number, evicted) = self.0.lock().acquire(key, Occupant { close_tx, stall: None });
+        self.take_over(key, number, evicted, close_rx)
+    }
+
+    /// Assigns a slot to a handshake, unless all slots belong to handshakes that make progress.
+    pub(super) fn try_acquire(
+        self: &Arc<Self>,
+        key: LimitKey,
+        stall: StallTime,
+    ) -> Option<ConnectionSlot> {
+        let now = Instant::now();
+        let (close_tx, close_rx) = oneshot::channel();
+        let occupant = Occupant { close_tx, stall: Some(stall) };
+
+        // Keep the lock until the evicted connection has been told, for `ensure_held`.
+        let mut table = self.0.lock();
+        let (number, evicted) = table.try_acquire(key, occupant, |other| other.is_stalled(now))?;
+        Some(self.take_over(key, number, evicted, close_rx))
+    }
+
+    /// Closes the slot's previous connection, and returns the slot for the new one.
+    fn take_over(
+        self: &Arc<Self>,
+        key: LimitKey,
+        number: u64,
+        evicted: Option<Occupant>,
+        close_rx: oneshot::Receiver<()>,
+    ) -> ConnectionSlot {
         if let Some(evicted) = evicted {
             // The evicted connection may already be closing.
-            evicted.send(()).ok();
+            evicted.close_tx.send(()).ok();
         }
-        ConnectionSlot {
-            slots: Arc::clone(self),
-            from: key,
-            number,
-            lost: CloseSignal::from_receiver(close_rx),
-        }
+
+        let lost = CloseSignal::from_receiver(close_rx);
+        ConnectionSlot { slots: Arc::clone(self), from: key, number, lost }
+    }
+}
+
+impl Occupant {
+    fn is_stalled(&self, now: Instant) -> bool {
+        self.stall.as_ref().and_then(|stall| *stall.lock()).is_some_and(|time| time <= now)
     }
 }
 
@@ -55,6 +96,12 @@ impl ConnectionSlot {
     /// Returns an error if the slot has been lost. Otherwise, registers the waker.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.lost.poll(context)
+    }
+
+    /// Returns an error if the slot has been lost, even to a newcomer that is taking it just now.
+    pub(super) fn ensure_held(&mut self) -> io::Result<()> {
+        let _table = self.slots.0.lock();
+        self.lost.poll(&mut Context::from_waker(Waker::noop()))
     }
 
     /// Runs `work`, canceling it if the slot is lost.

@@ -1,5 +1,8 @@
 //! Performs the handshake on accepted connections, with limits that prevent unauthenticated peers
 //! from locking out nodes.
+//!
+//! Under overload, some handshakes must still finish. So a newcomer is refused before any
+//! cryptography, unless it can take the slot of a peer that keeps this manager waiting.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,8 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coffer_core::limits::HANDSHAKE_MS_MAX;
-use coffer_core::node::addresses::{Rank, Route, is_node_connection};
+use coffer_core::limits::{HANDSHAKE_MS_MAX, HANDSHAKE_PATIENCE};
+use coffer_core::node::addresses::{Origin, Rank, Route, is_node_connection};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_os::poll_limiter::PollLimiter;
 use coffer_os::simulation::Wire;
@@ -17,16 +20,16 @@ use coffer_tls::peer::ProvenIdentity;
 use coffer_tls::{ALPN_RETURN, PEER_LINK, Tls, proven_key};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::server::TlsStream;
 
 use super::authorize_node::classify_peer;
 use super::close_signal::CloseSignal;
 use super::cluster::leader_proxy::{
-    NewConnection, ProxiedConnection, RecordingWire, RoutedConnection, route_connection,
+    Destination, Greeting, NewConnection, ProxiedConnection, RecordingWire,
 };
 use super::connection_revocation::OpenConnections;
-use super::connection_slots::ConnectionSlot;
+use super::connection_slots::{ConnectionSlot, StallTime};
 use super::node_connection::{Connection, NodePeer};
 use super::node_port_slots::{NodePortSlots, limit_class};
 use crate::node::Daemon;
@@ -35,12 +38,15 @@ use crate::node::Daemon;
 /// addresses.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 const LOGGED_ADDRESSES_MAX: usize = 100;
+/// The time limit for the peer's greeting, and again for the rest of the handshake.
+const TIMEOUT: Duration = Duration::from_millis(HANDSHAKE_MS_MAX);
 
 /// The resources that a connection holds until its handshake completes.
 pub(super) struct HandshakePermit {
-    pub(super) slot: ConnectionSlot,
+    slot: ConnectionSlot,
+    stall: StallTime,
     /// Held until the task exits, even if the connection loses its slot.
-    pub(super) task: OwnedSemaphorePermit,
+    task: OwnedSemaphorePermit,
 }
 
 /// The shared state for accepting connections.
@@ -72,6 +78,25 @@ impl RejectionLog {
 }
 
 impl Handshaker {
+    /// Returns the permit for a new connection's handshake, or `None` if it is refused.
+    pub(super) fn permit(
+        &self,
+        origin: Origin,
+        task: OwnedSemaphorePermit,
+    ) -> Option<HandshakePermit> {
+        // Nothing is lost by evicting a peer that has not sent its greeting.
+        let stall = Arc::new(Mutex::new(Some(Instant::now())));
+        Some(HandshakePermit { slot: self.slot(origin, &stall)?, stall, task })
+    }
+
+    fn slot(&self, origin: Origin, stall: &StallTime) -> Option<ConnectionSlot> {
+        let slot = self.slots.handshake_slot(origin, stall);
+        if slot.is_none() {
+            self.daemon.upgrade()?.metrics().refused_handshakes.increment();
+        }
+        slot
+    }
+
     /// Performs the handshake and logs any failure. Returns `None` if it failed or if the
     /// connection was forwarded to another manager.
     pub(super) async fn handshake(
@@ -110,30 +135,56 @@ impl Handshaker {
         peer: IpAddr,
         permit: HandshakePermit,
     ) -> io::Result<Option<Connection>> {
-        let HandshakePermit { mut slot, task } = permit;
-        let deadline = Instant::now() + Duration::from_millis(HANDSHAKE_MS_MAX);
+        let HandshakePermit { mut slot, stall, task } = permit;
+        let deadline = Instant::now() + TIMEOUT;
         wire.set_nodelay()?;
+
         let connection =
             slot.run_while_held(timeout_at(deadline, NewConnection::read(wire))).await???;
         let origin = self.slots.origin(peer, connection.route);
         let is_direct = connection.route == Route::Direct;
         if !is_direct {
-            slot = self.slots.handshake_slot(origin);
+            slot = self.slot(origin, &stall).ok_or(io::ErrorKind::ConnectionAborted)?;
         }
-        // Allocate the large future only now, because many connections may never send anything.
-        let routing = route_connection(connection, origin.address, &self.tls, &self.daemon);
-        let routing = Box::pin(self.poll_limiter.run(routing));
-        let routed = slot.run_while_held(timeout_at(deadline, routing)).await???;
-        drop((slot, task));
-        match routed {
-            RoutedConnection::Here(stream) => {
+
+        // Allocate the large futures only now, because many connections may never send anything.
+        let routing = Box::pin(async {
+            let greeting = timeout_at(deadline, connection.read_greeting()).await??;
+            *stall.lock() = None;
+            io::Result::Ok(greeting.route(origin.address, &self.daemon).await)
+        });
+
+        match slot.run_while_held(routing).await?? {
+            Destination::Here(greeting) => {
+                // It may have been evicted while its greeting was still unread.
+                slot.ensure_held()?;
+
+                let stream =
+                    slot.run_while_held(Box::pin(self.accept(*greeting, &stall))).await??;
                 self.admit(*stream, origin.address, is_direct).map(Some)
             }
-            RoutedConnection::Leader(proxied) => {
+            Destination::Leader(proxied) => {
+                drop((slot, task));
                 Box::pin(self.forward(proxied, origin.address)).await;
                 Ok(None)
             }
         }
+    }
+
+    /// Completes the handshake here, and keeps `stall` up to date.
+    async fn accept(
+        &self,
+        greeting: Greeting,
+        stall: &StallTime,
+    ) -> io::Result<Box<TlsStream<RecordingWire>>> {
+        // Count from the first wait, so that a peer gains nothing by sending a byte at a time.
+        let mut stalls_at = None;
+        let accepting = self.poll_limiter.run_observed(greeting.accept(&self.tls), |is_waiting| {
+            *stall.lock() = is_waiting
+                .then(|| *stalls_at.get_or_insert_with(|| Instant::now() + HANDSHAKE_PATIENCE));
+        });
+
+        timeout(TIMEOUT, accepting).await?.map(Box::new)
     }
 
     /// Registers a connection and assigns it a slot, based on the peer's authenticated identity.
@@ -152,6 +203,7 @@ impl Handshaker {
                     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                     let certificate = certificate.map_or_else(Vec::new, |leaf| leaf.to_vec());
                     self.open_connections.suspects.observe(&certificate, claim, &state);
+                    manager.metrics().worker_handshakes.increment();
                 }
                 let (caller, node) =
                     classify_peer(&identity, &manager, &state, manager.wall_time().secs());

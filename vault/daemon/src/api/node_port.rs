@@ -29,7 +29,7 @@ use tonic::transport::Server;
 
 use super::authorize_node::NodeGateLayer;
 use super::connection_revocation::OpenConnections;
-use super::handshake::{HandshakePermit, Handshaker, RejectionLog};
+use super::handshake::{Handshaker, RejectionLog};
 use super::listener::{CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use super::node_connection::Connection;
 use super::node_port_slots::NodePortSlots;
@@ -193,8 +193,8 @@ async fn accept(listener: Port, handshaker: Arc<Handshaker>, connections: Connec
             Ok((stream, from)) => {
                 let Some(daemon) = handshaker.daemon.upgrade() else { return };
                 let origin = handshaker.slots.origin(from.ip(), Route::Direct);
-                let permit =
-                    HandshakePermit { slot: handshaker.slots.handshake_slot(origin), task };
+                let Some(permit) = handshaker.permit(origin, task) else { continue };
+
                 let is_busy = handshaker.slots.is_busy();
                 let handshaker = Arc::clone(&handshaker);
                 let handshake = async move { handshaker.handshake(stream, from, permit).await };

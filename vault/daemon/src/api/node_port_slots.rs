@@ -15,7 +15,7 @@ use coffer_core::node::connection_slots::{ConnectionLimits, LimitKey};
 use coffer_core::state::State;
 use parking_lot::Mutex;
 
-use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+use super::connection_slots::{ConnectionSlot, ConnectionSlots, StallTime};
 
 /// Up to this many connections are served on the main runtime, because switching threads would cost
 /// more than the load they add.
@@ -86,9 +86,11 @@ impl Default for NodePortSlots {
 }
 
 impl NodePortSlots {
-    /// Updates the managers' addresses from their node records.
-    pub(super) fn update_manager_addresses(&self, state: &State) {
-        self.addresses.lock().set_managers(state.managers().map(|node| node.addr.as_str()));
+    /// Updates the nodes' addresses from their records.
+    pub(super) fn update_addresses(&self, state: &State) {
+        let mut addresses = self.addresses.lock();
+        addresses.set_managers(state.managers().map(|node| node.addr.as_str()));
+        addresses.set_workers(state.nodes().filter_map(|node| node.machine.address));
     }
 
     /// Classifies a connection before its handshake.
@@ -96,9 +98,13 @@ impl NodePortSlots {
         self.addresses.lock().origin(peer, route)
     }
 
-    /// Takes a slot for a handshake.
-    pub(super) fn handshake_slot(&self, origin: Origin) -> ConnectionSlot {
-        self.handshakes.for_rank(origin.rank).acquire(origin.address)
+    /// Takes a slot for a handshake, or returns `None` if the connection has to be refused.
+    pub(super) fn handshake_slot(
+        &self,
+        origin: Origin,
+        stall: &StallTime,
+    ) -> Option<ConnectionSlot> {
+        self.handshakes.for_rank(origin.rank).try_acquire(origin.address.into(), Arc::clone(stall))
     }
 
     /// Takes a slot for a connection, from the share for its authenticated rank and key.

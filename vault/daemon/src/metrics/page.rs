@@ -155,6 +155,14 @@ fn write_call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
         "TLS handshakes and PROXY protocol headers that failed, by port.",
     );
     text.counters(family, &samples);
+
+    let help = "Connections to the node port that were refused because of overload.";
+    let family = metric_family("coffer_handshakes_refused_total", help);
+    text.counter(family, meters.refused_handshakes.value());
+    let help = "TLS handshakes that workers and joining nodes completed with this manager.";
+    let family = metric_family("coffer_worker_handshakes_total", help);
+    text.counter(family, meters.worker_handshakes.value());
+
     let calls = meters.calls.values();
     let by_code: BTreeMap<String, u64> = calls
         .into_iter()

@@ -24,6 +24,10 @@ pub struct Metrics {
     pub calls: LabeledCounter<i32>,
     /// Connections that failed before their first request, by port.
     pub failed_handshakes: LabeledCounter<&'static str>,
+    /// Connections to the node port that were refused because too many handshakes were under way.
+    pub refused_handshakes: Counter,
+    /// Completed handshakes with nodes that presented a certificate.
+    pub worker_handshakes: Counter,
     /// Forged certificates that have been seen.
     pub forged: ForgedCertificates,
     pub clients: Clients,

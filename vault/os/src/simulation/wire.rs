@@ -7,9 +7,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::{Listener, Stream, simulation};
+
+/// The number of connections that the kernel queues for a port. With the default of 128, most of a
+/// fleet that reconnects at once would have to wait a second for a retransmission.
+const BACKLOG: u32 = 4_096;
 
 /// A real or simulated connection.
 pub enum Wire {
@@ -44,10 +48,14 @@ impl Wire {
 impl Port {
     /// Listens on an address.
     pub async fn bind(addr: SocketAddr) -> io::Result<Self> {
-        match simulation() {
-            None => Ok(Self::Tcp(TcpListener::bind(addr).await?)),
-            Some(simulation) => Ok(Self::Simulated(simulation.listen(addr).await?)),
+        if let Some(simulation) = simulation() {
+            return Ok(Self::Simulated(simulation.listen(addr).await?));
         }
+
+        let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        socket.set_reuseaddr(true)?;
+        socket.bind(addr)?;
+        Ok(Self::Tcp(socket.listen(BACKLOG)?))
     }
 
     /// Returns the listening address.

@@ -10,7 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use coffer_core::limits::{
-    DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, SPLICE_BYTES, SPLICE_STALLS_MAX,
+    DIAL_MS_MAX, HANDSHAKE_BYTES_MAX, HANDSHAKE_MS_MAX, LEADER_WAIT, SPLICE_BYTES,
+    SPLICE_STALLS_MAX,
 };
 use coffer_core::node::addresses::Route;
 use coffer_os::simulation::Wire;
@@ -19,8 +20,8 @@ use tokio::io::{
     AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf, split,
 };
 use tokio::time::{sleep, timeout};
-use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
+use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 use crate::node::Daemon;
 
@@ -32,6 +33,8 @@ const LEADER_NAME: &str = "swarm-manager";
 const FORWARDED: u8 = 0xc0;
 /// How often to check whether the leader has changed.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check whether a leader has been elected.
+const ELECTION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A new connection that has been identified as direct or forwarded.
 pub(in crate::api) struct NewConnection {
@@ -39,6 +42,13 @@ pub(in crate::api) struct NewConnection {
     /// The first TLS byte, if it has already been read.
     ahead: Option<u8>,
     pub(in crate::api) route: Route,
+}
+
+/// A connection whose client hello has been read, but not answered.
+pub(in crate::api) struct Greeting {
+    start: StartHandshake<RecordingWire>,
+    /// The bytes read so far, if the connection asks for the leader and may be forwarded.
+    for_leader: Option<Vec<u8>>,
 }
 
 /// A connection that records its first bytes until it is clear which manager will serve it.
@@ -52,11 +62,9 @@ pub(in crate::api) struct RecordingWire {
     bytes_left: Option<usize>,
 }
 
-/// A connection after routing by server name.
-pub(in crate::api) enum RoutedConnection {
-    /// This manager serves the connection.
-    Here(Box<TlsStream<RecordingWire>>),
-    /// The connection is forwarded to the leader.
+/// The manager that serves a connection.
+pub(in crate::api) enum Destination {
+    Here(Box<Greeting>),
     Leader(ProxiedConnection),
 }
 
@@ -70,10 +78,11 @@ pub(in crate::api) struct ProxiedConnection {
     leader_id: String,
 }
 
-/// The leader, when it is another manager.
-struct Leader {
-    id: String,
-    addr: SocketAddr,
+/// The leader, as far as this manager knows.
+#[derive(PartialEq, Eq)]
+enum Leader {
+    Local,
+    Remote { id: String, addr: SocketAddr, term: u64 },
 }
 
 impl NewConnection {
@@ -89,43 +98,76 @@ impl NewConnection {
         };
         Ok(Self { wire, ahead: Some(first).filter(|_| route == Route::Direct), route })
     }
+
+    pub(in crate::api) async fn read_greeting(self) -> io::Result<Greeting> {
+        let Self { wire, ahead, route } = self;
+        let buffered = (route == Route::Direct).then(Vec::new);
+        let recorder =
+            RecordingWire { wire, buffered, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
+        let mut start =
+            LazyConfigAcceptor::new(rustls::server::Acceptor::default(), recorder).await?;
+
+        let is_for_leader = start.client_hello().server_name() == Some(LEADER_NAME);
+        let for_leader = start.io.buffered.take().filter(|_| is_for_leader);
+        Ok(Greeting { start, for_leader })
+    }
 }
 
-/// Reads the client hello, and either forwards the connection or completes the handshake locally.
-pub(in crate::api) async fn route_connection(
-    connection: NewConnection,
-    from: IpAddr,
-    tls: &Tls,
-    daemon: &Weak<Daemon>,
-) -> io::Result<RoutedConnection> {
-    let NewConnection { wire, ahead, route } = connection;
-    let buffered = (route == Route::Direct).then(Vec::new);
-    let recorder = RecordingWire { wire, buffered, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
-    let mut start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), recorder).await?;
-    let buffered = start.io.buffered.take();
-    let is_for_leader = start.client_hello().server_name() == Some(LEADER_NAME);
-    if let Some(buffered) = buffered.filter(|_| is_for_leader)
-        && let Some(target) = remote_leader(daemon)
-    {
-        let connect_result =
-            timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(target.addr)).await;
-        // An unreachable leader may have been deposed. In that case, respond from this manager.
-        if let Ok(Ok(leader)) = connect_result {
-            leader.set_nodelay()?;
-            let node = start.io.wire;
-            let buffered = [forward_header(from), buffered].concat();
-            return Ok(RoutedConnection::Leader(ProxiedConnection {
-                node,
-                leader,
-                buffered,
-                leader_id: target.id,
-            }));
+impl Greeting {
+    /// Forwards the connection if it asks for the leader, and that is another manager.
+    ///
+    /// During an election, this waits for the result. A handshake here could only end in a refusal,
+    /// and the whole fleet would repeat it until there is a leader.
+    pub(in crate::api) async fn route(
+        mut self,
+        from: IpAddr,
+        daemon: &Weak<Daemon>,
+    ) -> Destination {
+        let Some(received) = self.for_leader.take() else {
+            return Destination::Here(Box::new(self));
+        };
+        let Ok(Some((leader, leader_id))) = timeout(LEADER_WAIT, connect_to_leader(daemon)).await
+        else {
+            return Destination::Here(Box::new(self));
+        };
+
+        let buffered = [forward_header(from), received].concat();
+        Destination::Leader(ProxiedConnection {
+            node: self.start.io.wire,
+            leader,
+            buffered,
+            leader_id,
+        })
+    }
+
+    /// Completes the handshake on this manager.
+    pub(in crate::api) async fn accept(self, tls: &Tls) -> io::Result<TlsStream<RecordingWire>> {
+        let config =
+            tls.server_for(&self.start.client_hello()).ok_or(io::ErrorKind::Unsupported)?;
+        let mut stream = self.start.into_stream(config).await?;
+        stream.get_mut().0.bytes_left = None;
+        Ok(stream)
+    }
+}
+
+/// Waits for a leader that accepts a connection. Returns `None` if this manager is the leader.
+async fn connect_to_leader(daemon: &Weak<Daemon>) -> Option<(Wire, String)> {
+    let mut unreachable = None;
+    loop {
+        let leader = current_leader(daemon);
+        match &leader {
+            Some(Leader::Local) => return None,
+            Some(Leader::Remote { id, addr, .. }) if leader != unreachable => {
+                let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(*addr));
+                if let Ok(Ok(wire)) = dialing.await {
+                    wire.set_nodelay().ok()?;
+                    return Some((wire, id.clone()));
+                }
+                unreachable = leader;
+            }
+            Some(Leader::Remote { .. }) | None => sleep(ELECTION_CHECK_INTERVAL).await,
         }
     }
-    let config = tls.server_for(&start.client_hello()).ok_or(io::ErrorKind::Unsupported)?;
-    let mut stream = start.into_stream(config).await?;
-    stream.get_mut().0.bytes_left = None;
-    Ok(RoutedConnection::Here(Box::new(stream)))
 }
 
 /// Builds the header that precedes TLS on a forwarded connection.
@@ -137,13 +179,16 @@ fn forward_header(from: IpAddr) -> Vec<u8> {
     [&[FORWARDED][..], &address.octets()].concat()
 }
 
-/// Returns the leader, if it is another manager.
-fn remote_leader(daemon: &Weak<Daemon>) -> Option<Leader> {
+fn current_leader(daemon: &Weak<Daemon>) -> Option<Leader> {
     let manager = daemon.upgrade()?.manager().ok()?;
     let status = manager.consensus().raft_status();
-    let leader = status.leader_member().filter(|_| !status.is_leader)?;
+    let leader = status.leader_member()?;
+    if status.is_leader {
+        return Some(Leader::Local);
+    }
+
     let addr = manager.dialer().address_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
-    Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()? })
+    Some(Leader::Remote { id: leader.node_id.clone(), addr: addr.parse().ok()?, term: status.term })
 }
 
 impl ProxiedConnection {
@@ -152,7 +197,8 @@ impl ProxiedConnection {
         self.leader.write_all(&self.buffered).await?;
         drop(self.buffered);
         let leader_changed = async {
-            while remote_leader(daemon).is_some_and(|leader| leader.id == self.leader_id) {
+            while matches!(current_leader(daemon), Some(Leader::Remote { id, .. }) if id == self.leader_id)
+            {
                 sleep(LEADER_CHECK_INTERVAL).await;
             }
         };
