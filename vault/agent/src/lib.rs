@@ -58,8 +58,7 @@ use reports::{Reports, RoleReceiver};
 use run::{TaskCommand, TaskOrigin};
 pub use takeover::{InheritedTasks, TakeoverError, inherit};
 use templates::TemplateNode;
-pub(crate) use work::Work;
-pub use work::{Value, ValueReader, Values};
+pub use work::{Value, ValueReader, Values, Work};
 
 /// The settings and resources for running tasks on this node.
 pub struct AgentSetup {

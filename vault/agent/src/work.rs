@@ -15,7 +15,7 @@ use coffer_os::throttle::Throttle;
 use tokio::sync::watch;
 
 /// A snapshot of this node's assignments and their values.
-pub(crate) struct Work {
+pub struct Work {
     pub assignments: Assignments,
     pub values: Values,
     /// Whether the assignments have been received from the cluster. Until then, a worker does not

@@ -30,7 +30,8 @@ impl Default for WorkerAssignments {
 }
 
 impl WorkerAssignments {
-    pub(crate) fn works(&self) -> watch::Receiver<Arc<Work>> {
+    /// Subscribes to the assignments and their values.
+    pub fn works(&self) -> watch::Receiver<Arc<Work>> {
         self.works.subscribe()
     }
 

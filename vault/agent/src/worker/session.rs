@@ -1,5 +1,8 @@
 //! Maintains a worker's session with the leader, reconnecting through any manager when it is lost.
 
+use std::convert::Infallible;
+use std::error::Error as _;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +13,8 @@ use coffer_core::time::Timestamp;
 use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_os::entropy;
 use coffer_storage::worker::Peer;
-use coffer_tls::{UNKNOWN_KEY, dial_once, is_trusted_by_server};
+use coffer_tls::{UNKNOWN_KEY, dial_with_chain, is_trusted_by_server};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -21,7 +23,7 @@ use super::assigned::ReceivedAssignments;
 use super::{SessionStatus, Worker, WorkerError};
 use crate::Logs;
 use crate::assignments::Reporter;
-use crate::session::{self, SessionUpdate};
+use crate::session::{self, Session, SessionUpdate, SessionUpdates};
 
 /// The TLS server name of the leader. Other managers forward such connections to the leader.
 pub(super) const LEADER: &str = "swarm-manager";
@@ -29,6 +31,10 @@ pub(super) const LEADER: &str = "swarm-manager";
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum heartbeat interval.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_mins(1);
+/// The shortest pause after a manager has turned this worker away. An earlier attempt would find
+/// the same queue, and only take CPU time from it.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
+const OVERLOAD_REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The number of recent errors to remember, so that alternating errors from several managers are
 /// not logged repeatedly.
 const RECENT_ERRORS_MAX: usize = 16;
@@ -62,6 +68,11 @@ enum SessionOutcome {
 pub(super) enum SessionError {
     #[error("cannot reach {addr}: {text}")]
     Dial { addr: String, text: String },
+    #[error("the manager closed the connection without a handshake, so it is probably overloaded")]
+    Overloaded,
+    /// The connection closed before the manager said anything.
+    #[error("{}", .0.message())]
+    Unanswered(Status),
     #[error("the request to the manager timed out")]
     TimedOut,
     #[error("{}", .0.message())]
@@ -115,21 +126,34 @@ impl SessionError {
     fn is_unknown_key(&self) -> bool {
         matches!(self, Self::Dial { text, .. } if text.ends_with(UNKNOWN_KEY))
     }
+
+    /// Returns the shortest pause before the next attempt.
+    fn pause_min(&self) -> Duration {
+        if matches!(self, Self::Overloaded) { OVERLOAD_PAUSE } else { SESSION_RETRY_FIRST }
+    }
+
+    /// Returns whether the manager may have rejected this worker's certificate. In TLS 1.3, that
+    /// closes the connection just after the handshake. After an unknown key, the worker needs a
+    /// valid certificate to ask for the new one.
+    fn may_be_rejection(&self) -> bool {
+        matches!(self, Self::Unanswered(_)) || self.is_unknown_key()
+    }
 }
 
 /// Maintains a session until the daemon stops it or the node is promoted. `info` is the information
 /// that the worker reports about itself.
 pub async fn maintain_session(
-    worker: &Arc<Worker>,
+    worker: &Worker,
     info: &mut WorkerInfo,
     control: &mut watch::Receiver<WorkerControl>,
 ) -> LoopExit {
-    let mut retry = RetryState { pause: SESSION_RETRY_FIRST, recent_errors: Vec::new() };
     // Refresh the manager list first, because a manager may have been removed while this node was
     // offline.
-    let mut needs_refresh = true;
+    let mut retry =
+        RetryState { pause: SESSION_RETRY_FIRST, needs_refresh: true, ..RetryState::default() };
     loop {
-        if std::mem::take(&mut needs_refresh) {
+        if std::mem::take(&mut retry.needs_refresh) {
+            retry.refreshed_at = Some(Instant::now());
             tokio::select! {
                 result = worker.refresh_managers() => {
                     if let Err(error) = result {
@@ -139,59 +163,112 @@ pub async fn maintain_session(
                 _ = stop_requested(control) => return LoopExit::Stopped,
             }
         }
-        for peer in worker.managers() {
-            let start = Instant::now();
-            let outcome = run_session(worker, info, &peer, control).await;
-            worker.session_status.send_modify(|status| status.through = None);
-            match outcome {
-                Ok(SessionOutcome::LoopExit(exit)) => return exit,
-                Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
-                Err(error) => {
-                    worker.withdraw_if_removed(&error);
-                    needs_refresh |= error.is_unknown_key() || retry.pause == SESSION_RETRY_MAX;
-                    retry.record_failure(&peer, &error, start.elapsed());
-                }
-            }
-            if *control.borrow() != WorkerControl::Continue {
-                return LoopExit::Stopped;
-            }
+
+        if let Some(exit) = try_managers(worker, info, control, &mut retry).await {
+            return exit;
         }
-        let renewal = tokio::select! {
-            renewal = renew_if_rejected(worker) => renewal,
-            _ = stop_requested(control) => return LoopExit::Stopped,
-        };
-        match renewal {
-            Ok(has_renewed) => needs_refresh |= has_renewed,
-            Err(error) => {
-                let error = coffer_os::error_chain::chain(&error);
-                retry.warn_once(&error, "the managers are rejecting this worker's certificate");
-            }
-        }
-        // Add jitter, so that nodes that lost the leader together do not all reconnect at once.
-        let jitter = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
+
         tokio::select! {
-            () = sleep(retry.pause.mul_f64(0.5 + jitter / 2.0)) => {}
+            () = retry.prepare_next_round(worker) => {}
             _ = stop_requested(control) => return LoopExit::Stopped,
         }
-        retry.pause = (retry.pause * 2).min(SESSION_RETRY_MAX);
     }
 }
 
+/// Tries each manager until one gives this worker a session, and returns when that session ends.
+async fn try_managers(
+    worker: &Worker,
+    info: &mut WorkerInfo,
+    control: &mut watch::Receiver<WorkerControl>,
+    retry: &mut RetryState,
+) -> Option<LoopExit> {
+    let mut managers = worker.managers();
+    managers.sort_by_key(|peer| retry.try_last.as_ref() == Some(peer));
+
+    for peer in managers {
+        let start = Instant::now();
+        let outcome = run_session(worker, info, &peer, control).await;
+        let had_session = worker.session_status().through.is_some();
+        worker.session_status.send_modify(|status| status.through = None);
+        if had_session {
+            retry.refreshed_at = Some(Instant::now());
+        }
+
+        // All managers lead to the same leader, so there is no use in trying the next one.
+        let is_overloaded = matches!(outcome, Err(SessionError::Overloaded));
+        match outcome {
+            Ok(SessionOutcome::LoopExit(exit)) => return Some(exit),
+            Ok(SessionOutcome::Renewed) => retry.pause = SESSION_RETRY_FIRST,
+            Err(error) => {
+                worker.withdraw_if_removed(&error);
+                // A long-lived session counts as a success and resets the backoff.
+                if had_session && start.elapsed() > SESSION_RETRY_MAX {
+                    retry.pause = SESSION_RETRY_FIRST;
+                }
+                retry.record_failure(&peer, &error);
+            }
+        }
+
+        if *control.borrow() != WorkerControl::Continue {
+            return Some(LoopExit::Stopped);
+        }
+        if had_session || is_overloaded {
+            retry.try_last = Some(peer);
+            break;
+        }
+    }
+    None
+}
+
 /// The retry state of the session loop.
+#[derive(Default)]
 struct RetryState {
     pause: Duration,
+    /// Whether to ask for the list of managers before the next round.
+    needs_refresh: bool,
+    /// When this worker last asked for that list, or had a session, which keeps it up to date.
+    refreshed_at: Option<Instant>,
+    /// The manager that ended the last round. It may have lost power, and then dialing it takes
+    /// seconds.
+    try_last: Option<Peer>,
+    /// The managers that may have rejected this worker's certificate in this round.
+    suspected_rejections: Vec<Peer>,
     /// Recent errors, each of which is logged only once.
     recent_errors: Vec<String>,
 }
 
 impl RetryState {
-    fn record_failure(&mut self, peer: &Peer, error: &SessionError, duration: Duration) {
-        // A long-lived session counts as a success and resets the backoff.
-        if duration > SESSION_RETRY_MAX {
-            self.pause = SESSION_RETRY_FIRST;
+    fn record_failure(&mut self, peer: &Peer, error: &SessionError) {
+        self.pause = self.pause.max(error.pause_min());
+        self.needs_refresh |= error.is_unknown_key() || self.is_list_suspect(error);
+        if error.may_be_rejection() {
+            self.suspected_rejections.push(peer.clone());
         }
+
         let error = format!("{}: {}", peer.addr, coffer_os::error_chain::chain(error));
         self.warn_once(&error, "no session with the managers");
+    }
+
+    /// Returns whether this worker has failed for so long that the managers may have moved.
+    fn is_list_suspect(&self, error: &SessionError) -> bool {
+        // Asking costs each manager a handshake, which an overloaded one can rarely afford.
+        let is_recent =
+            self.refreshed_at.is_some_and(|time| time.elapsed() < OVERLOAD_REFRESH_INTERVAL);
+        self.pause == SESSION_RETRY_MAX && !(is_recent && matches!(error, SessionError::Overloaded))
+    }
+
+    /// Renews the certificate if that is the problem, and backs off.
+    async fn prepare_next_round(&mut self, worker: &Worker) {
+        match renew_if_rejected(worker, &std::mem::take(&mut self.suspected_rejections)).await {
+            Ok(has_renewed) => self.needs_refresh |= has_renewed,
+            Err(error) => {
+                let error = coffer_os::error_chain::chain(&error);
+                self.warn_once(&error, "the managers are rejecting this worker's certificate");
+            }
+        }
+
+        sleep(with_jitter(self.pause)).await;
+        self.pause = (self.pause * 2).min(SESSION_RETRY_MAX);
     }
 
     fn warn_once(&mut self, error: &str, message: &str) {
@@ -204,10 +281,16 @@ impl RetryState {
     }
 }
 
-/// Renews the certificate if a reachable manager rejects it, because it has expired or its root CA
-/// was retired. Returns whether it was renewed.
-async fn renew_if_rejected(worker: &Worker) -> Result<bool, WorkerError> {
-    for peer in worker.managers() {
+/// Shortens a pause by up to half, so that nodes that failed together do not all retry at once.
+fn with_jitter(pause: Duration) -> Duration {
+    let jitter = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
+    pause.mul_f64(0.5 + jitter / 2.0)
+}
+
+/// Renews the certificate if one of these managers rejects it, because it has expired or its root
+/// CA was retired. Returns whether it was renewed.
+async fn renew_if_rejected(worker: &Worker, managers: &[Peer]) -> Result<bool, WorkerError> {
+    for peer in managers {
         let is_trusted = is_trusted_by_server(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
         if matches!(is_trusted, Ok(false)) {
             return worker.renew().await.map(|()| true);
@@ -224,36 +307,68 @@ async fn stop_requested(control: &mut watch::Receiver<WorkerControl>) -> WorkerC
         .map_or(WorkerControl::Stop, |instruction| *instruction)
 }
 
+/// A session that has just been opened.
+struct OpenedSession {
+    session: Session,
+    updates: SessionUpdates,
+    /// The root certificates that the leader knows this worker to trust.
+    roots: Arc<str>,
+    /// Changes when the certificate that opened the session has been replaced.
+    renewed: watch::Receiver<u64>,
+}
+
 async fn run_session(
-    worker: &Arc<Worker>,
+    worker: &Worker,
     info: &mut WorkerInfo,
     peer: &Peer,
     control: &mut watch::Receiver<WorkerControl>,
 ) -> Result<SessionOutcome, SessionError> {
-    let mut renewed = worker.renewed.subscribe();
+    let start = Instant::now();
+    let renewed = worker.renewed.subscribe();
     let channel = tokio::select! {
         channel = dial(worker, &peer.addr, LEADER) => channel?,
         _ = stop_requested(control) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
-    let mut roots = worker.tls.roots();
-    let result =
-        timeout(WORKER_CALL_MAX, session::begin(channel, &info.current_description(), &roots))
-            .await;
-    let (mut session, mut session_updates, first_update) =
-        result.map_err(|_| SessionError::TimedOut)??;
+
+    let roots = worker.tls.roots();
+    let description = info.current_description();
+    let result = timeout(WORKER_CALL_MAX, session::begin(channel, &description, &roots)).await;
+    let (session, updates, first_update) = match result.map_err(|_| SessionError::TimedOut)? {
+        // A status sent by the manager has no source error, but a transport failure does.
+        Err(status) if status.source().is_some() => return Err(SessionError::Unanswered(status)),
+        result => result?,
+    };
+
     tracing::info!(manager = peer.addr, "opened a session with the managers");
     worker.session_status.send_modify(|status| status.through = Some(peer.clone()));
     if apply_update(worker, first_update).await? {
         return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
     }
+
+    let opened = OpenedSession { session, updates, roots, renewed };
+    // If the leader was slow, let the other workers open their sessions before the second connection.
+    let delay = start.elapsed().min(2 * OVERLOAD_PAUSE);
+    let output = Box::pin(maintain_output_connection(worker, &peer.addr, info.clone(), delay));
+    tokio::select! {
+        outcome = follow_session(worker, info, opened, control) => outcome,
+        never = output => match never {},
+    }
+}
+
+/// Receives assignments and sends heartbeats until the session ends.
+async fn follow_session(
+    worker: &Worker,
+    info: &mut WorkerInfo,
+    opened: OpenedSession,
+    control: &mut watch::Receiver<WorkerControl>,
+) -> Result<SessionOutcome, SessionError> {
+    let OpenedSession { mut session, mut updates, mut roots, mut renewed } = opened;
     let mut assignments = timeout(WORKER_CALL_MAX, session.assignments())
         .await
         .map_err(|_| SessionError::TimedOut)??;
     let mut received = ReceivedAssignments::default();
     let _reporter_guard = ReporterGuard::begin(worker, session.reporter());
-    // Dropping the set aborts the task when the session closes.
-    let mut output = JoinSet::new();
-    output.spawn(maintain_output_connection(Arc::clone(worker), peer.addr.clone(), info.clone()));
+
     let mut next_heartbeat = Instant::now();
     loop {
         let current_roots = worker.tls.roots();
@@ -266,7 +381,7 @@ async fn run_session(
             roots = current_roots;
         }
         tokio::select! {
-            update = session_updates.next() => {
+            update = updates.next() => {
                 if apply_update(worker, update?).await? {
                     return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
                 }
@@ -297,14 +412,22 @@ async fn run_session(
 /// Serves task output and the log of secret opens on a separate connection, so that a slow reader
 /// does not block the session. That connection can fail on its own, so it is reopened until the
 /// session ends.
-async fn maintain_output_connection(worker: Arc<Worker>, addr: String, info: WorkerInfo) {
+async fn maintain_output_connection(
+    worker: &Worker,
+    addr: &str,
+    info: WorkerInfo,
+    delay: Duration,
+) -> Infallible {
+    sleep(delay).await;
+
     let mut pause = SESSION_RETRY_FIRST;
     loop {
-        if let Err(error) = serve_output(&worker, &addr, &info).await {
+        if let Err(error) = serve_output(worker, addr, &info).await {
+            pause = pause.max(error.pause_min());
             let error = coffer_os::error_chain::chain(&error);
             tracing::debug!(error, "cannot send task output and secret opens to the managers");
         }
-        sleep(pause).await;
+        sleep(with_jitter(pause)).await;
         pause = (pause * 2).min(SESSION_RETRY_MAX);
     }
 }
@@ -334,13 +457,25 @@ pub(super) async fn dial_with_key_refresh(
     }
 }
 
-/// Connects to `addr` with the given TLS server name, and accepts only a known manager's key.
+/// Connects to `addr` with the given TLS server name, and accepts only a known manager's key. The
+/// channel never reconnects, because that would bypass the backoff.
 async fn dial(worker: &Worker, addr: &str, name: &'static str) -> Result<Channel, SessionError> {
     let client = worker.tls_client_config().map_err(WorkerError::from)?;
-    dial_once(client, addr, name).await.map_err(|error| SessionError::Dial {
-        addr: addr.to_owned(),
-        text: coffer_os::error_chain::chain(&error),
-    })
+    match dial_with_chain(client, addr, name).await {
+        Ok((channel, _)) => Ok(channel),
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+            ) =>
+        {
+            Err(SessionError::Overloaded)
+        }
+        Err(error) => Err(SessionError::Dial {
+            addr: addr.to_owned(),
+            text: coffer_os::error_chain::chain(&error),
+        }),
+    }
 }
 
 /// A guard that enables task status reports until it is dropped.

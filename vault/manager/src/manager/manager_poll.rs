@@ -13,7 +13,8 @@ use coffer_pki::leaf;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
 use coffer_tls::{PresentedChain, Tls, dial_with_chain};
-use tokio::task::JoinSet;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -63,14 +64,14 @@ impl ManagerPoller<'_> {
         trusted: &[ListedManager],
         addrs: BTreeSet<String>,
     ) -> Vec<Statement> {
-        let mut calls = JoinSet::new();
+        let mut calls = FuturesUnordered::new();
         for addr in addrs {
             let call = self.poll_address(addr.clone());
-            calls.spawn(async move { (addr, call.await) });
+            calls.push(async move { (addr, call.await) });
         }
+
         let mut statements: Vec<Statement> = Vec::new();
-        while let Some(joined) = calls.join_next().await {
-            let Ok((addr, response)) = joined else { continue };
+        while let Some((addr, response)) = calls.next().await {
             match response {
                 Ok(response) => match authenticate_response(response, self.cluster, trusted) {
                     Some(statement)
