@@ -1,5 +1,6 @@
 //! Measures three managers with many workers that all hold one secret. It fails if a worker is
-//! marked down, if a task is replaced, or if a rotation's cost grows faster than the cluster.
+//! marked down, if a task is replaced, if a rotation's cost grows faster than the cluster, or if
+//! a thousand workers are slow to return to a new leader.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,16 +24,23 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::time::sleep;
 
+#[global_allocator]
+static ALLOCATOR: coffer_memory::WipingAllocator = coffer_memory::WipingAllocator;
+
 const IDLE_TIME: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// How much more a rotation may cost per holder than in the smallest cluster, to allow for noise.
 const GROWTH_MAX: f64 = 1.5;
+/// Up to this many workers must return within the following times after the leader is lost.
+const QUICK_WORKERS_MAX: usize = 1_000;
+const RETURN_AFTER_KILL_SECS_MAX: f64 = 5.0;
+const RETURN_AFTER_POWER_CUT_SECS_MAX: f64 = 15.0;
 
 /// Measures three managers with many workers
 #[derive(Parser)]
 struct Args {
     /// The numbers of workers at which to measure, in ascending order
-    #[arg(long, value_delimiter = ',', default_value = "750,3000")]
+    #[arg(long, value_delimiter = ',', default_value = "1000,4500")]
     workers: Vec<usize>,
     /// Run real daemons, half with a task and half with a mounted volume (needs root)
     #[arg(long)]
@@ -73,7 +81,8 @@ struct Figures {
     confirmed_secs: f64,
     worst_secs: f64,
     rotation_cpu_ms: f64,
-    failover_secs: Option<f64>,
+    return_after_kill_secs: Option<f64>,
+    return_after_power_cut_secs: Option<f64>,
     restart_secs: Option<f64>,
     root_rotation_secs: Option<f64>,
 }
@@ -92,6 +101,7 @@ fn main() -> Result<(), Failure> {
         "worst (s)",
         "CPU (ms)",
         "leader killed (s)",
+        "power cut (s)",
         "all restarted (s)",
         "root CA (s)",
     ]);
@@ -117,7 +127,8 @@ async fn measure(args: &Args, table: &mut Table) -> Result<(), Failure> {
             json!(figures.confirmed_secs),
             json!(figures.worst_secs),
             json!(figures.rotation_cpu_ms),
-            json!(figures.failover_secs),
+            json!(figures.return_after_kill_secs),
+            json!(figures.return_after_power_cut_secs),
             json!(figures.restart_secs),
             json!(figures.root_rotation_secs),
         ]);
@@ -127,6 +138,12 @@ async fn measure(args: &Args, table: &mut Table) -> Result<(), Failure> {
         if replaced + marked_down > 0 {
             return Err(format!("{marked_down} marked down, {replaced} tasks changed").into());
         }
+        let is_slow = figures.return_after_kill_secs > Some(RETURN_AFTER_KILL_SECS_MAX)
+            || figures.return_after_power_cut_secs > Some(RETURN_AFTER_POWER_CUT_SECS_MAX);
+        if is_slow && workers <= QUICK_WORKERS_MAX {
+            return Err(format!("{workers} workers took too long to return").into());
+        }
+
         let cost = figures.rotation_cpu_ms / workers as f64;
         let growth = cost / *smallest_cost.get_or_insert(cost);
         if growth > GROWTH_MAX {
@@ -221,7 +238,7 @@ impl Cluster {
     async fn rotate(&mut self) -> Result<(), Failure> {
         self.value += 1;
         self.coffer(&format!(
-            "secret rotate --wait --timeout 100s password {}",
+            "secret rotate --wait --timeout 290s password {}",
             self.value_file()?.display()
         ))?;
         for volume in &self.volumes {
@@ -275,25 +292,49 @@ impl Cluster {
     }
 
     async fn measure_disruptions(&mut self, figures: &mut Figures) -> Result<(), Failure> {
-        figures.failover_secs = Some(timed("the leader is killed", self.kill_managers(1)).await?);
-        figures.restart_secs = Some(timed("all managers restart", self.kill_managers(3)).await?);
+        figures.return_after_kill_secs =
+            Some(timed("the leader is killed", self.lose_leader(Signal::KILL)).await?);
+        self.restart_managers(1).await?;
+
+        // Let the workers open their second connections, and forget their backoff.
+        sleep(IDLE_TIME).await;
+
+        // A frozen process closes no connection and answers nothing, like a machine without power.
+        figures.return_after_power_cut_secs =
+            Some(timed("the leader loses power", self.lose_leader(Signal::STOP)).await?);
+        self.restart_managers(1).await?;
+
+        sleep(IDLE_TIME).await;
+        figures.restart_secs = Some(timed("all managers restart", self.restart_managers(3)).await?);
         figures.root_rotation_secs = Some(timed("the root CA rotates", self.rotate_root()).await?);
         self.rotate().await
     }
 
-    /// Kills the leader or all managers, and waits until a rotation has reached every holder.
-    async fn kill_managers(&mut self, count: usize) -> Result<(), Failure> {
+    /// Signals the leader, and waits until every worker has a session with its successor.
+    async fn lose_leader(&mut self, signal: Signal) -> Result<(), Failure> {
+        let sessions_before = Vec::from_iter(self.real.iter().map(session_count));
+        self.managers[0].signal(signal)?;
+        let lost_at_ns = now_ns();
+
+        while self.simulated.count_absent_since(lost_at_ns) > 0 {
+            sleep(Duration::from_millis(50)).await;
+        }
+        for (worker, count) in self.real.iter().zip(sessions_before) {
+            while session_count(worker) == count {
+                sleep(Duration::from_millis(50)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills and restarts the first managers, and waits until a rotation has reached every holder.
+    async fn restart_managers(&mut self, count: usize) -> Result<(), Failure> {
         let killed = &mut self.managers[..count];
         killed.iter().try_for_each(|manager| manager.signal(Signal::KILL))?;
-        if count == 1 {
-            self.managers.swap(0, 2);
-            self.rotate().await?;
-            self.managers[2].start_again()?;
-        } else {
-            killed.iter_mut().try_for_each(Daemon::start_again)?;
-            wait_for_leader(&self.managers).await?;
-            self.rotate().await?;
-        }
+        killed.iter_mut().try_for_each(Daemon::start_again)?;
+
+        wait_for_leader(&self.managers).await?;
+        self.rotate().await?;
         let leader = wait_for_leader(&self.managers).await?;
         self.managers.swap(0, leader);
         self.last_delivery_ns().map(drop)
@@ -316,6 +357,10 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+fn session_count(worker: &Daemon) -> usize {
+    worker.log().matches("opened a session").count()
 }
 
 /// Stands in for a Docker Engine without containers. A node that cannot ask its engine would keep

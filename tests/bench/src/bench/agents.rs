@@ -1,92 +1,82 @@
-//! Simulated workers. Each has the connections, timeouts and backoff of a real one, and its own
-//! source address. It accepts tasks and values without running anything.
+//! Simulated workers. Each runs a real worker's code for its session, its retries and its
+//! certificate, from its own source address. It accepts tasks and values without running anything.
 
-use std::collections::BTreeMap;
+mod host;
+
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use coffer_agent::worker::{
+    self, Worker, WorkerAddresses, WorkerControl, WorkerFiles, WorkerInfo, maintain_session,
+    refresh_managers_loop, renew_certificate_loop,
+};
+use coffer_agent::{Logs, Values, Work};
 use coffer_core::feature::Level;
-use coffer_core::limits::{RENEW_RETRY, SESSION_RETRY_FIRST, SESSION_RETRY_MAX, WORKER_CALL_MAX};
-use coffer_core::service::task::TaskState;
+use coffer_core::id::{ClusterId, NodeId, TaskId};
+use coffer_core::limits::RENEW_RETRY;
+use coffer_core::node::manager_list::TrustedManagers;
+use coffer_core::node::{Availability, Machine, WorkerDescription};
+use coffer_core::service::assignment::Assignment;
+use coffer_core::service::task::{HeldVersion, TaskState, TaskStatus};
+use coffer_core::state::command::TaskReport;
+use coffer_core::time::Timestamp;
+use coffer_manager::client;
+use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_os::entropy;
+use coffer_pki::Credentials;
 use coffer_pki::csr::KeyAndCsr;
-use coffer_pki::pem::pem_to_der;
-use coffer_proto::swarmkit::assignment::Item;
-use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
-use coffer_proto::swarmkit::issuance_status::State;
-use coffer_proto::swarmkit::log_broker_client::LogBrokerClient;
-use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
-use coffer_proto::swarmkit::{self, AssignmentChange};
-use coffer_proto::v1::audit_relay_client::AuditRelayClient;
 use coffer_proto::v1::swarm_client::SwarmClient;
 use coffer_proto::v1::{InspectSwarmRequest, JoinTokensRequest};
-use ring::rand::SystemRandom;
-use rustls::client::Resumption;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpSocket;
+use coffer_storage::disk_key::DiskKey;
+use coffer_storage::node::Membership;
+use coffer_tls::{Tls, dial_once, dial_with_chain, joining_client_config};
 use tokio::runtime::Runtime;
-use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
-use tonic::Streaming;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::sleep;
 
 use crate::Failure;
 use crate::daemon::Daemon;
 use crate::reader::{Observation, now_ns};
-use crate::wire::Wire;
 
-/// The server name for reaching the leader. Other managers forward these connections to it.
-const LEADER: &str = "swarm-manager";
-const CA: &str = "swarm-ca";
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The managers accept only a few connections without a certificate.
-const JOINS_AT_ONCE: usize = 32;
+static JOINS: Semaphore = Semaphore::const_new(32);
 const REPORT_RETRY: Duration = Duration::from_millis(200);
 
 /// A group of simulated workers, which stop when it is dropped.
 pub struct Fleet {
     runtime: Option<Runtime>,
-    shared: Arc<Shared>,
-    workers: Vec<(Arc<Worker>, JoinHandle<()>)>,
-}
-
-struct Shared {
     managers: Vec<String>,
-    joins: Semaphore,
-    renewals: AtomicUsize,
+    nodes: Vec<(Arc<Node>, JoinHandle<()>)>,
 }
 
-struct Worker {
-    shared: Arc<Shared>,
+/// One simulated machine.
+struct Node {
     address: Ipv4Addr,
-    roots: watch::Sender<String>,
-    credentials: watch::Sender<Option<Credentials>>,
-    renewal_requested: Notify,
+    /// Set once the node has joined.
+    worker: OnceLock<Worker>,
     /// The values that were numbers, with the time at which each arrived.
     observations: Mutex<Vec<Observation>>,
-    has_connected: AtomicBool,
+    /// When the node last received its assignments, as it does at the start of each session.
+    assigned_at_ns: Mutex<Option<u128>>,
 }
 
-#[derive(Clone)]
-struct Credentials {
-    /// The certificate chain in PEM.
-    chain: String,
-    key: Vec<u8>,
+/// What a node needs to join.
+struct Invitation {
+    manager: String,
+    token: String,
+    roots: String,
 }
 
 impl Fleet {
     pub fn new(managers: &[Daemon]) -> Result<Self, Failure> {
-        let shared = Shared {
-            managers: managers.iter().map(Daemon::addr).collect(),
-            joins: Semaphore::new(JOINS_AT_ONCE),
-            renewals: AtomicUsize::new(0),
-        };
+        host::install();
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        Ok(Self { runtime: Some(runtime), shared: Arc::new(shared), workers: Vec::new() })
+        let managers = managers.iter().map(Daemon::addr).collect();
+        Ok(Self { runtime: Some(runtime), managers, nodes: Vec::new() })
     }
 
     /// Adds workers until there are `count`, and waits until each has opened a session.
@@ -95,20 +85,22 @@ impl Fleet {
         let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
         let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
         let runtime = self.runtime.as_ref().ok_or("the fleet has stopped")?;
-        for number in self.workers.len()..count {
-            let worker = Arc::new(Worker {
-                shared: Arc::clone(&self.shared),
+
+        for number in self.nodes.len()..count {
+            let node = Arc::new(Node {
                 address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + u32::try_from(number)?),
-                roots: watch::Sender::new(roots.clone()),
-                credentials: watch::Sender::new(None),
-                renewal_requested: Notify::new(),
+                worker: OnceLock::new(),
                 observations: Mutex::default(),
-                has_connected: AtomicBool::new(false),
+                assigned_at_ns: Mutex::default(),
             });
-            self.workers.push((Arc::clone(&worker), runtime.spawn(worker.run(token.clone()))));
+            let manager = self.managers[number % self.managers.len()].clone();
+            let invitation = Invitation { manager, token: token.clone(), roots: roots.clone() };
+            let running = host::ADDRESS.scope(node.address, Arc::clone(&node).run(invitation));
+            self.nodes.push((node, runtime.spawn(running)));
         }
-        while self.workers.iter().any(|(worker, _)| !worker.has_connected.load(Ordering::Relaxed)) {
-            if self.workers.iter().any(|(_, task)| task.is_finished()) {
+
+        while self.count_absent_since(0) > 0 {
+            if self.nodes.iter().any(|(_, task)| task.is_finished()) {
                 return Err("a simulated worker could not join".into());
             }
             sleep(Duration::from_millis(100)).await;
@@ -116,24 +108,35 @@ impl Fleet {
         Ok(())
     }
 
+    /// Returns the number of workers that have not received their assignments since this time.
+    pub fn count_absent_since(&self, time_ns: u128) -> usize {
+        let times =
+            self.nodes.iter().map(|(node, _)| *node.assigned_at_ns.lock().expect("no panics"));
+        times.filter(|assigned_at_ns| *assigned_at_ns < Some(time_ns)).count()
+    }
+
     /// Returns the numbers that each worker has received as values.
     pub fn observations(&self) -> Vec<Vec<Observation>> {
-        let copy = |worker: &Worker| worker.observations.lock().expect("no panics").clone();
-        self.workers.iter().map(|(worker, _)| copy(worker)).collect()
+        self.nodes
+            .iter()
+            .map(|(node, _)| node.observations.lock().expect("no panics").clone())
+            .collect()
     }
 
     /// Makes all workers renew their certificates at once, and waits until they have.
     pub async fn renew_all(&self) {
-        let expected = self.shared.renewals.load(Ordering::Relaxed) + self.workers.len();
-        self.workers.iter().for_each(|(worker, _)| worker.renewal_requested.notify_one());
-        while self.shared.renewals.load(Ordering::Relaxed) < expected {
-            sleep(Duration::from_millis(10)).await;
+        let Some(runtime) = &self.runtime else { return };
+        let mut renewals = JoinSet::new();
+        for (node, _) in &self.nodes {
+            let renewal = host::ADDRESS.scope(node.address, Arc::clone(node).renew());
+            renewals.spawn_on(renewal, runtime.handle());
         }
+        renewals.join_all().await;
     }
 
     /// Stops the newest worker without telling the managers.
     pub fn lose_worker(&mut self) {
-        self.workers.pop().inspect(|(_, task)| task.abort());
+        self.nodes.pop().inspect(|(_, task)| task.abort());
     }
 }
 
@@ -145,262 +148,123 @@ impl Drop for Fleet {
     }
 }
 
-impl Worker {
-    async fn run(self: Arc<Self>, token: String) {
-        let permit = self.shared.joins.acquire().await;
-        let manager = self.shuffled_managers()[0];
-        if let Err(error) = self.certify(manager, &token).await {
-            return eprintln!("cannot join: {error}");
-        }
-        drop(permit);
-        tokio::join!(self.maintain_session(), self.renew_on_request());
-    }
+impl Node {
+    async fn run(self: Arc<Self>, invitation: Invitation) {
+        let worker = match Box::pin(join(invitation)).await {
+            Ok(worker) => self.worker.get_or_init(|| worker),
+            Err(error) => return eprintln!("cannot join: {error}"),
+        };
 
-    fn shuffled_managers(&self) -> Vec<&str> {
-        let mut managers = Vec::from_iter(self.shared.managers.iter().map(String::as_str));
-        managers.sort_by_cached_key(|_| entropy::random::<4>());
-        managers
-    }
-
-    async fn maintain_session(&self) {
-        let mut pause = SESSION_RETRY_FIRST;
-        loop {
-            for manager in self.shuffled_managers() {
-                let start = Instant::now();
-                if self.run_session(manager).await.is_ok() || start.elapsed() > SESSION_RETRY_MAX {
-                    pause = SESSION_RETRY_FIRST;
-                }
-            }
-            let jitter = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
-            sleep(pause.mul_f64(0.5 + jitter / 2.0)).await;
-            pause = (pause * 2).min(SESSION_RETRY_MAX);
-        }
-    }
-
-    async fn renew_on_request(&self) {
-        loop {
-            self.renewal_requested.notified().await;
-            while self.certify(self.shuffled_managers()[0], "").await.is_err() {
-                sleep(RENEW_RETRY).await;
-            }
-            self.shared.renewals.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Holds a session until it fails, or until the certificate has been renewed.
-    async fn run_session(&self, manager: &str) -> Result<(), Failure> {
-        let mut renewed = self.credentials.subscribe();
-        let mut client = DispatcherClient::new(self.dial(manager, LEADER).await?);
-        let mut roots = self.roots.subscribe();
-        let trust_root = roots.borrow_and_update().clone().into_bytes();
-        let description = swarmkit::NodeDescription {
+        let description = WorkerDescription {
             hostname: format!("simulated-{}", self.address),
-            tls_info: Some(swarmkit::NodeTlsInfo { trust_root }),
-            coffer_level: Level::max_supported().0,
-            ..Default::default()
+            engine_version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: Level::max_supported(),
+            machine: Machine::default(),
         };
-        let request =
-            swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
-        let mut updates = timeout(WORKER_CALL_MAX, client.session(request)).await??.into_inner();
-        let session_id = self.receive_update(&mut updates).await?;
-        let request = swarmkit::AssignmentsRequest { session_id: session_id.clone() };
-        let assignments = timeout(WORKER_CALL_MAX, client.assignments(request)).await??;
-        self.has_connected.store(true, Ordering::Relaxed);
-        let following = async {
-            loop {
-                self.receive_update(&mut updates).await?;
-            }
+        let mut info = WorkerInfo {
+            description,
+            opens: PathBuf::from("/nonexistent"),
+            logs: Logs::default(),
+            engine_silent_since: watch::channel(None).1,
         };
-        let unreported = watch::Sender::new(BTreeMap::new());
-        tokio::select! {
-            result = following => result,
-            result = self.receive_assignments(assignments.into_inner(), &unreported) => result,
-            () = report_tasks(client.clone(), &session_id, &unreported) => Ok(()),
-            result = send_heartbeats(client, &session_id, roots) => result,
-            () = self.maintain_output_connection(manager) => Ok(()),
-            result = renewed.changed() => Ok(result?),
-        }
-    }
+        let (_control_tx, mut control) = watch::channel(WorkerControl::Continue);
 
-    /// Applies the session's next update, and returns the session's ID.
-    async fn receive_update(
-        &self,
-        updates: &mut Streaming<swarmkit::SessionMessage>,
-    ) -> Result<String, Failure> {
-        let update = updates.message().await?.ok_or("the session ended")?;
-        let roots = String::from_utf8(update.root_ca)?;
-        self.roots.send_if_modified(|current| std::mem::replace(current, roots) != *current);
-        let certificate = update.node.unwrap_or_default().certificate.unwrap_or_default();
-        if certificate.status.unwrap_or_default().state == i32::from(State::Rotate) {
-            self.renewal_requested.notify_one();
-        }
-        Ok(update.session_id)
-    }
-
-    async fn receive_assignments(
-        &self,
-        mut assignments: Streaming<swarmkit::AssignmentsMessage>,
-        unreported: &watch::Sender<Reports>,
-    ) -> Result<(), Failure> {
-        // Each task holds one value.
-        let mut held = Vec::new();
-        loop {
-            let message = assignments.message().await?.ok_or("the session ended")?;
-            let item = |change: AssignmentChange| change.assignment?.item;
-            for item in message.changes.into_iter().filter_map(item) {
-                match item {
-                    // An item that is being removed has only an ID.
-                    Item::Secret(swarmkit::AssignedValue { id, spec: Some(spec), .. }) => {
-                        let (object, version) = id.split_once(".v").ok_or("invalid value ID")?;
-                        held = vec![swarmkit::HeldVersion {
-                            object: object.to_owned(),
-                            version: version.parse()?,
-                            is_standby: false,
-                        }];
-                        let number = String::from_utf8(spec.data)?.parse()?;
-                        self.observations.lock().expect("no panics").push((number, now_ns()));
-                    }
-                    Item::Task(task) if task.status.is_some() => {
-                        let report = task_report(&task, held.clone());
-                        unreported.send_modify(|reports| drop(reports.insert(task.id, report)));
-                    }
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    /// Opens the second connection of a real worker, for task output and the log of opens.
-    async fn maintain_output_connection(&self, manager: &str) {
-        let serve = async || {
-            let wire = self.dial(manager, LEADER).await?;
-            let request = swarmkit::ListenSubscriptionsRequest {};
-            let mut logs = LogBrokerClient::new(wire.clone()).listen_subscriptions(request).await?;
-            let _audit = AuditRelayClient::new(wire).serve(tokio_stream::pending()).await?;
-            while logs.get_mut().message().await?.is_some() {}
-            Ok::<_, Failure>(())
-        };
-        let mut pause = SESSION_RETRY_FIRST;
-        loop {
-            serve().await.ok();
-            sleep(pause).await;
-            pause = (pause * 2).min(SESSION_RETRY_MAX);
-        }
-    }
-
-    /// Joins with a token, or renews the certificate if the token is empty.
-    async fn certify(&self, manager: &str, token: &str) -> Result<(), Failure> {
-        let new_key = KeyAndCsr::generate(&SystemRandom::new())?;
-        let mut client = NodeCaClient::new(self.dial(manager, CA).await?);
-        let request = swarmkit::IssueNodeCertificateRequest {
-            csr: new_key.request.clone().into_bytes(),
-            token: token.to_owned(),
-            coffer_level: Level::max_supported().0,
-            ..Default::default()
-        };
-        let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
-        let request = swarmkit::NodeCertificateStatusRequest { node_id };
-        let certificate = client.node_certificate_status(request).await?.into_inner().certificate;
-        let chain = String::from_utf8(certificate.unwrap_or_default().certificate)?;
-        self.credentials
-            .send_replace(Some(Credentials { chain, key: new_key.key.expose().into() }));
-        Ok(())
-    }
-
-    async fn dial(&self, manager: &str, name: &'static str) -> Result<Wire, Failure> {
-        let connector = TlsConnector::from(Arc::new(self.tls_config()?));
-        let socket = TcpSocket::new_v4()?;
-        socket.bind((self.address, 0).into())?;
-        socket.set_nodelay(true)?;
-        let connect = async {
-            let stream = socket.connect(manager.parse()?).await?;
-            let stream = connector.connect(name.try_into()?, stream).await?;
-            Ok(Wire::handshake(stream, &format!("https://{name}").parse()?).await?)
-        };
-        timeout(WORKER_CALL_MAX, connect).await?
-    }
-
-    fn tls_config(&self) -> Result<ClientConfig, Failure> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(
-            pem_to_der(&self.roots.borrow())?.into_iter().map(Into::into),
+        tokio::join!(
+            maintain_session(worker, &mut info, &mut control),
+            renew_certificate_loop(worker),
+            refresh_managers_loop(worker),
+            self.observe_values(worker),
+            report_tasks(worker),
         );
-        let config = ClientConfig::builder_with_provider(coffer_ciphers::post_quantum_provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_root_certificates(roots);
-        let mut config = match self.credentials.borrow().clone() {
-            Some(Credentials { chain, key }) => {
-                let chain = pem_to_der(&chain)?.into_iter().map(CertificateDer::from).collect();
-                config.with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(key).into())?
-            }
-            None => config.with_no_client_auth(),
-        };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        config.resumption = Resumption::disabled();
-        Ok(config)
+    }
+
+    async fn renew(self: Arc<Self>) {
+        let Some(worker) = self.worker.get() else { return };
+        while worker.renew().await.is_err() {
+            sleep(RENEW_RETRY).await;
+        }
+    }
+
+    async fn observe_values(&self, worker: &Worker) {
+        let mut works = worker.assigned().works();
+        while works.changed().await.is_ok() {
+            *self.assigned_at_ns.lock().expect("no panics") = Some(now_ns());
+            let numbers = numbers_in(&works.borrow_and_update());
+
+            let mut observations = self.observations.lock().expect("no panics");
+            observations.extend(numbers.into_iter().map(|number| (number, now_ns())));
+        }
     }
 }
 
-/// The latest status of each task, by its ID.
-type Reports = BTreeMap<String, swarmkit::TaskStatusUpdate>;
-
-fn task_report(
-    task: &swarmkit::Task,
-    held: Vec<swarmkit::HeldVersion>,
-) -> swarmkit::TaskStatusUpdate {
-    let is_stopping = task.desired_state > TaskState::Running.number();
-    let state = if is_stopping { TaskState::Shutdown } else { TaskState::Running };
-    swarmkit::TaskStatusUpdate {
-        task_id: task.id.clone(),
-        status: Some(swarmkit::TaskStatus { state: state.number(), ..Default::default() }),
-        coffer_held: held,
-        coffer_seen: task.coffer_seen,
-    }
+fn numbers_in(work: &Work) -> Vec<usize> {
+    let Values::Opened(values) = &work.values else { return Vec::new() };
+    values
+        .values()
+        .filter_map(|value| str::from_utf8(value.content.expose()).ok()?.parse().ok())
+        .collect()
 }
 
-async fn report_tasks(
-    mut client: DispatcherClient<Wire>,
-    session_id: &str,
-    unreported: &watch::Sender<Reports>,
-) {
-    let mut reports = unreported.subscribe();
-    reports.mark_changed();
+async fn join(Invitation { manager, token, roots }: Invitation) -> Result<Worker, Failure> {
+    let _permit = JOINS.acquire().await?;
+    let csr = KeyAndCsr::generate(&entropy::source())?;
+    let (channel, presented) =
+        dial_with_chain(joining_client_config(&roots)?, &manager, ANY_MANAGER).await?;
+    let issued =
+        client::ca::issue(channel, csr.request.clone(), &token, Availability::Active, None).await?;
+    let credentials =
+        Credentials { chain: issued.certificate, key: csr.key.expose().to_vec().into(), roots };
+
+    let channel = dial_once(Tls::new(&credentials)?.client(), &manager, ANY_MANAGER).await?;
+    let (_, managers) = client::peers::list(channel).await?;
+
+    let files = WorkerFiles {
+        dir: Arc::new(host::MemoryDir::default()),
+        disk_key: DiskKey::generate(entropy::fill)?,
+        membership: Membership {
+            cluster: ClusterId::parse(&presented.claim.cluster)?,
+            node: NodeId::parse(&issued.node_id)?,
+            raft_id: 0,
+            recovery_epoch: 0,
+        },
+        credentials,
+        addresses: WorkerAddresses {
+            local_addr: String::new(),
+            managers: worker::peers(&managers),
+        },
+        trusted: TrustedManagers { electors: managers.clone(), managers },
+    };
+    Ok(worker::create_worker(files).await?)
+}
+
+/// Reports that each task is in its desired state and has its values, whenever that is news.
+async fn report_tasks(worker: &Worker) {
+    let mut works = worker.assigned().works();
     let mut sent = Vec::new();
-    while reports.changed().await.is_ok() {
-        let updates = Vec::from_iter(reports.borrow_and_update().values().cloned());
-        if updates == sent {
+    while works.changed().await.is_ok() {
+        let work = Arc::clone(&works.borrow_and_update());
+        let reports =
+            Vec::from_iter(work.assignments.iter().map(|(id, task)| task_report(*id, task)));
+        if reports == sent {
             continue;
         }
-        sent.clone_from(&updates);
-        let session_id = session_id.to_owned();
-        let request =
-            swarmkit::UpdateTaskStatusRequest { session_id, updates, coffer_holders: None };
-        while !matches!(
-            timeout(WORKER_CALL_MAX, client.update_task_status(request.clone())).await,
-            Ok(Ok(_))
-        ) {
+
+        while worker.assigned().report(&reports).await.is_err() {
             sleep(REPORT_RETRY).await;
         }
+        sent = reports;
     }
 }
 
-/// Sends a heartbeat when it is due, and when the trusted roots have changed.
-async fn send_heartbeats(
-    mut client: DispatcherClient<Wire>,
-    session_id: &str,
-    mut roots: watch::Receiver<String>,
-) -> Result<(), Failure> {
-    let mut coffer_trusts = Vec::new();
-    loop {
-        let session_id = session_id.to_owned();
-        let request =
-            swarmkit::HeartbeatRequest { session_id, coffer_trusts, ..Default::default() };
-        let response = timeout(WORKER_CALL_MAX, client.heartbeat(request)).await??.into_inner();
-        let period = response.period.unwrap_or_default();
-        let period = Duration::new(period.seconds.try_into()?, period.nanos.try_into()?);
-        coffer_trusts = match timeout(period, roots.changed()).await {
-            Ok(_) => roots.borrow_and_update().clone().into_bytes(),
-            Err(_) => Vec::new(),
-        };
-    }
+fn task_report(id: TaskId, task: &Assignment) -> TaskReport {
+    let is_stopping = task.desired.number() > TaskState::Running.number();
+    let status = TaskStatus {
+        state: if is_stopping { TaskState::Shutdown } else { TaskState::Running },
+        at: Timestamp::default(),
+        error: String::new(),
+        exit_code: None,
+        container: None,
+    };
+    let held = task.values().map(|key| HeldVersion::new(key.object, key.version)).collect();
+    TaskReport { task: id, status, held: Some(held), seen: task.seen }
 }
