@@ -63,7 +63,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The leader changed {{ $value }} times in the past hour"
-          description: "Check for a stalled disk (coffer_flush_seconds) or packet loss."
+          description: "See coffer_raft_leader_changes_total for the reasons. After timeouts, check for packet loss and paused machines, or raise --election-timeout."
       - alert: CofferDiskHangs
         expr: coffer_disk_stalled == 1
         labels: { severity: page }

@@ -1,12 +1,16 @@
 //! Runs several managers on this host, each with its own loopback address.
 
+use std::time::Duration;
+
 use coffer_core::time::Timestamp;
 use prost::Message;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::daemon::Daemon;
 use crate::messages::{KeyStatus, KeyStatusResponse};
 use crate::node::Node;
+use crate::proxy::Proxies;
 use crate::run::Run;
 use crate::scratch::random_name;
 use crate::wait::{wait_for, wait_until};
@@ -33,6 +37,39 @@ pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
     }
     wait_until("all managers are voters", || voters(first) == nodes.len());
     daemons
+}
+
+/// Like `form`, for nodes that are `behind_proxy`. Also returns the proxies, without any faults.
+#[track_caller]
+pub fn form_behind_proxies(nodes: &[Node]) -> (Vec<Daemon<'_>>, Proxies) {
+    let routes = nodes.iter().map(|node| Some((node.advertised()?.into(), node.address()?.into())));
+    let routes: Vec<(String, String)> = routes.collect::<Option<_>>().expect("each has a proxy");
+    let proxies = Proxies::start(&routes);
+
+    let daemons: Vec<_> = nodes.iter().map(Node::start).collect();
+    for (index, daemon) in daemons.iter().enumerate() {
+        proxies.set_pid(index, Some(daemon.pid()));
+    }
+
+    nodes[0].coffer(&["cluster", "init"]).assert_ok();
+    let token = token(&nodes[0], "manager");
+    for node in &nodes[1..] {
+        node.coffer(&["cluster", "join", "--token", &token, &routes[0].0]).assert_success();
+    }
+    wait_until("all managers are voters", || voters(&nodes[0]) == nodes.len());
+    (daemons, proxies)
+}
+
+/// Freezes these daemons for a while.
+pub fn pause(daemons: &[&Daemon<'_>], duration: Duration) {
+    for daemon in daemons {
+        daemon.signal(Signal::STOP);
+    }
+    // This is the fault itself, and waits for nothing.
+    std::thread::sleep(duration);
+    for daemon in daemons {
+        daemon.signal(Signal::CONT);
+    }
 }
 
 /// Returns the default join token for a role.
@@ -85,6 +122,13 @@ pub fn cluster_time(node: &Node) -> Option<Timestamp> {
 #[track_caller]
 pub fn id(node: &Node) -> String {
     text(&status(node).expect("the node should be in a cluster"), "NodeID")
+}
+
+/// Returns the Raft term on each manager.
+#[track_caller]
+pub fn terms(nodes: &[Node]) -> Vec<u64> {
+    let terms = nodes.iter().map(|node| status(node)?["Term"].as_u64());
+    terms.collect::<Option<_>>().expect("every manager should respond")
 }
 
 /// Returns a string field from a JSON response.

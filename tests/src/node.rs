@@ -100,6 +100,11 @@ impl Node {
         Self { program: Some((program, environment.iter().map(to_owned).collect())), ..self }
     }
 
+    /// Sets the daemon's `--election-timeout`.
+    pub fn with_election_timeout(self, timeout: &str) -> Self {
+        self.with_environment(vec![("COFFERD_ELECTION_TIMEOUT".to_owned(), timeout.to_owned())])
+    }
+
     /// Adds environment variables for the daemon.
     pub fn with_environment(mut self, environment: Vec<(String, String)>) -> Self {
         self.program.get_or_insert_with(|| (binaries::cofferd(), Vec::new())).1.extend(environment);

@@ -14,13 +14,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::scratch::random_number;
 
 /// The kernel's retransmission timeout for lost packets.
 const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
+/// The number of chunks that a link holds in each direction.
+const CHUNKS_IN_FLIGHT_MAX: usize = 16;
 
 /// Starts a proxy that calls `route` with each connection's zero-based index to choose its
 /// destination. Returns the proxy's address.
@@ -105,6 +107,15 @@ impl Proxies {
         self.rules.send_modify(change);
     }
 
+    /// Delays all traffic, so that a round trip takes this long on average.
+    pub fn set_round_trip_ms(&self, millis: u64) {
+        self.change(|rules| {
+            for rule in rules.iter_mut().flatten() {
+                rule.delay_ms = millis.div_ceil(3);
+            }
+        });
+    }
+
     /// Clears all faults.
     pub fn heal(&self) {
         self.change(|rules| {
@@ -157,31 +168,43 @@ async fn relay(
 ) {
     let breaks = rules.borrow()[from][to].breaks;
     let mut break_watch = rules.clone();
-    let forwarding = async {
+    let (in_flight_tx, mut in_flight) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
+
+    // Read ahead of the delay, so that chunks travel side by side, as they do on a real link.
+    let reading = async move {
         let mut bytes = vec![0; 64 << 10];
-        loop {
-            let Ok(count @ 1..) = reader.read(&mut bytes).await else { return };
+        while let Ok(count @ 1..) = reader.read(&mut bytes).await {
+            if in_flight_tx.send((Instant::now(), bytes[..count].to_vec())).await.is_err() {
+                return;
+            }
+        }
+    };
+    let writing = async move {
+        while let Some((sent_at, chunk)) = in_flight.recv().await {
             if rules.wait_for(|rules| !rules[from][to].is_held).await.is_err() {
                 return;
             }
+
             let Rule { delay_ms: delay, lost_percent, kib_per_sec, .. } = rules.borrow()[from][to];
             if random_number() % 100 < lost_percent {
                 sleep(RETRANSMIT_DELAY).await;
             }
             if delay > 0 {
-                sleep(Duration::from_millis(delay + random_number() % delay)).await;
+                sleep_until(sent_at + Duration::from_millis(delay + random_number() % delay)).await;
             }
             if kib_per_sec > 0 {
-                let bytes = u64::try_from(count).expect("the count fits in u64");
+                let bytes = u64::try_from(chunk.len()).expect("the count fits in u64");
                 sleep(Duration::from_micros(bytes * 1_000_000 / (kib_per_sec << 10))).await;
             }
-            if writer.write_all(&bytes[..count]).await.is_err() {
+
+            if writer.write_all(&chunk).await.is_err() {
                 return;
             }
         }
     };
+
     tokio::select! {
-        () = forwarding => {}
+        _ = async { tokio::join!(reading, writing) } => {}
         _ = break_watch.wait_for(|rules| rules[from][to].breaks != breaks) => {}
     }
 }

@@ -155,6 +155,11 @@ pub const WARNINGS: &[Warning] = &[
         DISKS,
     ),
     other("two managers are no safer than one", &[], PAIR),
+    other(
+        "the managers have different election timeouts",
+        &[],
+        "different_election_timeouts_are_reported",
+    ),
     urgent(
         "the clock of manager {name} is {skew} {direction} the others'",
         &["CofferClockWrong"],

@@ -2,6 +2,7 @@
 //! while managers are killed, stopped, demoted or offline.
 
 mod audit;
+mod elections;
 mod external;
 mod forced;
 mod host_names;

@@ -2,18 +2,23 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_CONNECTION_TTL, STRANGERS_MAX};
+use coffer_core::limits::{
+    HANDSHAKE_MS_MAX, HANDSHAKE_PATIENCE, STRANGER_BYTES_MAX, STRANGER_CONNECTION_TTL,
+    STRANGER_HANDSHAKES_MAX, STRANGERS_MAX,
+};
 use coffer_tests::cluster::{form, id, join, leader, nodes, token, wait_for_listed_status};
 use coffer_tests::http2::{calls, flood_with_data};
 use coffer_tests::stranger::{
     ISSUE, Stranger, UNAUTHENTICATED_CALLS, node_port_addr, raise_descriptor_limit,
 };
 use coffer_tests::{Daemon, needs, wait_until};
+use coffer_tls::first_contact_config;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::rustls::ClientConnection;
 
 use super::listeners::proc_status_kib;
 use super::wait_settled;
@@ -145,4 +150,47 @@ fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     let _restarted = nodes[follower].start();
     wait_for_listed_status(&nodes[leader], &follower_id, "Ready Reachable");
     storm_task.abort();
+}
+
+/// Begins a handshake, and never finishes it. Returns how long the manager kept the connection
+/// open, or `None` if it did not answer.
+async fn stall_handshake(stranger: Stranger, addr: SocketAddr, hello: Vec<u8>) -> Option<Duration> {
+    let start = Instant::now();
+    let mut stream = stranger.connect(addr).await.ok()?;
+    stream.write_all(&hello).await.ok()?;
+    stream.read_u8().await.ok()?;
+    stream.read_to_end(&mut Vec::new()).await.ok();
+    Some(start.elapsed())
+}
+
+// Covers case 50 in docs/attacks.md.
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn answered_handshake_is_evicted_only_after_it_stalls() {
+    let [node] = nodes::<1>();
+    raise_descriptor_limit(4_096);
+    let _daemon = node.start_cluster();
+    let addr = node_port_addr(&node);
+
+    let mut hello = Vec::new();
+    let name = "swarm-ca".try_into().unwrap();
+    let mut client = ClientConnection::new(first_contact_config().unwrap(), name).unwrap();
+    client.write_tls(&mut hello).unwrap();
+
+    // Newcomers, each with its own address, keep arriving until some have taken the slots of others.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let lifetimes = runtime.block_on(async {
+        let mut handshakes = JoinSet::new();
+        for number in 1..=8 * STRANGER_HANDSHAKES_MAX {
+            let stranger = Stranger::new(u16::try_from(255 + number).unwrap());
+            handshakes.spawn(stall_handshake(stranger, addr, hello.clone()));
+            // This paces the load, and waits for nothing.
+            sleep(Duration::from_millis(1)).await;
+        }
+        handshakes.join_all().await
+    });
+
+    let shortest = lifetimes.into_iter().flatten().min().expect("some are answered");
+    assert!(shortest >= HANDSHAKE_PATIENCE, "one was cut off after {shortest:?}");
+    assert!(shortest < Duration::from_millis(HANDSHAKE_MS_MAX), "none was evicted");
 }

@@ -13,7 +13,7 @@ use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a write may wait for a new leader on a very busy machine. On an idle machine the wait
-/// is well under a second (docs/notes/performance.md).
+/// is about two seconds (docs/notes/performance.md).
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum time that a call waits when no majority is available, plus a safety margin.
 const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(25);

@@ -150,7 +150,8 @@ fn run_round(
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn rotations_and_elections_continue_under_attack() {
-    let nodes = nodes::<3>();
+    // With a short timeout, most of an election's time is the work that an attack could delay.
+    let nodes = nodes::<3>().map(|node| node.with_election_timeout("300ms"));
     raise_descriptor_limit(8_000);
     let nodes = nodes.map(|node| node.with_log_segment_size(super::SEGMENT_BYTES));
     let daemons = form(&nodes);

@@ -36,6 +36,25 @@ fn two_managers_warn_about_their_count_and_clock_skew() {
 
 #[test]
 #[ignore = "slow: run .ci/run"]
+fn different_election_timeouts_are_reported() {
+    const WARNING: &str = "the managers have different election timeouts";
+    let nodes = nodes::<2>();
+    let first = WatchedNode::start(&nodes[0], &[]);
+    let second = WatchedNode::start(&nodes[1], &["--election-timeout", "2500ms"]);
+    nodes[0].coffer(&["cluster", "init"]).assert_ok();
+    join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).assert_ok();
+
+    wait_for_warning(WARNING, &[&first, &second]);
+    let status = nodes[0].coffer(&["status"]).stdout;
+    assert!(status.contains("1s on ") && status.contains("2500ms"), "{status}");
+
+    second.stop();
+    second.restart(&[]);
+    wait_until_cleared(WARNING, &[&first, &second]);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
 fn single_manager_warns_about_memory_and_key_rotation() {
     let [node] = nodes::<1>();
     let manager = WatchedNode::start(&node, &["--memory-budget", "100000"]);
