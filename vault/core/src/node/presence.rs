@@ -101,14 +101,11 @@ impl Presence {
         workers: impl Iterator<Item = (NodeId, NodeStatus)>,
         now: Duration,
     ) -> Vec<(NodeId, NodeStatus)> {
-        let changed = workers.filter_map(|(id, status)| {
-            let is_silent = self.is_silent(id, now);
-            match (status, self.sessions.contains_key(&id)) {
-                (NodeStatus::Ready, _) if is_silent => Some((id, NodeStatus::Down)),
-                (NodeStatus::Down | NodeStatus::Unknown, true) if !is_silent => {
-                    Some((id, NodeStatus::Ready))
-                }
-                (NodeStatus::Ready | NodeStatus::Down | NodeStatus::Unknown, _) => None,
+        let changed = workers.filter_map(|(id, status)| match status {
+            NodeStatus::Ready => self.is_silent(id, now).then_some((id, NodeStatus::Down)),
+            NodeStatus::Down | NodeStatus::Unknown => {
+                let session = self.sessions.get(&id)?;
+                (!is_overdue(session.at, now)).then_some((id, NodeStatus::Ready))
             }
         });
         changed.collect()
@@ -121,24 +118,32 @@ impl Presence {
     }
 
     /// Returns whether a node has missed too many heartbeats. A node that has not yet connected to
-    /// this leader gets more time.
+    /// this leader gets more time, and so does one that lost its session in the crowd.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {
         let last_seen = self.sessions.get(&id).map(|activity| &activity.at);
-        match last_seen.or_else(|| self.members.get(&id)) {
-            Some(last_seen) => now.saturating_sub(*last_seen) > beats(WORKER_BEATS_MISSED_MAX),
-            None => !self.is_reconnecting(now),
-        }
+        let Some(last_seen) = last_seen.or_else(|| self.members.get(&id)) else {
+            return !self.is_reconnecting(now);
+        };
+        is_overdue(*last_seen, now) && !self.are_arriving(now)
     }
 
-    /// Returns whether workers may still be waiting for their turn to connect. Thousands of
-    /// handshakes can take a small leader longer than any fixed allowance.
+    /// Returns whether workers may still be waiting for their turn to connect.
     fn is_reconnecting(&self, now: Duration) -> bool {
-        let leading_time = now.saturating_sub(self.leads_since);
-        let is_progressing =
-            now.saturating_sub(self.last_arrival) <= beats(WORKER_BEATS_MISSED_MAX);
-        leading_time <= beats(WORKER_BEATS_MISSED_AT_FIRST)
-            || is_progressing && leading_time <= RECONNECTING_MAX
+        now.saturating_sub(self.leads_since) <= beats(WORKER_BEATS_MISSED_AT_FIRST)
+            || self.are_arriving(now)
     }
+
+    /// Returns whether the wave of workers that followed the election is still coming in. Thousands
+    /// of handshakes can take a small leader longer than any fixed allowance.
+    fn are_arriving(&self, now: Duration) -> bool {
+        !is_overdue(self.last_arrival, now)
+            && now.saturating_sub(self.leads_since) <= RECONNECTING_MAX
+    }
+}
+
+/// Returns whether a worker that was last heard at this time has missed too many heartbeats.
+fn is_overdue(last_heard: Duration, now: Duration) -> bool {
+    now.saturating_sub(last_heard) > beats(WORKER_BEATS_MISSED_MAX)
 }
 
 /// Returns the longest time that a number of heartbeats can take.
@@ -210,6 +215,19 @@ mod tests {
             assert_eq!(changes(waited_secs), []);
             assert_eq!(changes(waited_secs + 1), [(id(0), NodeStatus::Down)]);
         }
+    }
+
+    #[test]
+    fn silent_worker_keeps_its_status_while_others_keep_reconnecting() {
+        use NodeStatus::{Down, Ready};
+        let mut presence = Presence::new(secs(0));
+        presence.begin_session(id(0), session(1), secs(1)).unwrap();
+        presence.begin_session(id(1), session(1), secs(30)).unwrap();
+        let changes = |status, now| presence.changes([(id(0), status)].into_iter(), secs(now));
+
+        assert_eq!(changes(Ready, 46), []);
+        assert_eq!(changes(Down, 46), []);
+        assert_eq!(changes(Ready, 47), [(id(0), Down)]);
     }
 
     #[test]
