@@ -497,7 +497,8 @@ pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
 /// the other limits on a manager's silence, it grows with the `ElectionTimeout`.
 pub const LEADER_SILENT_MS: u64 = 2_000;
 /// How long `status`, readiness and metrics wait for a leader or a linearizable read. This is long
-/// enough for an election.
+/// enough for an election at the default timeout. It does not grow with that setting, because a
+/// scrape can wait three times, and Prometheus gives up after 10 s.
 pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a status request waits for the other managers' reports, far longer than they normally
 /// need.

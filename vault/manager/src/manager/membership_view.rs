@@ -79,8 +79,7 @@ impl Manager {
     /// Returns whether a linearizable read succeeds, which requires a leader that can currently
     /// reach a majority.
     pub async fn can_read(&self) -> bool {
-        let limit = self.consensus.election_timeout().scale(HEALTH_READ_TIMEOUT);
-        matches!(timeout(limit, self.consensus.catch_up()).await, Ok(Ok(_)))
+        matches!(timeout(HEALTH_READ_TIMEOUT, self.consensus.catch_up()).await, Ok(Ok(_)))
     }
 
     /// Checks that a voter can be demoted. Fails unless a majority of the remaining voters is

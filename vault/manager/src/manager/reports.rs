@@ -86,8 +86,7 @@ impl Reports {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let limit = manager.consensus().election_timeout().scale(HEALTH_READ_TIMEOUT);
-        let elected = timeout(limit, elected).await.is_ok();
+        let elected = timeout(HEALTH_READ_TIMEOUT, elected).await.is_ok();
         self.is_leaderless.store(!elected, Ordering::Relaxed);
     }
 }
@@ -123,6 +122,7 @@ pub fn with_leaders_report(mut raft_status: RaftStatus, reports: &PeerReports) -
 /// Requests reports from all peers concurrently.
 pub(super) async fn fetch_all(manager: &Manager) -> PeerReports {
     let limit = manager.consensus().election_timeout().scale(PEER_REPORT_TIMEOUT);
+    let limit = limit.min(HEALTH_READ_TIMEOUT);
     let calls = manager.peers().into_iter().map(|peer| async move {
         let report = timeout(limit, fetch_report(manager, peer.id.as_str())).await;
         (peer.id.to_string(), report.unwrap_or(PeerReport::Silence))
