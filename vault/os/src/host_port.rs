@@ -3,7 +3,7 @@
 //! A name only helps a node to find a manager. The cluster stores IP addresses, so that consensus
 //! never depends on DNS.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl ResolvedHosts {
     }
 
     /// Returns the addresses that are known so far, each as `IP:PORT`.
-    pub fn addresses(&self) -> Vec<String> {
+    pub fn addresses(&self) -> BTreeSet<String> {
         self.0.lock().values().flatten().map(ToString::to_string).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! Maintains a worker's session with the leader, reconnecting through any manager when it is lost.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error as _;
 use std::io::ErrorKind;
@@ -152,8 +153,7 @@ pub async fn maintain_session(
     let mut retry =
         RetryState { pause: SESSION_RETRY_FIRST, needs_refresh: true, ..RetryState::default() };
     loop {
-        if std::mem::take(&mut retry.needs_refresh) {
-            retry.refreshed_at = Some(Instant::now());
+        while retry.begin_refresh(worker.hints.addresses()) {
             tokio::select! {
                 result = worker.refresh_managers() => {
                     if let Err(error) = result {
@@ -191,7 +191,7 @@ async fn try_managers(
         let had_session = worker.session_status().through.is_some();
         worker.session_status.send_modify(|status| status.through = None);
         if had_session {
-            retry.refreshed_at = Some(Instant::now());
+            retry.record_refresh(worker.hints.addresses());
         }
 
         // All managers lead to the same leader, so there is no use in trying the next one.
@@ -228,6 +228,8 @@ struct RetryState {
     needs_refresh: bool,
     /// When this worker last asked for that list, or had a session, which keeps it up to date.
     refreshed_at: Option<Instant>,
+    /// The addresses from `--manager-addr` at that time.
+    hints: BTreeSet<String>,
     /// The manager that ended the last round. It may have lost power, and then dialing it takes
     /// seconds.
     try_last: Option<Peer>,
@@ -238,6 +240,21 @@ struct RetryState {
 }
 
 impl RetryState {
+    /// Returns whether to ask for the list of managers now. A host name may have been resolved
+    /// since the last time, or even while the worker was asking.
+    fn begin_refresh(&mut self, hints: BTreeSet<String>) -> bool {
+        let is_due = std::mem::take(&mut self.needs_refresh) || hints != self.hints;
+        if is_due {
+            self.record_refresh(hints);
+        }
+        is_due
+    }
+
+    fn record_refresh(&mut self, hints: BTreeSet<String>) {
+        self.refreshed_at = Some(Instant::now());
+        self.hints = hints;
+    }
+
     fn record_failure(&mut self, peer: &Peer, error: &SessionError) {
         self.pause = self.pause.max(error.pause_min());
         self.needs_refresh |= error.is_unknown_key() || self.is_list_suspect(error);
@@ -513,4 +530,34 @@ async fn apply_update(worker: &Worker, update: SessionUpdate) -> Result<bool, Se
         worker.wants_renewal.notify_one();
     }
     Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newly_resolved_address_causes_one_refresh() {
+        let mut retry = RetryState::default();
+        let resolved = BTreeSet::from(["10.0.0.1:2377".to_owned()]);
+
+        assert!(!retry.begin_refresh(BTreeSet::new()));
+        assert!(retry.begin_refresh(resolved.clone()));
+        assert!(!retry.begin_refresh(resolved));
+    }
+
+    #[test]
+    fn refused_worker_pauses_and_makes_no_other_handshake() {
+        let mut retry = RetryState::default();
+        retry.record_refresh(BTreeSet::new());
+        let peer = Peer { node_id: "manager".to_owned(), addr: "10.0.0.1:2377".to_owned() };
+
+        for pause in [SESSION_RETRY_FIRST, SESSION_RETRY_MAX] {
+            retry.pause = pause;
+            retry.record_failure(&peer, &SessionError::Overloaded);
+            assert!(retry.pause >= OVERLOAD_PAUSE);
+            assert!(retry.suspected_rejections.is_empty());
+            assert!(!retry.begin_refresh(BTreeSet::new()));
+        }
+    }
 }
