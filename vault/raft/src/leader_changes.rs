@@ -54,6 +54,8 @@ impl LeaderChanges {
         let fallback =
             if has_had_leader { ElectionReason::Timeout } else { ElectionReason::Startup };
 
+        // Raft reports the vote on disk, which can still be that of the candidate.
+        let vote = Vote { committed: true, ..vote };
         self.record(vote, handover.unwrap_or(fallback))
     }
 
@@ -108,6 +110,15 @@ mod tests {
             changes.record(Vote::new_committed(term, leader), Timeout);
             assert_eq!(changes.count(Timeout), expected, "leader {leader} in term {term}");
         }
+    }
+
+    #[test]
+    fn leader_counts_once_while_its_vote_is_flushed() {
+        let changes = starting_from(None);
+
+        assert_eq!(changes.record_local_leader(Vote::new(1, 1)), Startup);
+        assert_eq!(changes.record_local_leader(Vote::new_committed(1, 1)), Startup);
+        assert_eq!((changes.count(Startup), changes.count(Timeout)), (1, 0));
     }
 
     #[test]
