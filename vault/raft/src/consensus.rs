@@ -381,10 +381,11 @@ impl Consensus {
         let Some(command) = retry_command else { return Err(AttemptError::NotAccepted) };
         // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
         // leader.
-        match Box::pin(self.peers.propose(id, &member, &command)).await {
-            Ok(applied) => Ok(applied),
-            Err(ForwardError::NotAccepted) => Err(AttemptError::NotAccepted),
-            Err(ForwardError::Unknown) => Err(AttemptError::Unknown),
+        let call = self.peers.propose(id, &member, &command);
+        match Box::pin(leadership::unless_replaced(&self.raft, id, call)).await {
+            Some(Ok(applied)) => Ok(applied),
+            Some(Err(ForwardError::NotAccepted)) => Err(AttemptError::NotAccepted),
+            Some(Err(ForwardError::Unknown)) | None => Err(AttemptError::Unknown),
         }
     }
 

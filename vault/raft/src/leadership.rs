@@ -137,6 +137,25 @@ pub(super) async fn hand_over(
     timeout(peers.election_timeout.scale(TRANSFER_TIMEOUT), transferred).await.is_ok()
 }
 
+/// Runs a call to `leader`. Returns `None` as soon as another one has been elected, because a leader
+/// that has lost power would keep the call waiting until its timeout.
+pub(super) async fn unless_replaced<T>(
+    raft: &Raft<Types, Machine>,
+    leader: u64,
+    call: impl Future<Output = T>,
+) -> Option<T> {
+    let mut metrics = raft.server_metrics();
+    // The metrics can still name the predecessor of `leader`.
+    let known = [Some(leader), metrics.borrow_watched().current_leader, None];
+    let replaced = metrics.wait_until(|latest| !known.contains(&latest.current_leader));
+
+    tokio::select! {
+        biased;
+        output = call => Some(output),
+        _ = replaced => None,
+    }
+}
+
 fn is_current_leader(raft: &Raft<Types, Machine>) -> bool {
     raft.server_metrics().borrow_watched().state == ServerState::Leader
 }

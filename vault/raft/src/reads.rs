@@ -7,6 +7,7 @@ use openraft::errors::RaftError;
 use openraft::{Raft, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 
+use super::leadership::unless_replaced;
 use super::machine::Machine;
 use super::network::Peers;
 use super::types::Types;
@@ -98,5 +99,5 @@ async fn ask_leader(raft: &Raft<Types, Machine>, peers: &Peers) -> Option<u64> {
     if leader == *raft.node_id() {
         return None;
     }
-    peers.read_index(leader, &member).await.ok()
+    unless_replaced(raft, leader, peers.read_index(leader, &member)).await?.ok()
 }

@@ -1,14 +1,16 @@
 //! Tests what does and does not cause an election, how it is reported, and how workers return.
 //! `.ci/long zones` checks the default timeouts, which needs an idle machine.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use coffer_core::limits::FORWARD_MS_MAX;
 use coffer_tests::cluster::{
     add_worker, form, form_behind_proxies, leader, nodes, pause, terms, wait_for_write,
 };
 use coffer_tests::http::http_get;
 use coffer_tests::node::unique_address;
 use coffer_tests::{Daemon, Node, Run, wait_until};
+use rustix::process::Signal;
 
 use crate::metrics::page::samples;
 
@@ -71,6 +73,34 @@ fn heartbeat_replies_count_although_they_are_late() {
         node.coffer(&["secret", "ls"]).assert_ok();
     }
     assert_eq!(terms(&nodes), terms_before);
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn metrics_answer_without_a_majority_at_the_longest_timeout() {
+    let (nodes, addrs) = managers_with_metrics(["5s"; 3]);
+    let mut daemons = form(&nodes);
+
+    daemons.drain(1..).for_each(Daemon::kill);
+    assert!(http_get(&addrs[0], "/metrics").body.contains("\ncoffer_raft_leader_known "));
+}
+
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn forwarded_calls_move_on_to_the_new_leader() {
+    let nodes = nodes::<3>().map(|node| node.with_election_timeout("300ms"));
+    let daemons = form(&nodes);
+    let old_leader = leader(&nodes.each_ref());
+    let [writer, reader] = [1, 2].map(|step| &nodes[(old_leader + step) % 3]);
+
+    // A frozen leader closes no connection, so nothing but the election can end these calls early.
+    let start = Instant::now();
+    daemons[old_leader].signal(Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| writer.create_secret("password", b"value"));
+        reader.coffer(&["secret", "ls"]).assert_ok();
+    });
+    assert!(start.elapsed() < Duration::from_millis(FORWARD_MS_MAX), "{:?}", start.elapsed());
 }
 
 /// The managers also have different timeouts.
