@@ -44,7 +44,9 @@ pub(super) fn condition(user: &VolumeUser, container: &InspectedContainer) -> Co
         ("running", "unhealthy") => Condition::Unhealthy,
         ("restarting", _) if *exit_code != 0 => Condition::Looping,
         ("running" | "restarting" | "paused", _) => Condition::Changing,
-        _ if error.is_empty() && container.always_restarts() => Condition::Stopped,
+        // After a failed start, the exit code is still that of the stop before it.
+        _ if !error.is_empty() && !user.belongs_to_swarm() => Condition::Crashed,
+        _ if container.always_restarts() => Condition::Stopped,
         _ if STOPPED.contains(exit_code) && !oom_killed => Condition::Stopped,
         _ if user.belongs_to_swarm() && *exit_code == 0 => Condition::Stopped,
         _ if user.belongs_to_swarm() => Condition::Replaced,
@@ -171,6 +173,24 @@ mod tests {
             assert_eq!(parse_container_id(&groups), Some(id.as_str()));
         }
         assert_eq!(parse_container_id("0::/user.slice\n"), None);
+    }
+
+    #[test]
+    fn failed_start_is_not_a_manual_stop() {
+        let user = VolumeUser {
+            id: "1".into(),
+            name: "web".into(),
+            volumes: Vec::new(),
+            state: "exited".into(),
+            labels: [].into(),
+        };
+        for (error, expected) in [("", Condition::Stopped), ("no volume", Condition::Crashed)] {
+            let container = serde_json::from_value(json!({
+                "State": {"Status": "exited", "ExitCode": 143, "Error": error},
+                "HostConfig": {"RestartPolicy": {"Name": "unless-stopped"}},
+            }));
+            assert_eq!(condition(&user, &container.unwrap()), expected, "{error}");
+        }
     }
 
     #[test]
