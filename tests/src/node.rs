@@ -275,7 +275,7 @@ impl Node {
     /// Asserts that no new mounts have appeared on the host since the node was created.
     #[track_caller]
     pub fn assert_no_mount(&self) {
-        // Ignore mounts that belong to other tests, or to consumers.
+        // Ignore mounts that belong to other tests, or to holders.
         let is_other = |line: &&String| {
             line.contains("coffer-test-") && !line.contains(self.scratch.name())
                 || line.contains("/run/volumes") && self.has_used_volumes()

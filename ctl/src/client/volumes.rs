@@ -34,14 +34,14 @@ impl Client {
         self.request(self.volumes().update_volume(request)).await.map(drop)
     }
 
-    pub(crate) async fn skip_failing_consumers(&self, name: &str) -> Result<(), CallError> {
+    pub(crate) async fn skip_failing_holders(&self, name: &str) -> Result<(), CallError> {
         let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
         let request =
             v1::UpdateVolumeRequest { spec, expected: None, force: false, skip_failing: true };
         self.request(self.volumes().update_volume(request)).await.map(drop)
     }
 
-    /// Lists the volumes, without their nodes and consumers.
+    /// Lists the volumes, without their nodes and holders.
     pub(crate) async fn list_volumes(&self) -> Result<Vec<Volume>, CallError> {
         let fetch_page = async |after| {
             let request = v1::ListVolumesRequest { limit: 0, after };

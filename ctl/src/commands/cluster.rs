@@ -234,15 +234,13 @@ pub(crate) async fn leave(
 ) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut response = client.leave(force, !yes).await?;
-    if !response.consumers.is_empty() {
+    if !response.holders.is_empty() {
         out::error_line("Leaving removes the files of this node's volumes, which are in use by:");
-        for consumer in &response.consumers {
-            out::error_line(format_args!("  {}", out::printable(consumer)));
+        for holder in &response.holders {
+            out::error_line(format_args!("  {}", out::printable(holder)));
         }
         if !std::io::stdin().is_terminal() || !is_confirmed(host, "Leave anyway?") {
-            return Err(Failure::new(
-                "this node has not left: stop those consumers, or pass --yes",
-            ));
+            return Err(Failure::new("this node has not left: stop those holders, or pass --yes"));
         }
         response = client.leave(force, false).await?;
     }

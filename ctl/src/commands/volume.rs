@@ -24,7 +24,7 @@ use crate::{grant, out};
 
 /// How long to wait for one more node to get its files. A connected node takes under a second.
 const STALL_TIMEOUT: Duration = Duration::from_mins(1);
-const CONSUMER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const HOLDER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs a `coffer volume` subcommand.
 pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failure> {
@@ -37,7 +37,7 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
         }
         VolumeCommand::Ls { quiet, format } => show::list(host, quiet, format.as_deref()).await,
         VolumeCommand::Ps { format, references } => {
-            show::list_consumers(host, format.as_deref(), references).await
+            show::list_holders(host, format.as_deref(), references).await
         }
         VolumeCommand::Evict { reference, nodes } => {
             let client = Client::connect(host).await?;
@@ -128,7 +128,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
     client.update_volume(spec, version_index, args.force).await?;
     if args.skip_failing {
-        client.skip_failing_consumers(&name).await?;
+        client.skip_failing_holders(&name).await?;
     }
     out::line(&args.reference)?;
     let volume = wait_for_nodes(&client, args.wait, &name).await?;
@@ -190,7 +190,7 @@ async fn wait_for_nodes(
 }
 
 /// Waits until a volume's containers and units have its newest files and variables.
-pub(super) async fn wait_for_consumers(
+pub(super) async fn wait_for_holders(
     client: &Client,
     id: &str,
     goal: WaitFor,
@@ -216,11 +216,11 @@ pub(super) async fn wait_for_consumers(
             return Err(Failure::new(format_args!("the change was saved, but is still {text}")));
         }
         progress.show(&text).ok();
-        sleep(CONSUMER_CHECK_INTERVAL).await;
+        sleep(HOLDER_CHECK_INTERVAL).await;
     }
 }
 
-/// Describes the first node or consumer that a change has yet to reach. Fails if it never will.
+/// Describes the first node or holder that a change has yet to reach. Fails if it never will.
 fn first_awaited(volume: &Volume, goal: WaitFor) -> Result<Option<String>, Failure> {
     let node_in =
         |state| volume.nodes.iter().find(|node| node.state == state).map(show::describe_node);
@@ -228,17 +228,18 @@ fn first_awaited(volume: &Volume, goal: WaitFor) -> Result<Option<String>, Failu
         return Ok(Some(node));
     }
     // The others only wait for the one that is failing.
-    let failed = volume.consumers.iter().filter(|consumer| consumer.has_failed);
-    let failed = failed.min_by_key(|consumer| consumer.state != "failing");
-    if let Some(text) = node_in("failed").or_else(|| failed.map(show::describe_consumer)) {
+    let failed = volume.holders.iter().filter(|holder| holder.has_failed);
+    let failed = failed.min_by_key(|holder| holder.state != "failing");
+    if let Some(text) = node_in("failed").or_else(|| failed.map(show::describe_holder)) {
         return Err(Failure::new(format_args!(
             "the change was saved, but volume {} has a failure:\n  {}",
             show::name_of(volume),
             out::printable(&text)
         )));
     }
-    let awaited = volume.consumers.iter().find(|consumer| {
-        consumer.is_pending || goal == WaitFor::Opened && consumer.state == "stale"
-    });
-    Ok(awaited.map(show::describe_consumer).or_else(|| volume.blind_spots.first().cloned()))
+    let awaited = volume
+        .holders
+        .iter()
+        .find(|holder| holder.is_pending || goal == WaitFor::Opened && holder.state == "stale");
+    Ok(awaited.map(show::describe_holder).or_else(|| volume.blind_spots.first().cloned()))
 }

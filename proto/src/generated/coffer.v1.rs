@@ -1535,7 +1535,7 @@ pub struct LeaveResponse {
     pub is_still_listed: bool,
     /// The containers and units that kept the node from leaving.
     #[prost(string, repeated, tag = "2")]
-    pub consumers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub holders: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateTokenRequest {
@@ -9314,23 +9314,23 @@ pub struct Rollout {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutTally {
-    /// All recipients, and the tasks that should run but do not.
+    /// All holders, and the tasks that should run but do not.
     #[prost(uint64, tag = "1")]
     pub total: u64,
-    /// The recipients that have the target version.
+    /// The holders that have the target version.
     #[prost(uint64, tag = "2")]
     pub reached: u64,
-    /// The recipients that Coffer has yet to update, or that need an operator.
+    /// The holders that Coffer has yet to update, or that need an operator.
     #[prost(uint64, tag = "3")]
     pub lagging: u64,
-    /// The recipients that were granted another version than the target, and have it.
+    /// The holders that were granted another version than the target, and have it.
     #[prost(uint64, tag = "4")]
     pub exempt: u64,
     /// The tasks that should run but do not.
     #[prost(uint64, tag = "5")]
     pub missing: u64,
 }
-/// The recipients in one service or volume.
+/// The holders in one service or volume.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RolloutGroup {
     /// Empty for the one group that combines all services that the caller may not see.
@@ -9344,11 +9344,11 @@ pub struct RolloutGroup {
     pub tally: ::core::option::Option<RolloutTally>,
     /// At most 2,000 in all groups together. Canaries and lagging ones are the last to be left out.
     #[prost(message, repeated, tag = "5")]
-    pub recipients: ::prost::alloc::vec::Vec<RolloutRecipient>,
+    pub holders: ::prost::alloc::vec::Vec<RolloutHolder>,
 }
 /// A task, volume, container or systemd unit that holds a version, or should.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RolloutRecipient {
+pub struct RolloutHolder {
     /// "task", "volume", "container" or "unit".
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
@@ -9516,8 +9516,8 @@ pub struct Volume {
     pub nodes: ::prost::alloc::vec::Vec<VolumeNode>,
     /// At most 10,000 entries.
     #[prost(message, repeated, tag = "11")]
-    pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
-    /// Reasons why the list of consumers may be incomplete or out of date.
+    pub holders: ::prost::alloc::vec::Vec<VolumeHolder>,
+    /// Reasons why the list of holders may be incomplete or out of date.
     #[prost(string, repeated, tag = "12")]
     pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The failure that stopped the restarts after a rotation, if any.
@@ -9544,7 +9544,7 @@ pub struct VolumeNode {
     pub held: ::prost::alloc::vec::Vec<HeldVersion>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct VolumeConsumer {
+pub struct VolumeHolder {
     #[prost(string, tag = "1")]
     pub node_hostname: ::prost::alloc::string::String,
     /// "container" or "unit".
@@ -9557,7 +9557,7 @@ pub struct VolumeConsumer {
     /// "nothing", "signal" or "restart".
     #[prost(string, tag = "5")]
     pub on_rotation: ::prost::alloc::string::String,
-    /// "current" or "outdated", or empty if the consumer holds no certificate.
+    /// "current" or "outdated", or empty if the holder holds no certificate.
     #[prost(string, tag = "6")]
     pub certificates: ::prost::alloc::string::String,
     /// The number of versions that are not the desired ones. The certificates count as one.
@@ -9594,7 +9594,7 @@ pub struct UpdateVolumeRequest {
     /// Changes the placement even if that takes the volume from its containers or units.
     #[prost(bool, tag = "3")]
     pub force: bool,
-    /// Lets the restarts go on without the consumers that are failing now. Nothing else is changed.
+    /// Lets the restarts go on without the holders that are failing now. Nothing else is changed.
     #[prost(bool, tag = "4")]
     pub skip_failing: bool,
 }
@@ -9690,7 +9690,7 @@ pub mod volumes_client {
             let path = PathAndQuery::from_static("/coffer.v1.Volumes/WatchVolume");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
-        /// Removes the files from a node that has kept them for its consumers.
+        /// Removes the files from a node that has kept them for its holders.
         pub async fn evict_volume(
             &mut self,
             request: impl tonic::IntoRequest<super::EvictVolumeRequest>,
@@ -9741,7 +9741,7 @@ pub mod volumes_server {
             &self,
             request: tonic::Request<super::InspectVolumeRequest>,
         ) -> impl Future<Output = Reply<Self::WatchVolumeStream>> + Send;
-        /// Removes the files from a node that has kept them for its consumers.
+        /// Removes the files from a node that has kept them for its holders.
         fn evict_volume(
             &self,
             request: tonic::Request<super::EvictVolumeRequest>,
@@ -10110,7 +10110,7 @@ pub struct TaskCert {
     pub error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "10")]
     pub reported_at: u64,
-    /// As in `VolumeConsumer`. For a volume, these describe the consumer with the most serious state.
+    /// As in `VolumeHolder`. For a volume, these describe the holder with the most serious state.
     #[prost(string, tag = "11")]
     pub state: ::prost::alloc::string::String,
     #[prost(string, tag = "12")]

@@ -2,8 +2,8 @@
 
 mod accidents;
 mod client;
-pub(crate) mod consumers;
 mod failures;
+pub(crate) mod holders;
 mod images;
 mod import;
 mod mixed;

@@ -16,7 +16,7 @@ use rustix::process::Signal;
 
 use crate::access::people::{as_root, assert_refused, words};
 use crate::end_to_end::screens::type_in_terminal;
-use crate::engine::consumers::{docker, remove};
+use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
 /// A program that reads the password once, and exits if it is wrong.

@@ -9,7 +9,7 @@ use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
 use crate::access::people::{Person, serving_nodes, words};
 use crate::end_to_end::credentials::{self, read_credential, request_credential};
-use crate::engine::consumers::docker;
+use crate::engine::holders::docker;
 use crate::engine::volumes::node_for_engine;
 
 /// A template that cannot be rendered while the secret `pw` is "bad".

@@ -40,7 +40,7 @@ pub(crate) struct CertificateSet {
     serial: Serial,
     expires_at_secs: u64,
     /// A hash of the contents, so that a restarted daemon with the same certificate does not make
-    /// a volume's consumers outdated.
+    /// a volume's holders outdated.
     pub version: u32,
     pub created_at: Timestamp,
     pub key: Arc<Guarded>,

@@ -1,7 +1,7 @@
 //! Keeps this node's copy of each volume in line with its assignment.
 //!
 //! Files are replaced only by a complete new set, and removed only on an explicit instruction. If a
-//! volume is merely no longer placed here, `Volumes` keeps its files for their consumers.
+//! volume is merely no longer placed here, `Volumes` keeps its files for their holders.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::{Agent, Value, Work, task_files};
 
 /// The pause before a failed update is repeated, in case it lacked memory or a certificate.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// The default owner of the files. Only a consumer knows which user it runs as.
+/// The default owner of the files. Only a holder knows which user it runs as.
 const ROOT: (u32, u32) = (0, 0);
 
 /// The state of the agent's work on one volume.
@@ -49,7 +49,7 @@ pub(super) enum LocalCopy {
 struct Updater {
     recipient: Recipient,
     facts: Arc<TaskMetadata>,
-    /// `None` on a rootless node, which serves no consumers.
+    /// `None` on a rootless node, which serves no holders.
     volumes: Option<Arc<Volumes>>,
     works: watch::Receiver<Arc<Work>>,
     reports: Reports,

@@ -36,7 +36,7 @@ use coffer_core::service::task::{HeldVersion, TaskMetadata, TaskState};
 use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
 use coffer_os::clock;
-use coffer_runner::{Engine, VolumeUser};
+use coffer_runner::{ContainerHolder, Engine};
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 use tokio::sync::Notify;
@@ -60,9 +60,9 @@ const DRIVER: &str = "coffer";
 /// The name of a subdirectory of the run directory, which holds the mounts, and of the state
 /// directory, which records the volumes that exist.
 const VOLUMES_DIR: &str = "volumes";
-/// How long a volume that is no longer placed on this node keeps its files for stopped consumers.
+/// How long a volume that is no longer placed on this node keeps its files for stopped holders.
 const RETENTION: Duration = Duration::from_mins(10);
-/// How long replaced files stay readable for a consumer that has their directory open.
+/// How long replaced files stay readable for a holder that has their directory open.
 const REPLACED_RETENTION: Duration = Duration::from_mins(1);
 /// How long a mount request waits for files that are about to arrive. The engine itself times out
 /// after 30 seconds.
@@ -147,7 +147,7 @@ struct Inner {
     volumes: BTreeMap<String, Volume>,
     /// The sources from the previous daemon that the cluster may be about to replace.
     inherited: BTreeSet<String>,
-    /// The volumes that are no longer placed on this node, and when their last consumer stopped.
+    /// The volumes that are no longer placed on this node, and when their last holder stopped.
     idle_since: BTreeMap<String, Instant>,
     /// Those of them that the cluster knows to be here. It has lost or forgotten the others.
     displaced: BTreeSet<String>,
@@ -425,7 +425,7 @@ impl Volumes {
         for version in previous.iter().flat_map(|previous| previous.reused_numbers(&source)) {
             inner.ledger.mark_lost(name, version, HeldVersion::LOST);
         }
-        // The consumers of a version that was only renumbered are still up to date.
+        // The holders of a version that was only renumbered are still up to date.
         let previously_held =
             previous.filter(|_| is_unchanged).map(Source::held).unwrap_or_default();
         let held = source.held();
@@ -508,7 +508,7 @@ impl Volumes {
     }
 
     /// Describes the running containers and units that use this node's volumes.
-    pub fn consumer_names(&self) -> Vec<String> {
+    pub fn holder_names(&self) -> Vec<String> {
         let inner = self.inner.lock();
         let containers = inner
             .ledger
@@ -516,8 +516,8 @@ impl Volumes {
             .iter()
             .map(|((_, volume), record)| ("container", &record.name, volume));
         let units = inner.ledger.loads.iter().map(|((unit, _), load)| ("unit", unit, &load.name));
-        let consumers = containers.chain(units).filter(|(.., volume)| inner.has(volume));
-        let mut names: Vec<_> = consumers
+        let holders = containers.chain(units).filter(|(.., volume)| inner.has(volume));
+        let mut names: Vec<_> = holders
             .map(|(kind, name, volume)| format!("{kind} {name} (volume {volume})"))
             .collect();
         names.dedup();
@@ -529,7 +529,7 @@ impl Volumes {
         self.inner.lock().needs_driver
     }
 
-    /// Returns whether all consumers of a volume are known to have loaded its current certificates.
+    /// Returns whether all holders of a volume are known to have loaded its current certificates.
     /// That is never known for a container that did not opt in to a signal or a restart.
     pub(crate) fn are_certificates_loaded(&self, name: &str) -> bool {
         let inner = self.inner.lock();
@@ -593,7 +593,7 @@ impl Volumes {
     }
 
     /// Removes replaced files, and the volumes that are no longer placed on this node once their
-    /// consumers are gone or have been stopped for a while. Returns whether any such volume remains.
+    /// holders are gone or have been stopped for a while. Returns whether any such volume remains.
     fn release_unused(&self, survey: &Survey) -> bool {
         let inner = &mut *self.inner.lock();
         for volume in inner.volumes.values() {
@@ -732,14 +732,14 @@ impl Volumes {
     }
 
     /// Asks the engine for all containers, running or not, that use this driver's volumes.
-    async fn containers(&self) -> Result<Vec<VolumeUser>, LocalError> {
+    async fn containers(&self) -> Result<Vec<ContainerHolder>, LocalError> {
         // An engine that started before this daemon may not list the volumes.
         let mut names = self.names();
         // The engine would wait for a driver that is off.
         if self.serves_docker() {
             names.extend(self.engine.list_volumes(DRIVER).await?);
         }
-        self.engine.list_volume_users(DRIVER, &names).await
+        self.engine.list_holders(DRIVER, &names).await
     }
 
     /// Handles the engine's request to remove a volume.

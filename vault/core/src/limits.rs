@@ -309,10 +309,10 @@ pub const NODES_NAMED_MAX: usize = 5;
 pub const AMBIGUOUS_NAME_BYTES_MIN: usize = 8;
 /// The maximum number of volumes, containers and units in a node's report, which keeps the total
 /// size of their names under 300 KiB.
-pub const CONSUMERS_MAX: usize = 1_000;
+pub const HOLDERS_REPORTED_MAX: usize = 1_000;
 /// The maximum length of a name or reason in a node's volume report. Unit names are at most 255
 /// bytes.
-pub const CONSUMER_TEXT_BYTES_MAX: usize = 256;
+pub const HOLDER_TEXT_BYTES_MAX: usize = 256;
 /// How long a task or volume may keep using an old version before `status` warns about it. This
 /// allows time for a short rolling update.
 pub const LAG_WARN_SECS: u64 = 60;

@@ -25,8 +25,8 @@ mod task;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
-    BridgeError, Container, ContainerSpec, ContainerState, Engine, InspectedContainer, NODE_LABEL,
-    NetworkPool, TASK_LABEL, VolumeUser, health_check_command, monitor_engine,
+    BridgeError, Container, ContainerHolder, ContainerSpec, ContainerState, Engine,
+    InspectedContainer, NODE_LABEL, NetworkPool, TASK_LABEL, health_check_command, monitor_engine,
 };
 pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;

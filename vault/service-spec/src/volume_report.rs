@@ -5,7 +5,7 @@ use coffer_core::id::{ObjectId, TaskId};
 use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
-    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    HolderFailure, HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};
@@ -53,26 +53,22 @@ pub fn decode_holder_report(report: stored::HolderReport) -> Result<HolderReport
 }
 
 pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
-    let consumer_to = |consumer: &Consumer| stored::Consumer {
-        is_unit: consumer.kind == HolderKind::Unit,
-        name: consumer.name.clone(),
-        held: encode_held(&consumer.held),
-        opened: encode_held(&consumer.opened),
-        is_unobserved: consumer.is_unobserved,
-        is_delivery_only: consumer.is_delivery_only,
-        is_settling: consumer.is_settling,
-        lacks_variables: consumer.lacks_variables,
-        has_old_variables: consumer.has_old_variables,
-        failure: consumer.failure.clone().map(
-            |ConsumerFailure { reason, is_repeated, is_skipped }| stored::ConsumerFailure {
-                reason,
-                is_repeated,
-                is_skipped,
-            },
-        ),
+    let holder_to = |holder: &ReportedHolder| stored::Consumer {
+        is_unit: holder.kind == HolderKind::Unit,
+        name: holder.name.clone(),
+        held: encode_held(&holder.held),
+        opened: encode_held(&holder.opened),
+        is_unobserved: holder.is_unobserved,
+        is_delivery_only: holder.is_delivery_only,
+        is_settling: holder.is_settling,
+        lacks_variables: holder.lacks_variables,
+        has_old_variables: holder.has_old_variables,
+        failure: holder.failure.clone().map(|HolderFailure { reason, is_repeated, is_skipped }| {
+            stored::ConsumerFailure { reason, is_repeated, is_skipped }
+        }),
         on_rotation: (0..)
             .zip(REACTIONS)
-            .find(|(_, reaction)| *reaction == consumer.on_rotation)
+            .find(|(_, reaction)| *reaction == holder.on_rotation)
             .map_or(0, |pair| pair.0),
     };
     let volume_to = |usage: &VolumeUse| stored::VolumeUse {
@@ -80,7 +76,7 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         is_truncated: usage.is_truncated,
         is_rollback: usage.is_rollback,
         shown: encode_held(&usage.shown),
-        consumers: usage.consumers.iter().map(consumer_to).collect(),
+        consumers: usage.holders.iter().map(holder_to).collect(),
         restart: match &usage.restart {
             Restart::Idle => None,
             Restart::Wanted => Some(StoredRestart::Wanted(stored::Blank {})),
@@ -133,7 +129,7 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
         is_truncated: usage.is_truncated,
         is_rollback: usage.is_rollback,
         shown: decode_held(usage.shown)?,
-        consumers: usage.consumers.into_iter().map(decode_consumer).collect::<Result<_, _>>()?,
+        holders: usage.consumers.into_iter().map(decode_holder).collect::<Result<_, _>>()?,
         restart: match usage.restart {
             None => Restart::Idle,
             Some(StoredRestart::Wanted(_)) => Restart::Wanted,
@@ -142,20 +138,20 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
     })
 }
 
-fn decode_consumer(consumer: stored::Consumer) -> Result<Consumer, MessageError> {
-    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == consumer.on_rotation);
-    Ok(Consumer {
-        kind: if consumer.is_unit { HolderKind::Unit } else { HolderKind::Container },
-        name: consumer.name,
-        held: decode_held(consumer.held)?,
-        opened: decode_held(consumer.opened)?,
-        is_unobserved: consumer.is_unobserved,
-        is_delivery_only: consumer.is_delivery_only,
-        is_settling: consumer.is_settling,
-        lacks_variables: consumer.lacks_variables,
-        has_old_variables: consumer.has_old_variables,
-        failure: consumer.failure.map(
-            |stored::ConsumerFailure { reason, is_repeated, is_skipped }| ConsumerFailure {
+fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageError> {
+    let on_rotation = (0..).zip(REACTIONS).find(|(number, _)| *number == holder.on_rotation);
+    Ok(ReportedHolder {
+        kind: if holder.is_unit { HolderKind::Unit } else { HolderKind::Container },
+        name: holder.name,
+        held: decode_held(holder.held)?,
+        opened: decode_held(holder.opened)?,
+        is_unobserved: holder.is_unobserved,
+        is_delivery_only: holder.is_delivery_only,
+        is_settling: holder.is_settling,
+        lacks_variables: holder.lacks_variables,
+        has_old_variables: holder.has_old_variables,
+        failure: holder.failure.map(
+            |stored::ConsumerFailure { reason, is_repeated, is_skipped }| HolderFailure {
                 reason,
                 is_repeated,
                 is_skipped,

@@ -6,7 +6,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::rollouts_client::RolloutsClient;
-use coffer_proto::v1::{self, RolloutGroup, RolloutRecipient, RolloutTally};
+use coffer_proto::v1::{self, RolloutGroup, RolloutHolder, RolloutTally};
 use tonic::{Response, Status, Streaming};
 
 use crate::cluster::{Channel, Cluster};
@@ -15,7 +15,7 @@ use crate::show::{Badge, Moment, Tone, count, number, url};
 
 /// The maximum number of names listed for one reason, and of blind spots listed.
 const EXAMPLES_MAX: usize = 3;
-/// With more recipients than this, the blocks are drawn smaller.
+/// With more holders than this, the blocks are drawn smaller.
 const LARGE_BLOCKS_MAX: u64 = 100;
 
 /// Opens a stream of an object's rollout. The whole stream causes one audit record.
@@ -63,7 +63,7 @@ pub(super) async fn first_message<T>(
 #[template(path = "rollout.html")]
 pub(super) struct Panel {
     headline: String,
-    /// A note about the recipients that the headline does not count.
+    /// A note about the holders that the headline does not count.
     remainder: String,
     status: Badge,
     tone: Tone,
@@ -92,7 +92,7 @@ struct Row {
     tally: RolloutTally,
     blocks: Vec<Block>,
     unlisted: u64,
-    /// The names of the recipients that share a reason, and that reason.
+    /// The names of the holders that share a reason, and that reason.
     reasons: Vec<(String, String)>,
 }
 
@@ -168,11 +168,11 @@ impl Row {
         };
         let has_page = !group.name.is_empty() && !group.is_removed;
         let tally = group.tally.unwrap_or_default();
-        let listed_count = u64::try_from(group.recipients.len()).unwrap_or(u64::MAX);
-        let to_block = |recipient: &RolloutRecipient| Block {
-            look: BlockStyle::of(recipient, target),
-            version: recipient.held,
-            description: description(recipient),
+        let listed_count = u64::try_from(group.holders.len()).unwrap_or(u64::MAX);
+        let to_block = |holder: &RolloutHolder| Block {
+            look: BlockStyle::of(holder, target),
+            version: holder.held,
+            description: description(holder),
         };
         Self {
             name: name.to_owned(),
@@ -181,23 +181,23 @@ impl Row {
             }),
             icon,
             tally,
-            blocks: group.recipients.iter().map(to_block).collect(),
+            blocks: group.holders.iter().map(to_block).collect(),
             unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed_count),
-            reasons: reasons(&group.recipients),
+            reasons: reasons(&group.holders),
         }
     }
 }
 
 impl BlockStyle {
-    fn of(recipient: &RolloutRecipient, target: u32) -> Self {
-        match recipient.state.as_str() {
+    fn of(holder: &RolloutHolder, target: u32) -> Self {
+        match holder.state.as_str() {
             "failing" => Self::Failing,
-            "behind" if recipient.needs_operator => Self::Blocked,
+            "behind" if holder.needs_operator => Self::Blocked,
             "behind" => Self::Behind,
             "stale" => Self::Stale,
-            _ if recipient.is_exempt => Self::Exempt,
-            _ if recipient.is_canary => Self::Canary,
-            _ if recipient.desired != target => Self::Waiting,
+            _ if holder.is_exempt => Self::Exempt,
+            _ if holder.is_canary => Self::Canary,
+            _ if holder.desired != target => Self::Waiting,
             "opened" => Self::Opened,
             _ => Self::Delivered,
         }
@@ -237,11 +237,9 @@ fn headline(rollout: &v1::Rollout) -> String {
     if total == 0 {
         return "No task holds it".to_owned();
     }
-    let mut recipients = rollout.groups.iter().flat_map(|group| &group.recipients);
-    let total_text = count(
-        total,
-        if recipients.all(|recipient| recipient.kind == "task") { "task" } else { "holder" },
-    );
+    let mut holders = rollout.groups.iter().flat_map(|group| &group.holders);
+    let total_text =
+        count(total, if holders.all(|holder| holder.kind == "task") { "task" } else { "holder" });
     let verb = if reached == 1 { "has" } else { "have" };
     format!("{} of {total_text} {verb} version {}", number(reached), rollout.target)
 }
@@ -317,21 +315,21 @@ pub(super) fn examples(lines: &[String]) -> Vec<String> {
     lines.iter().take(EXAMPLES_MAX).cloned().chain(rest).collect()
 }
 
-fn reasons(recipients: &[RolloutRecipient]) -> Vec<(String, String)> {
+fn reasons(holders: &[RolloutHolder]) -> Vec<(String, String)> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
-    for recipient in recipients.iter().filter(|recipient| !recipient.reason.is_empty()) {
+    for holder in holders.iter().filter(|holder| !holder.reason.is_empty()) {
         names
-            .entry((BlockStyle::of(recipient, recipient.held), &recipient.reason))
+            .entry((BlockStyle::of(holder, holder.held), &holder.reason))
             .or_default()
-            .push(full_name(recipient));
+            .push(full_name(holder));
     }
     let urgent_first = names.into_iter().rev();
     urgent_first.map(|((_, reason), names)| (examples(&names).join(", "), reason.clone())).collect()
 }
 
-fn full_name(recipient: &RolloutRecipient) -> String {
-    let RolloutRecipient { kind, name, node_hostname, .. } = recipient;
-    let canary = if recipient.is_canary { " (canary)" } else { "" };
+fn full_name(holder: &RolloutHolder) -> String {
+    let RolloutHolder { kind, name, node_hostname, .. } = holder;
+    let canary = if holder.is_canary { " (canary)" } else { "" };
     match kind.as_str() {
         _ if name.is_empty() => format!("A {kind}{canary}"),
         "task" => format!("{name} on {node_hostname}{canary}"),
@@ -339,10 +337,10 @@ fn full_name(recipient: &RolloutRecipient) -> String {
     }
 }
 
-fn description(recipient: &RolloutRecipient) -> String {
-    let RolloutRecipient { held, desired, also_held, reason, .. } = recipient;
+fn description(holder: &RolloutHolder) -> String {
+    let RolloutHolder { held, desired, also_held, reason, .. } = holder;
     let version = if *held == 0 { "no version".to_owned() } else { format!("version {held}") };
-    let mut parts = vec![format!("{} has {version}", full_name(recipient))];
+    let mut parts = vec![format!("{} has {version}", full_name(holder))];
     parts.extend(also_held.iter().map(|other| format!(" and also {other}")));
     parts
         .extend((desired != held && *desired != 0).then(|| format!(", but should have {desired}")));

@@ -77,7 +77,7 @@ pub(super) async fn accept(host: &Host, yes: bool) -> Result<(), Failure> {
     let pending = client.finish_restore(request).await?;
     for file in &pending.newer_files {
         let effect = if file.contains("/* ") {
-            "stays until its consumers stop"
+            "stays until its holders stop"
         } else {
             "gets the backup's version, or is deleted if it has none"
         };

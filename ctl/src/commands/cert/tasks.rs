@@ -98,7 +98,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
     if is_volume {
         out::progress(format_args!(
-            "To see which consumers have reloaded, run 'coffer volume ps {service}'."
+            "To see which holders have reloaded, run 'coffer volume ps {service}'."
         ))?;
     } else if switched.iter().any(|cert| !cert.is_loaded) {
         out::progress(format_args!(

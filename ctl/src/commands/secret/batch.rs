@@ -165,7 +165,7 @@ impl Batch {
         let Some(goal) = args.wait else { return Ok(()) };
         let deadline = Instant::now() + Duration::from_nanos(args.timeout);
         for id in &notices.volumes {
-            volume::wait_for_consumers(client, id, goal, deadline).await?;
+            volume::wait_for_holders(client, id, goal, deadline).await?;
         }
         for (name, _) in self.steps.iter().filter(|(_, (verb, _))| *verb != REMOVE) {
             let name = format!("{}{name}", self.prefix);

@@ -77,12 +77,10 @@ fn changed_objects(volume: &v1::Volume) -> Vec<String> {
     let Some(node) = volume.nodes.iter().find(|node| node.state == "ready") else {
         return Vec::new();
     };
-    let paused = volume
-        .consumers
-        .iter()
-        .filter(|consumer| consumer.has_failed && consumer.state != "failing");
+    let paused =
+        volume.holders.iter().filter(|holder| holder.has_failed && holder.state != "failing");
     paused
-        .flat_map(|consumer| &consumer.held)
+        .flat_map(|holder| &holder.held)
         .filter(|held| !node.held.contains(held) && node.held.iter().any(|file| file.id == held.id))
         .map(|held| held.id.clone())
         .collect()
@@ -107,7 +105,7 @@ mod tests {
             held: versions(&[("same", 1), ("changed", 2), ("reopened", 2)]),
             ..v1::VolumeNode::default()
         };
-        let paused = v1::VolumeConsumer {
+        let paused = v1::VolumeHolder {
             state: "stale".to_owned(),
             has_failed: true,
             held: versions(&[
@@ -117,10 +115,10 @@ mod tests {
                 ("reopened", 2),
                 ("removed", 1),
             ]),
-            ..v1::VolumeConsumer::default()
+            ..v1::VolumeHolder::default()
         };
         let volume =
-            v1::Volume { nodes: vec![node], consumers: vec![paused], ..v1::Volume::default() };
+            v1::Volume { nodes: vec![node], holders: vec![paused], ..v1::Volume::default() };
         assert_eq!(changed_objects(&volume), ["changed", "reopened"]);
     }
 }

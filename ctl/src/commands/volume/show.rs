@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
 use coffer_proto::spec::Environment;
-use coffer_proto::v1::{HeldVersion, Volume, VolumeConsumer, VolumeNode};
+use coffer_proto::v1::{HeldVersion, Volume, VolumeHolder, VolumeNode};
 use serde_json::{Value, json};
 
 use super::setup::DRIVER_HINT;
@@ -30,7 +30,7 @@ const COLUMNS: &[Column] = &[
     hidden("Certificates", "CERTIFICATES"),
 ];
 
-const CONSUMER_COLUMNS: &[Column] = &[
+const HOLDER_COLUMNS: &[Column] = &[
     shown("Volume", "VOLUME"),
     shown("Node", "NODE"),
     shown("Name", "NAME"),
@@ -114,7 +114,7 @@ pub(super) async fn list(host: &Host, quiet: bool, format: Option<&str>) -> Resu
     for volume in volumes.iter_mut().filter(|_| !quiet) {
         // The volume may just have been removed.
         if let Ok(details) = client.inspect_volume(&volume.id).await {
-            *volume = Volume { consumers: Vec::new(), ..details };
+            *volume = Volume { holders: Vec::new(), ..details };
         }
     }
     Listing { columns: COLUMNS, rows: volumes.iter().map(row).collect() }.print(&format)?;
@@ -230,18 +230,18 @@ pub(super) fn warn_about_nodes(volume: &Volume) {
     }
 }
 
-pub(super) fn describe_consumer(
-    VolumeConsumer { name, node_hostname, reason, .. }: &VolumeConsumer,
+pub(super) fn describe_holder(
+    VolumeHolder { name, node_hostname, reason, .. }: &VolumeHolder,
 ) -> String {
     format!("{name} on {node_hostname}: {reason}")
 }
 
-/// Says how many consumers have a change, and which are stale.
+/// Says how many holders have a change, and which are stale.
 pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
     let (stale, current): (Vec<_>, Vec<_>) =
-        volume.consumers.iter().partition(|consumer| consumer.state == "stale");
-    for consumer in stale.iter().take(REASONS_SHOWN) {
-        out::notice("stale: ", &describe_consumer(consumer));
+        volume.holders.iter().partition(|holder| holder.state == "stale");
+    for holder in stale.iter().take(REASONS_SHOWN) {
+        out::notice("stale: ", &describe_holder(holder));
     }
     for warning in &volume.warnings {
         out::notice("warning: ", warning);
@@ -250,14 +250,14 @@ pub(super) fn print_outcome(volume: &Volume) -> Result<(), Failure> {
         "Volume {}: {} of {} containers and units have the change.",
         name_of(volume),
         current.len(),
-        volume.consumers.len()
+        volume.holders.len()
     ))?)
 }
 
 pub(super) fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNode) -> String {
     match state.as_str() {
         "failed" => format!("{hostname}: failed, and any files stay as they were: {error}"),
-        "retained" => format!("{hostname}: retained for its consumers, but no longer updated"),
+        "retained" => format!("{hostname}: retained for its holders, but no longer updated"),
         "down" => format!("{hostname}: the node is down, and is updated when it returns"),
         _ => format!("{hostname}: {state}"),
     }
@@ -265,7 +265,7 @@ pub(super) fn describe_node(VolumeNode { hostname, state, error, .. }: &VolumeNo
 
 /// Lists the containers and systemd units that use volumes, and warns if the list may be
 /// incomplete.
-pub(super) async fn list_consumers(
+pub(super) async fn list_holders(
     host: &Host,
     format: Option<&str>,
     mut references: Vec<String>,
@@ -279,16 +279,15 @@ pub(super) async fn list_consumers(
     for reference in &references {
         volumes.push(client.inspect_volume(reference).await?);
     }
-    let rows = volumes.iter().flat_map(consumer_rows).collect();
-    Listing { columns: CONSUMER_COLUMNS, rows }.print(&format)?;
-    let consumers = volumes.iter().flat_map(|volume| &volume.consumers);
-    let mut explained: Vec<_> = consumers
-        .filter(|consumer| format == Format::Table && !consumer.reason.is_empty())
-        .collect();
-    explained.sort_by_key(|consumer| (consumer.state != "failing", consumer.state == "delivered"));
+    let rows = volumes.iter().flat_map(holder_rows).collect();
+    Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
+    let holders = volumes.iter().flat_map(|volume| &volume.holders);
+    let mut explained: Vec<_> =
+        holders.filter(|holder| format == Format::Table && !holder.reason.is_empty()).collect();
+    explained.sort_by_key(|holder| (holder.state != "failing", holder.state == "delivered"));
     let mut page = Page::for_stdout();
-    for consumer in explained.iter().take(REASONS_SHOWN) {
-        page.entry(Tone::Plain, "- ", &describe_consumer(consumer));
+    for holder in explained.iter().take(REASONS_SHOWN) {
+        page.entry(Tone::Plain, "- ", &describe_holder(holder));
     }
     page.print()?;
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
@@ -327,13 +326,13 @@ fn version_names(held: &[HeldVersion]) -> Vec<String> {
     Vec::from_iter(held.iter().map(describe).collect::<BTreeSet<_>>())
 }
 
-fn consumer_rows(volume: &Volume) -> Vec<Row> {
-    let mut consumers = volume.consumers.clone();
-    consumers.sort_by(|a, b| {
+fn holder_rows(volume: &Volume) -> Vec<Row> {
+    let mut holders = volume.holders.clone();
+    holders.sort_by(|a, b| {
         natural_order::compare(&a.node_hostname, &b.node_hostname)
             .then_with(|| natural_order::compare(&a.name, &b.name))
     });
-    let row = |VolumeConsumer {
+    let row = |VolumeHolder {
                    node_hostname,
                    kind,
                    name,
@@ -366,7 +365,7 @@ fn consumer_rows(volume: &Volume) -> Vec<Row> {
         ];
         Row { cells, labels: Labels::new(), mark: "" }
     };
-    consumers.into_iter().map(row).collect()
+    holders.into_iter().map(row).collect()
 }
 
 pub(super) async fn inspect(
@@ -413,16 +412,16 @@ fn to_json(volume: &Volume) -> Value {
             "Holds": version_names(&node.held),
         })
     };
-    let consumer = |consumer: &VolumeConsumer| {
+    let holder = |holder: &VolumeHolder| {
         json!({
-            "Node": consumer.node_hostname,
-            "Kind": consumer.kind,
-            "Name": consumer.name,
-            "OnRotation": consumer.on_rotation,
-            "State": consumer.state,
-            "Reason": consumer.reason,
-            "Holds": version_names(&consumer.held),
-            "Certificates": consumer.certificates,
+            "Node": holder.node_hostname,
+            "Kind": holder.kind,
+            "Name": holder.name,
+            "OnRotation": holder.on_rotation,
+            "State": holder.state,
+            "Reason": holder.reason,
+            "Holds": version_names(&holder.held),
+            "Certificates": holder.certificates,
         })
     };
     let Environment { folders, has_variables, allowed, fixed_names } = environment(volume);
@@ -440,7 +439,7 @@ fn to_json(volume: &Volume) -> Value {
         "FixedNames": fixed_names,
         "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),
         "Nodes": volume.nodes.iter().map(node).collect::<Value>(),
-        "Consumers": volume.consumers.iter().map(consumer).collect::<Value>(),
+        "Holders": volume.holders.iter().map(holder).collect::<Value>(),
         "Warnings": warnings(volume),
     })
 }
@@ -461,8 +460,8 @@ fn pretty(volume: &Volume) -> String {
             file.selector
         )
     };
-    let consumer = |consumer: &VolumeConsumer| {
-        format!("{} {} on {}", consumer.kind, consumer.name, consumer.node_hostname)
+    let holder = |holder: &VolumeHolder| {
+        format!("{} {} on {}", holder.kind, holder.name, holder.node_hostname)
     };
     let mut lines = vec![
         format!("ID:        {}", volume.id),
@@ -476,7 +475,7 @@ fn pretty(volume: &Volume) -> String {
         ("Allowed:", allowed),
         ("Files:", files(volume).into_iter().map(file).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
-        ("Consumers:", volume.consumers.iter().map(consumer).collect()),
+        ("Holders:", volume.holders.iter().map(holder).collect()),
         ("Warnings:", warnings(volume)),
     ];
     for (title, items) in sections.into_iter().filter(|(_, items)| !items.is_empty()) {

@@ -5,7 +5,7 @@ use coffer_tests::wait_until;
 
 use super::files::{is_settled, parse_serials, program, renew, serial_of, wait_for_status};
 use crate::end_to_end::credentials::{self, read_credential, request_credential};
-use crate::engine::consumers::{docker, remove, wait_for_consumers};
+use crate::engine::holders::{docker, remove, wait_for_holders};
 use crate::engine::volumes::node_for_engine;
 
 #[test]
@@ -29,13 +29,13 @@ fn renewal_notifies_only_containers_that_opt_in() {
         wait_until("the container has started", || reads(name).len() == 1);
     }
     let expected = "plain current certificate nothing\nrestarted current certificate restart\nsignaled current certificate signal\n";
-    wait_for_consumers(&node, expected);
+    wait_for_holders(&node, expected);
     renew(&node, "shop");
     let renewed = wait_for_status(&node, "shop", |cert| cert.is_current).remove(0).serial;
     for name in ["restarted", "signaled"] {
         wait_until(name, || reads(name)[1..] == [renewed.as_str()]);
     }
-    wait_for_consumers(&node, &expected.replace("plain current", "plain outdated"));
+    wait_for_holders(&node, &expected.replace("plain current", "plain outdated"));
     assert_eq!(reads("plain").len(), 1);
     wait_for_status(&node, "shop", |cert| !cert.is_loaded);
     docker(&engine, &["rm", "-f", "plain"]).assert_ok();
@@ -63,7 +63,7 @@ fn unit_gets_one_set_despite_a_renewal_between_loads() {
     let chain = load("web.cert.pem").unwrap();
     let second = renew_serial();
     assert_eq!(serial_of(&load("web.key.pem").unwrap(), &chain), first);
-    wait_for_consumers(&node, "shop.service outdated certificate nothing\n");
+    wait_for_holders(&node, "shop.service outdated certificate nothing\n");
 
     let chain = load("web.cert.pem").unwrap();
     assert_eq!(serial_of(&load("web.key.pem").unwrap(), &chain), second);

@@ -103,7 +103,7 @@ fn stream_hides_other_teams_and_ends_on_revocation() {
         let rollout = decode(&changes.message().unwrap().unwrap());
         (rollout.tally?.reached == 3).then_some(rollout)
     });
-    let groups = rollout.groups.iter().map(|group| (group.name.as_str(), group.recipients.len()));
+    let groups = rollout.groups.iter().map(|group| (group.name.as_str(), group.holders.len()));
     assert_eq!(groups.collect::<Vec<_>>(), [("shop-web", 1), ("", 2)]);
     let records = wait_for("the call appears in the audit log", || {
         let calls = as_root(&node, "audit tail --format {{.Call}}");

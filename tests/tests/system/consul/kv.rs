@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::access::people::{as_root, assert_refused, words};
 use crate::backup::{IDENTITY, RECIPIENT};
 use crate::end_to_end::credentials::{read_credential, request_credential};
-use crate::engine::consumers::{docker, remove};
+use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
 #[track_caller]

@@ -50,10 +50,9 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     machine.run("systemctl restart coffer");
     machine.run("test -S /run/docker/plugins/coffer.sock");
     machine.run("printf 2 | coffer secret rotate pw -");
-    let consumers = || machine.try_run("coffer volume ps --format '{{.Name}} {{.Secrets}}'").stdout;
+    let holders = || machine.try_run("coffer volume ps --format '{{.Name}} {{.Secrets}}'").stdout;
     wait_until("one unit is restarted", || {
-        consumers()
-            == "shop@job.service pw@1\nshop@plain.service pw@1\nshop@restarted.service pw@2\n"
+        holders() == "shop@job.service pw@1\nshop@plain.service pw@1\nshop@restarted.service pw@2\n"
     });
     assert_eq!(["restarted", "plain", "job"].map(|name| reads(&machine, name)), ["12", "1", "1"]);
     let holders = || machine.run("coffer secret versions --format '{{.Version}}:{{.Holders}}' pw");

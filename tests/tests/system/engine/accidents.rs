@@ -7,7 +7,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::{faketime, wait_until};
 use rustix::process::Signal;
 
-use super::consumers::{docker, remove};
+use super::holders::{docker, remove};
 use super::volumes::node_for_engine;
 use crate::access::people::words;
 

@@ -140,7 +140,7 @@ fn docker_swarm_guide_works_as_written() {
     let before = machines.containers();
     machines.run_ok(0, "printf third | coffer secret rotate db-password -");
     let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
-    wait_until("all three containers are listed as consumers", || {
+    wait_until("all three containers are listed as holders", || {
         let output = readers().stdout;
         output.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
     });

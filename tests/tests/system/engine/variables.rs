@@ -11,7 +11,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::scratch::{Scratch, random_name};
 use coffer_tests::{Node, Run, binaries, cluster, needs, wait_until};
 
-use super::consumers::docker;
+use super::holders::docker;
 use super::tutorial::{output_matches, parse_guide};
 use super::volumes::{new_compose, node_for_engine, old_compose, run_script};
 use crate::access::people::{as_root, assert_refused, words};

@@ -135,7 +135,7 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     // The example's `cat` counts as a read by the app if it exited before it could be identified.
     shell("docker restart -t 0 $(docker ps -q)").assert_ok();
     rotate(b"two");
-    wait_until("the container is listed as a consumer", || {
+    wait_until("the container is listed as a holder", || {
         node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
     assert_eq!(read_secret().stdout, "two");

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use super::{APP, rotate, run_container, wait_for_change, wait_for_output};
 use crate::access::people::{as_root, assert_refused, words};
-use crate::engine::consumers::{docker, remove};
+use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
 const STATES: &str = "volume ps --format {{.Name}}:{{.State}}";

@@ -15,7 +15,7 @@ use coffer_tests::{Daemon, Node, Run, Scratch, cluster, needs, wait_until};
 
 use super::{run_container, wait_for_output};
 use crate::access::people::{as_root, assert_refused, words};
-use crate::engine::consumers::{docker, remove};
+use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
 const INTERVAL: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use coffer_tests::{Node, Run, cluster, needs, wait_until};
 use super::{APP, rotate, run_container, wait_for_output};
 use crate::access::people::{assert_refused, words};
 use crate::end_to_end::clean_root::Machine;
-use crate::engine::consumers::{docker, remove};
+use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
 /// `coffer` runs a command with an input, and `log` returns the output of the app on one host.

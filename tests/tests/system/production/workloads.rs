@@ -16,7 +16,7 @@ use super::{NODES, STEADY};
 use crate::access::people::words;
 use crate::backup::RECIPIENT;
 use crate::end_to_end::credentials::{read_credential, request_credential};
-use crate::engine::consumers::docker;
+use crate::engine::holders::docker;
 use crate::engine::variables::set_up_runtime;
 use crate::operations::settle::require;
 use crate::secrets::environments::import;

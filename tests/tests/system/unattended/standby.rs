@@ -7,7 +7,7 @@ use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Run, cluster, wait_until};
 
 use crate::end_to_end::clean_root::Machine;
-use crate::engine::consumers::{docker, remove, wait_for_consumers};
+use crate::engine::holders::{docker, remove, wait_for_holders};
 use crate::engine::volumes::node_for_engine;
 
 const BOTH: &str = "--secret source=key,target=current --secret source=key@standby,target=standby";
@@ -156,7 +156,7 @@ fn round_waits_for_a_container_to_be_signaled() {
     let run_args =
         ["run", "-d", "--network=none", "--name=web", "--label=coffer.on-rotation=SIGHUP"];
     docker(&engine, &[&run_args[..], &[mount, "box:1", "sh", "-c", SHOW]].concat()).assert_ok();
-    wait_for_consumers(&node, "web key@1 signal\n");
+    wait_for_holders(&node, "web key@1 signal\n");
     wait_until("the container handles signals", || {
         !docker(&engine, &["logs", "web"]).stdout.is_empty()
     });

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::FRAGILE;
 use crate::access::people::words;
 use crate::end_to_end::clean_root::Machine;
-use crate::engine::consumers::docker;
+use crate::engine::holders::docker;
 use crate::engine::volumes::node_for_engine;
 
 /// Prints each new value of `a`, and a line that starts with "wrong" for each bad read. `a` and `b`
@@ -45,11 +45,11 @@ const CHANGES: [&str; 16] = [
     "coffer node update --availability active self",
 ];
 
-/// A node with one consumer of the volume `shop`.
+/// A node with one holder of the volume `shop`.
 trait Host {
     fn shell(&self, script: &str) -> Run;
-    fn start_consumer(&self);
-    fn restart_consumer(&self);
+    fn start_holder(&self);
+    fn restart_holder(&self);
     fn restart_daemon(&mut self, is_killed: bool);
     fn output(&self) -> String;
 }
@@ -64,22 +64,22 @@ fn make_random_changes(host: &mut impl Host) {
         coffer volume create shop --secret a --secret b --secret pw --config app --config pair"#
     );
     host.shell(&setup).assert_success();
-    host.start_consumer();
-    wait_until("the consumer is reading", || host.output() == "0\n");
+    host.start_holder();
+    wait_until("the holder is reading", || host.output() == "0\n");
     let rotation = |value| format!("echo {value} >value; coffer secret rotate a=value b=value");
     // systemd loads a unit's files one by one, so it starts only once a rotation has arrived.
-    let restart_consumer = |host: &dyn Host| {
+    let restart_holder = |host: &dyn Host| {
         wait_until("the volume has settled", || {
             host.shell("coffer volume ls --format {{.State}}").stdout != "updating\n"
         });
-        host.restart_consumer();
+        host.restart_holder();
     };
     let mut rng = SeededRng::new(SeededRng::seed());
     let count = std::env::var("COFFER_VOLUME_CHANGES").map_or(60, |text| text.parse().unwrap());
     for step in 1..count {
         match rng.below(CHANGES.len() + 8).checked_sub(CHANGES.len()) {
             Some(0) => host.restart_daemon(rng.next_bool()),
-            Some(1 | 2) => restart_consumer(host),
+            Some(1 | 2) => restart_holder(host),
             Some(_) => host.shell(&rotation(step)).assert_success(),
             None => {
                 let change = CHANGES[rng.below(CHANGES.len())];
@@ -89,8 +89,8 @@ fn make_random_changes(host: &mut impl Host) {
     }
     let repair = "printf good | coffer secret rotate pw -; coffer volume update shop --all-nodes";
     host.shell(&format!("{}; {repair}", rotation(count))).assert_success();
-    restart_consumer(host);
-    wait_until("the consumer has the last value", || {
+    restart_holder(host);
+    wait_until("the holder has the last value", || {
         let output = host.output();
         assert_eq!(output.lines().find(|line| line.starts_with("wrong")), None);
         output.ends_with(&format!("\n{count}\n"))
@@ -112,12 +112,12 @@ impl Host for DockerHost<'_> {
         Run::execute(&mut shell, b"")
     }
 
-    fn start_consumer(&self) {
+    fn start_holder(&self) {
         let line = "run -d --network=none --name app --volume-driver coffer -v shop:/run/secrets box:1 sh -c";
         docker(self.engine, &[words(line), vec![READER]].concat()).assert_ok();
     }
 
-    fn restart_consumer(&self) {
+    fn restart_holder(&self) {
         docker(self.engine, &["restart", "app"]).assert_ok();
     }
 
@@ -136,7 +136,7 @@ impl Host for Machine {
         self.try_run(&format!("set -e; cd /tmp; {script}"))
     }
 
-    fn start_consumer(&self) {
+    fn start_holder(&self) {
         let loads = ["a", "b", "app", "pair"]
             .map(|name| format!("LoadCredential={name}:/run/coffer/credentials.sock\n"));
         let unit = format!(
@@ -149,7 +149,7 @@ impl Host for Machine {
         self.run("systemctl daemon-reload && systemctl start shop");
     }
 
-    fn restart_consumer(&self) {
+    fn restart_holder(&self) {
         self.run("systemctl restart shop");
     }
 

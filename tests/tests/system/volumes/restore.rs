@@ -9,7 +9,7 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use super::{assert_refused, create_shop, load, reads, run, start_reader, try_run, warning, write};
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::engine::consumers::docker;
+use crate::engine::holders::docker;
 use crate::engine::volumes::{link_driver, node_for_engine};
 
 const DORMANT: &str = "these workers have not returned since the restore";

@@ -21,7 +21,7 @@ const READ_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) enum Notifier {
     Program(Program),
-    /// A volume, by name. It runs no command, and its consumers choose their own notifications.
+    /// A volume, by name. It runs no command, and its holders choose their own notifications.
     Volume(Option<Arc<Volumes>>, String),
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Program {
 
 /// The reason that a certificate has not been loaded.
 pub(super) enum ReloadError {
-    /// The program has no signal handler yet, or a volume's consumers hold an older certificate.
+    /// The program has no signal handler yet, or a volume's holders hold an older certificate.
     Waiting,
     Failed(String),
 }

@@ -7,7 +7,7 @@ use coffer_core::service::Signal;
 use coffer_core::time::Timestamp;
 use coffer_memory::sys;
 use coffer_os::error_chain::chain;
-use coffer_runner::{ContainerState, Engine, InspectedContainer, VolumeUser};
+use coffer_runner::{ContainerHolder, ContainerState, Engine, InspectedContainer};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +35,7 @@ pub(super) fn init_pid(container: &InspectedContainer) -> Option<u32> {
     (parse_container_id(&groups)? == container.id).then_some(pid)
 }
 
-pub(super) fn condition(user: &VolumeUser, container: &InspectedContainer) -> Condition {
+pub(super) fn condition(user: &ContainerHolder, container: &InspectedContainer) -> Condition {
     /// The exit codes after `SIGKILL` and `SIGTERM`, which `docker stop` sends.
     const STOPPED: [i64; 2] = [137, 143];
     let ContainerState { status, exit_code, oom_killed, error, .. } = &container.state;
@@ -105,7 +105,10 @@ pub(super) async fn signal(
 
 /// Restarts a container, and waits until it is healthy and has stayed up for a while. Returns the
 /// ID and start time of the running container.
-pub(super) async fn restart(engine: &Engine, user: VolumeUser) -> Result<(String, String), String> {
+pub(super) async fn restart(
+    engine: &Engine,
+    user: ContainerHolder,
+) -> Result<(String, String), String> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     let id = if user.belongs_to_swarm() {
         replace(engine, &user, deadline).await?
@@ -135,14 +138,17 @@ pub(super) async fn restart(engine: &Engine, user: VolumeUser) -> Result<(String
 
 /// Stops a Docker Swarm container, and returns the ID of its replacement. Restarting it would leave
 /// both containers running.
-async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
-    let list = async || {
-        engine.list_volume_users(DRIVER, &user.volumes).await.map_err(|error| chain(&error))
-    };
+async fn replace(
+    engine: &Engine,
+    user: &ContainerHolder,
+    deadline: Instant,
+) -> Result<String, String> {
+    let list =
+        async || engine.list_holders(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
     let existing_ids: Vec<String> =
         list().await?.into_iter().map(|container| container.id).collect();
     engine.run_action(&user.id, "stop").await.map_err(|error| chain(&error))?;
-    let is_replacement = |container: &VolumeUser| {
+    let is_replacement = |container: &ContainerHolder| {
         container.swarm_service() == user.swarm_service()
             && container.state != "created"
             && !existing_ids.contains(&container.id)
@@ -177,7 +183,7 @@ mod tests {
 
     #[test]
     fn failed_start_is_not_a_manual_stop() {
-        let user = VolumeUser {
+        let user = ContainerHolder {
             id: "1".into(),
             name: "web".into(),
             volumes: Vec::new(),

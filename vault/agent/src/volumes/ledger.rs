@@ -30,7 +30,7 @@ pub(super) struct Ledger {
     /// not change these.
     #[serde(with = "pairs")]
     pub launches: BTreeMap<(String, String), Record>,
-    /// The consumers that are failing, or have just got new versions, keyed by volume name and
+    /// The holders that are failing, or have just got new versions, keyed by volume name and
     /// by their kind and name.
     #[serde(with = "pairs")]
     pub trials: BTreeMap<(String, String), Trial>,
@@ -44,7 +44,7 @@ pub(super) struct Ledger {
     pub proven: BTreeMap<String, Proven>,
 }
 
-/// The versions that healthy consumers were restarted from, oldest first.
+/// The versions that healthy holders were restarted from, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Proven(#[serde(with = "versions")] pub Vec<HeldVersion>);
 
@@ -119,7 +119,7 @@ impl VolumeVersions {
 }
 
 impl Ledger {
-    /// Renumbers a lost version for a volume and its consumers, so that they count as outdated when
+    /// Renumbers a lost version for a volume and its holders, so that they count as outdated when
     /// another value arrives with that number.
     pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion, number: u32) {
         let units = self.loads.values_mut().filter(|load| load.name == volume);

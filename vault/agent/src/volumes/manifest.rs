@@ -82,7 +82,7 @@ impl Manifest {
 impl Entry {
     fn read(&self, root: BorrowedFd<'_>) -> Option<File> {
         let name = FileName::parse(&self.name).ok()?;
-        // Do not wait for a consumer that holds a lease on the file.
+        // Do not wait for a holder that holds a lease on the file.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mut file = fs::File::from(openat(root, name.as_str(), flags, Mode::empty()).ok()?);
         let metadata = file.metadata().ok()?;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use coffer_core::environment::CREDENTIAL;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::task::HeldVersion;
-use coffer_core::service::volume::{Consumer, HolderKind, OnRotation, swarm_slot};
+use coffer_core::service::volume::{HolderKind, OnRotation, ReportedHolder, swarm_slot};
 use coffer_os::error_chain::chain;
-use coffer_runner::{InspectedContainer, VolumeUser};
+use coffer_runner::{ContainerHolder, InspectedContainer};
 use tokio::time::timeout;
 
 use super::ledger::{Ledger, Record};
@@ -23,7 +23,7 @@ use super::{Inner, Source, Volumes, containers};
 #[derive(Default)]
 pub(super) struct Survey {
     /// The containers with volumes, running or not, by ID.
-    pub containers: BTreeMap<String, VolumeUser>,
+    pub containers: BTreeMap<String, ContainerHolder>,
     /// Details of the containers that are running, may be starting, or are on trial.
     pub inspected: BTreeMap<String, InspectedContainer>,
     /// The init process of each running container that this daemon can see.
@@ -40,12 +40,12 @@ pub(super) struct Survey {
 
 /// A container or systemd unit that uses a volume, with the details needed to signal or restart it.
 #[derive(Clone)]
-pub(super) struct TrackedConsumer {
+pub(super) struct TrackedHolder {
     pub volume: String,
     /// The ID of the container, or the name of the unit.
     pub id: String,
-    pub consumer: Consumer,
-    /// Whether the consumer is running and would get different versions if it started now.
+    pub holder: ReportedHolder,
+    /// Whether the holder is running and would get different versions if it started now.
     pub is_outdated: bool,
     /// The container's start time or the unit's invocation ID, which identifies the current run.
     pub run: String,
@@ -59,12 +59,12 @@ pub(super) struct TrackedConsumer {
     pub is_removed_on_exit: bool,
 }
 
-impl TrackedConsumer {
-    pub(super) fn absent(volume: &str, consumer: Consumer) -> Self {
+impl TrackedHolder {
+    pub(super) fn absent(volume: &str, holder: ReportedHolder) -> Self {
         Self {
             volume: volume.to_owned(),
-            id: consumer.name.clone(),
-            consumer,
+            id: holder.name.clone(),
+            holder,
             is_outdated: false,
             run: String::new(),
             condition: Condition::Stopped,
@@ -77,7 +77,7 @@ impl TrackedConsumer {
 
     /// Returns the key of its trial, which stays the same when a container is created again.
     pub(super) fn key(&self) -> (String, String) {
-        (self.volume.clone(), identity(self.consumer.kind, &self.consumer.name))
+        (self.volume.clone(), identity(self.holder.kind, &self.holder.name))
     }
 }
 
@@ -86,7 +86,7 @@ fn identity(kind: HolderKind, name: &str) -> String {
 }
 
 /// Returns whether a container is running, or its restart policy is about to run it again.
-fn is_consumer(user: &VolumeUser) -> bool {
+fn is_holder(user: &ContainerHolder) -> bool {
     user.is_alive() || user.state == "restarting"
 }
 
@@ -121,7 +121,7 @@ impl Survey {
             }
             // After a mount, a program may be running although its container is still listed as
             // created or exited. An inspection waits until its start is complete.
-            let is_needed = is_consumer(user)
+            let is_needed = is_holder(user)
                 || mounts != self.mounts
                 || on_trial.contains(&identity(HolderKind::Container, &user.name));
             if is_needed && let Ok(details) = volumes.engine.inspect(&user.id).await {
@@ -173,7 +173,7 @@ impl Survey {
             .collect();
         let Inner { ledger, gaps, .. } = &mut *volumes.inner.lock();
         let gaps = std::mem::take(gaps);
-        let users = self.containers.values().filter(|user| is_consumer(user));
+        let users = self.containers.values().filter(|user| is_holder(user));
         let mounts = users.flat_map(|user| user.volumes.iter().map(move |volume| (user, volume)));
         let records = mounts.map(|(user, volume)| {
             let key = (user.id.clone(), volume.clone());
@@ -205,7 +205,12 @@ impl Survey {
     }
 
     /// Builds a container's ledger entry, which starts afresh with each run.
-    fn build_record(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
+    fn build_record(
+        &self,
+        user: &ContainerHolder,
+        key: &(String, String),
+        ledger: &Ledger,
+    ) -> Record {
         let existing = ledger.containers.get(key).cloned().unwrap_or_default();
         let record = match self.inspected.get(&user.id) {
             Some(details) if existing.note != details.state.started_at => Record {
@@ -249,18 +254,18 @@ impl Survey {
         Ok(())
     }
 
-    /// Returns all consumers listed in the ledger.
-    pub(super) fn consumers(&self, inner: &Inner) -> Vec<TrackedConsumer> {
+    /// Returns all holders listed in the ledger.
+    pub(super) fn holders(&self, inner: &Inner) -> Vec<TrackedHolder> {
         let containers = inner.ledger.containers.iter();
-        let mut consumers: Vec<_> = containers
+        let mut holders: Vec<_> = containers
             .map(|((id, volume), record)| self.container(id, volume, record, inner))
             .collect();
         for ((name, credential), load) in &inner.ledger.loads {
-            if consumers.last().is_none_or(|last| last.id != *name) {
-                consumers.push(self.unit(name, &load.name));
+            if holders.last().is_none_or(|last| last.id != *name) {
+                holders.push(self.unit(name, &load.name));
             }
-            let Some(tracked) = consumers.last_mut() else { continue };
-            let Consumer { held, opened, .. } = &mut tracked.consumer;
+            let Some(tracked) = holders.last_mut() else { continue };
+            let ReportedHolder { held, opened, .. } = &mut tracked.holder;
             opened.extend(load.opened.versions(&BTreeSet::new()));
             for versions in [held, opened, &mut tracked.started_with] {
                 versions.extend(&load.held);
@@ -275,17 +280,17 @@ impl Survey {
             });
             let has_changed = next.is_some_and(|held| held != load.held);
             tracked.is_outdated |= has_changed && tracked.condition == Condition::Up;
-            tracked.consumer.has_old_variables |= has_changed && credential == CREDENTIAL;
+            tracked.holder.has_old_variables |= has_changed && credential == CREDENTIAL;
         }
-        consumers
+        holders
     }
 
-    /// Describes a consumer that is on trial, but not in the ledger because it is not running.
+    /// Describes a holder that is on trial, but not in the ledger because it is not running.
     pub(super) fn stopped(
         &self,
         (volume, name): &(String, String),
         inner: &Inner,
-    ) -> TrackedConsumer {
+    ) -> TrackedHolder {
         if let Some(unit) = name.strip_prefix("unit ") {
             return self.unit(unit, volume);
         }
@@ -297,9 +302,9 @@ impl Survey {
         let Some(user) = newest else {
             // It may be about to be created again, so it still holds back the others.
             let name = name.trim_start_matches("container ");
-            return TrackedConsumer::absent(
+            return TrackedHolder::absent(
                 volume,
-                Consumer::new(HolderKind::Container, name, Vec::new(), OnRotation::Restart),
+                ReportedHolder::new(HolderKind::Container, name, Vec::new(), OnRotation::Restart),
             );
         };
         self.container(
@@ -310,13 +315,13 @@ impl Survey {
         )
     }
 
-    fn container(&self, id: &str, volume: &str, record: &Record, inner: &Inner) -> TrackedConsumer {
+    fn container(&self, id: &str, volume: &str, record: &Record, inner: &Inner) -> TrackedHolder {
         let current = inner.ledger.shown.get(volume).map_or(&[][..], |versions| &versions.now);
         let user = self.containers.get(id);
         let details = self.inspected.get(id);
         let held = if record.has_opted_in { record.held.clone() } else { current.to_vec() };
         let is_running = user.is_some_and(|user| user.state == "running");
-        let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
+        let on_rotation = user.map_or(OnRotation::Nothing, ContainerHolder::on_rotation);
         // A paused container gets its signal when it resumes.
         let is_signal_queued = on_rotation == OnRotation::Signal && self.inits.contains_key(id);
         let has_assumptions = record.opened.has_assumptions();
@@ -339,7 +344,7 @@ impl Survey {
         let at_start = launch.map_or(&record.held, |launch| &launch.held);
         let has_old_variables = has_variables
             && index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index));
-        TrackedConsumer {
+        TrackedHolder {
             volume: volume.to_owned(),
             id: id.to_owned(),
             is_outdated: (is_running || is_signal_queued) && !current.is_empty() && held != current,
@@ -353,30 +358,30 @@ impl Survey {
             started_with: details
                 .map(|details| versions_at_start(&inner.ledger, volume, details))
                 .unwrap_or_default(),
-            consumer: Consumer {
+            holder: ReportedHolder {
                 opened: Vec::from_iter(opened),
                 lacks_variables,
                 has_old_variables,
                 is_unobserved: has_assumptions || !is_observed,
-                is_delivery_only: user.is_some_and(VolumeUser::is_delivery_only),
-                ..Consumer::new(HolderKind::Container, &record.name, held, on_rotation)
+                is_delivery_only: user.is_some_and(ContainerHolder::is_delivery_only),
+                ..ReportedHolder::new(HolderKind::Container, &record.name, held, on_rotation)
             },
         }
     }
 
-    fn unit(&self, name: &str, volume: &str) -> TrackedConsumer {
+    fn unit(&self, name: &str, volume: &str) -> TrackedHolder {
         let unit = self.units.get(name).cloned().unwrap_or_default();
         let on_rotation =
             if unit.wants_restart { OnRotation::Restart } else { OnRotation::Nothing };
-        let consumer = Consumer {
+        let holder = ReportedHolder {
             is_delivery_only: unit.is_delivery_only,
-            ..Consumer::new(HolderKind::Unit, name, Vec::new(), on_rotation)
+            ..ReportedHolder::new(HolderKind::Unit, name, Vec::new(), on_rotation)
         };
-        TrackedConsumer {
+        TrackedHolder {
             run: unit.invocation,
             condition: unit.condition,
             restarts: unit.restarts,
-            ..TrackedConsumer::absent(volume, consumer)
+            ..TrackedHolder::absent(volume, holder)
         }
     }
 }

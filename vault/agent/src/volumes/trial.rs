@@ -3,17 +3,19 @@
 use std::time::Duration;
 
 use coffer_core::service::task::HeldVersion;
-use coffer_core::service::volume::{Consumer, ConsumerFailure, HolderKind, OnRotation, swarm_slot};
+use coffer_core::service::volume::{
+    HolderFailure, HolderKind, OnRotation, ReportedHolder, swarm_slot,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::RESTART_SETTLE;
-use super::survey::TrackedConsumer;
+use super::survey::TrackedHolder;
 use crate::opens::versions;
 
-/// How long after a restart or a signal a consumer's exit still counts as a failure.
+/// How long after a restart or a signal a holder's exit still counts as a failure.
 const PROBATION: Duration = Duration::from_mins(3);
-/// How long a failing consumer must stay up, stopped or absent. The last two also happen in the
+/// How long a failing holder must stay up, stopped or absent. The last two also happen in the
 /// middle of a manual restart.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// How long a container must stay up after a signal, or after it has reopened a file.
@@ -23,7 +25,7 @@ const SLOW_START: Duration = Duration::from_mins(1);
 /// How long Docker Swarm may take to replace a container before it is taken to run elsewhere.
 const REPLACEMENT: Duration = Duration::from_mins(1);
 
-/// A consumer's state according to the engine or systemd.
+/// A holder's state according to the engine or systemd.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Condition {
     Up,
@@ -43,7 +45,7 @@ pub(super) enum Condition {
     Stopped,
 }
 
-/// A consumer that is failing, or that may yet fail because of its new versions.
+/// A holder that is failing, or that may yet fail because of its new versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Trial {
     /// The versions that it was last tried with.
@@ -72,13 +74,13 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Starts the trial of a healthy consumer that is about to be restarted with `held`.
-    pub(super) fn before_restart(tracked: &TrackedConsumer, held: Vec<HeldVersion>) -> Self {
-        let Consumer { opened, is_delivery_only, .. } = &tracked.consumer;
+    /// Starts the trial of a healthy holder that is about to be restarted with `held`.
+    pub(super) fn before_restart(tracked: &TrackedHolder, held: Vec<HeldVersion>) -> Self {
+        let ReportedHolder { opened, is_delivery_only, .. } = &tracked.holder;
         let awaited = held.iter().copied().filter(|next| {
             !is_delivery_only
                 && has_any_version(opened, next)
-                && !tracked.consumer.held.contains(next)
+                && !tracked.holder.held.contains(next)
         });
         Self {
             awaited: awaited.collect(),
@@ -107,17 +109,17 @@ impl Trial {
     }
 
     /// Records that a running container was signaled, or has reopened a file.
-    pub(super) fn reload(&mut self, tracked: &TrackedConsumer, held: Vec<HeldVersion>) {
+    pub(super) fn reload(&mut self, tracked: &TrackedHolder, held: Vec<HeldVersion>) {
         self.steady = None;
         self.is_removed_on_exit =
-            tracked.is_removed_on_exit && tracked.consumer.on_rotation != OnRotation::Nothing;
+            tracked.is_removed_on_exit && tracked.holder.on_rotation != OnRotation::Nothing;
         if self.failure.is_some() {
             return;
         }
         self.held = held;
         self.first_seen = Some((tracked.run.clone(), tracked.restarts));
         // One that awaits a restart settles after that.
-        if tracked.consumer.on_rotation != OnRotation::Restart {
+        if tracked.holder.on_rotation != OnRotation::Restart {
             self.settle_for(RELOAD_SETTLE);
         }
     }
@@ -127,14 +129,14 @@ impl Trial {
     }
 
     /// Updates the trial, and returns whether it continues. `visible` are the versions in the
-    /// volume, and the consumer's run and condition have not changed for `steady`.
+    /// volume, and the holder's run and condition have not changed for `steady`.
     pub(super) fn observe(
         &mut self,
-        tracked: &TrackedConsumer,
+        tracked: &TrackedHolder,
         visible: &[HeldVersion],
         steady: Duration,
     ) -> bool {
-        let TrackedConsumer { condition, consumer, .. } = tracked;
+        let TrackedHolder { condition, holder, .. } = tracked;
         if self.failure.is_some() {
             self.exits_cleanly.get_or_insert(*condition == Condition::Finished);
         }
@@ -151,17 +153,17 @@ impl Trial {
                 Condition::Unhealthy | Condition::Looping => true,
                 Condition::Replaced => steady < REPLACEMENT,
                 // Nothing is left to try other versions with.
-                Condition::Stopped => has_vanished && !self.is_outdated(consumer.kind, visible),
+                Condition::Stopped => has_vanished && !self.is_outdated(holder.kind, visible),
                 _ => false,
             };
-        if is_down && self.is_outdated(consumer.kind, visible) {
+        if is_down && self.is_outdated(holder.kind, visible) {
             let has_tried = is_new_run
                 && !tracked.started_with.is_empty()
                 && tracked.started_with.iter().all(|held| visible.contains(held));
             // Coffer restarts those that opted in. No one will try the others if they stay down.
-            let is_abandoned = stays_down && consumer.on_rotation != OnRotation::Restart;
+            let is_abandoned = stays_down && holder.on_rotation != OnRotation::Restart;
             if has_tried || is_abandoned {
-                self.held = next_versions(consumer.kind, &self.held, visible);
+                self.held = next_versions(holder.kind, &self.held, visible);
                 self.is_repeated = self.failure.is_some();
             }
         }
@@ -179,7 +181,7 @@ impl Trial {
             _ if self.failure.is_none() => steady < PROBATION,
             Condition::Up if self.settles_after.is_none() => {
                 *self = Self {
-                    held: consumer.held.clone(),
+                    held: holder.held.clone(),
                     first_seen: self.first_seen.take(),
                     ..Self::default()
                 };
@@ -190,13 +192,13 @@ impl Trial {
         }
     }
 
-    /// Ends the settling once the consumer has opened its files, stayed up, and then passed a health
+    /// Ends the settling once the holder has opened its files, stayed up, and then passed a health
     /// check if it has one.
-    fn settle(&mut self, tracked: &TrackedConsumer, steady: Duration) {
+    fn settle(&mut self, tracked: &TrackedHolder, steady: Duration) {
         let is_eligible = self.failure.is_none() || tracked.condition == Condition::Up;
         let Some(required) = self.settles_after.as_mut().filter(|_| is_eligible) else { return };
         let has_opened =
-            self.awaited.iter().all(|file| has_any_version(&tracked.consumer.opened, file));
+            self.awaited.iter().all(|file| has_any_version(&tracked.holder.opened, file));
         if !has_opened && steady < SLOW_START {
             *required = (steady + RESTART_SETTLE).max(*required);
         }
@@ -219,18 +221,18 @@ impl Trial {
         !visible.is_empty() && self.held != next_versions(kind, &self.held, visible)
     }
 
-    /// Returns whether a failing consumer should be restarted with newer files.
-    pub(super) fn wants_retry(&self, tracked: &TrackedConsumer, visible: &[HeldVersion]) -> bool {
+    /// Returns whether a failing holder should be restarted with newer files.
+    pub(super) fn wants_retry(&self, tracked: &TrackedHolder, visible: &[HeldVersion]) -> bool {
         let is_left_alone = [Condition::Stopped, Condition::Replaced, Condition::Finished]
             .contains(&tracked.condition);
         self.failure.is_some()
-            && tracked.consumer.on_rotation == OnRotation::Restart
-            && self.is_outdated(tracked.consumer.kind, visible)
+            && tracked.holder.on_rotation == OnRotation::Restart
+            && self.is_outdated(tracked.holder.kind, visible)
             && (!is_left_alone || self.stays_down(tracked.condition))
     }
 
-    pub(super) fn reported_failure(&self) -> Option<ConsumerFailure> {
-        Some(ConsumerFailure {
+    pub(super) fn reported_failure(&self) -> Option<HolderFailure> {
+        Some(HolderFailure {
             reason: self.failure.clone()?,
             is_repeated: self.is_repeated,
             is_skipped: false,
@@ -238,7 +240,7 @@ impl Trial {
     }
 }
 
-/// Returns the versions that a restart would give a consumer. A unit loads only some of the files.
+/// Returns the versions that a restart would give a holder. A unit loads only some of the files.
 pub(super) fn next_versions(
     kind: HolderKind,
     held: &[HeldVersion],
@@ -263,8 +265,8 @@ pub(super) fn logs_command(container: &str) -> String {
     }
 }
 
-fn describe_failure(tracked: &TrackedConsumer) -> String {
-    let Consumer { kind, name, on_rotation, .. } = &tracked.consumer;
+fn describe_failure(tracked: &TrackedHolder) -> String {
+    let ReportedHolder { kind, name, on_rotation, .. } = &tracked.holder;
     let logs = logs_command(name);
     match tracked.condition {
         _ if *kind == HolderKind::Unit => format!("it exited; see: journalctl -u {name}"),
@@ -289,9 +291,10 @@ mod tests {
         vec![HeldVersion::new(ObjectId::MIN, number)]
     }
 
-    fn container(condition: Condition) -> TrackedConsumer {
-        let consumer = Consumer::new(HolderKind::Container, "web", version(2), OnRotation::Restart);
-        TrackedConsumer { condition, ..TrackedConsumer::absent("shop", consumer) }
+    fn container(condition: Condition) -> TrackedHolder {
+        let holder =
+            ReportedHolder::new(HolderKind::Container, "web", version(2), OnRotation::Restart);
+        TrackedHolder { condition, ..TrackedHolder::absent("shop", holder) }
     }
 
     #[test]
@@ -319,7 +322,7 @@ mod tests {
     fn crash_between_two_surveys_is_a_failure() {
         let mut trial = Trial { held: version(2), ..Trial::default() };
         for restarts in [0, 1] {
-            let tracked = TrackedConsumer { restarts, ..container(Condition::Up) };
+            let tracked = TrackedHolder { restarts, ..container(Condition::Up) };
             trial.observe(&tracked, &version(2), Duration::ZERO);
             assert_eq!(trial.failure.is_some(), restarts == 1);
         }

@@ -62,7 +62,7 @@ impl Source {
     }
 
     /// Checks the variables, and adds the file that lists them. Its version covers their names and
-    /// values, so that consumers also restart for a renamed or added one.
+    /// values, so that holders also restart for a renamed or added one.
     pub(crate) fn add_index(
         &mut self,
         spec: &TaskSpec,
@@ -207,7 +207,7 @@ impl Volumes {
     async fn audit_launch(&self, id: &str, volume: &str, pid: u32, opens: Vec<OpenDetails>) {
         let names = [volume.to_owned()];
         let users =
-            timeout(ENGINE_RESPONSE_TIMEOUT, self.engine.list_volume_users(DRIVER, &names)).await;
+            timeout(ENGINE_RESPONSE_TIMEOUT, self.engine.list_holders(DRIVER, &names)).await;
         let user = users.into_iter().flatten().flatten().find(|user| user.id == id);
         let reader = format!(
             "container {}",

@@ -10,15 +10,15 @@ use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
-    Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use coffer_os::error_chain::chain;
-use coffer_runner::VolumeUser;
+use coffer_runner::ContainerHolder;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::Record;
-use super::survey::{Survey, TrackedConsumer};
+use super::survey::{Survey, TrackedHolder};
 use super::trial::{Condition, Trial, next_versions};
 use super::{Inner, Volumes, containers, observer, units};
 use crate::reports::{RoleReceiver, report_holders};
@@ -51,8 +51,8 @@ struct Watcher {
     roles: RoleReceiver,
     tasks_unaudited: bool,
     survey: Survey,
-    /// For each volume, the consumer that is being restarted, and the versions that it will get.
-    restarting: BTreeMap<String, (TrackedConsumer, Vec<HeldVersion>)>,
+    /// For each volume, the holder that is being restarted, and the versions that it will get.
+    restarting: BTreeMap<String, (TrackedHolder, Vec<HeldVersion>)>,
     restarts: JoinSet<(String, RestartResult)>,
     recover_until: Instant,
     /// The last report that the managers accepted.
@@ -120,20 +120,20 @@ impl Watcher {
         let has_retained = self.volumes.release_unused(&self.survey);
         self.start_stranded().await;
         self.send_signals().await;
-        let (consumers, retries) = self.judge_consumers();
-        // A failing consumer is already down, so its restart needs no turn.
+        let (holders, retries) = self.judge_holders();
+        // A failing holder is already down, so its restart needs no turn.
         for tracked in retries {
             self.begin_restart(tracked);
         }
         self.volumes.save_ledger();
-        let report = self.report(&consumers, &shown);
+        let report = self.report(&holders, &shown);
         let is_busy = report.volumes.iter().any(|usage| usage.restart != Restart::Idle);
         let Some(mut turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
         // The files may have changed while the report was in flight.
         turns.retain(|volume| {
             shown.get(volume) == Some(&self.volumes.inner.lock().visible_versions(volume))
         });
-        for tracked in consumers
+        for tracked in holders
             .iter()
             .filter(|tracked| turns.contains(&tracked.volume) && wants_restart(tracked))
         {
@@ -159,21 +159,21 @@ impl Watcher {
             .collect()
     }
 
-    fn report(&self, consumers: &[TrackedConsumer], shown: &Shown) -> VolumeReport {
+    fn report(&self, holders: &[TrackedHolder], shown: &Shown) -> VolumeReport {
         let inner = self.volumes.inner.lock();
-        // A consumer is reported with its old versions until its restart has succeeded.
+        // A holder is reported with its old versions until its restart has succeeded.
         let restarting = self.restarting.values().map(|(tracked, _)| tracked);
-        let is_settled = |tracked: &&TrackedConsumer| {
+        let is_settled = |tracked: &&TrackedHolder| {
             self.restarting
                 .get(&tracked.volume)
                 .is_none_or(|(other, _)| other.key() != tracked.key())
         };
-        // A mounted volume is reported even without consumers, since a container may be starting.
+        // A mounted volume is reported even without holders, since a container may be starting.
         let mounted = inner.ledger.shown.keys().filter(|name| inner.volumes.contains_key(*name));
         let mut uses: BTreeMap<_, _> = mounted.map(|name| (name, VolumeUse::default())).collect();
-        for tracked in consumers.iter().filter(is_settled).chain(restarting) {
+        for tracked in holders.iter().filter(is_settled).chain(restarting) {
             let entry = uses.entry(&tracked.volume).or_default();
-            entry.consumers.push(tracked.consumer.clone());
+            entry.holders.push(tracked.holder.clone());
             if wants_restart(tracked) && entry.restart == Restart::Idle {
                 entry.restart = Restart::Wanted;
                 entry.is_rollback = is_rollback(tracked, &inner);
@@ -207,7 +207,7 @@ impl Watcher {
     }
 
     /// Sends the report if it is due. Returns the volumes for which this node may now restart a
-    /// consumer, or `None` if the report must be retried.
+    /// holder, or `None` if the report must be retried.
     async fn send(&mut self, report: VolumeReport, is_busy: bool) -> Option<Vec<String>> {
         // Resend periodically, because the managers discard entries that they cannot yet match to
         // this node's tasks.
@@ -231,13 +231,13 @@ impl Watcher {
         Some(receipt.restart_turns)
     }
 
-    /// Restarts a consumer, unless another of its volume's is being restarted.
-    fn begin_restart(&mut self, tracked: TrackedConsumer) {
+    /// Restarts a holder, unless another of its volume's is being restarted.
+    fn begin_restart(&mut self, tracked: TrackedHolder) {
         let volume = tracked.volume.clone();
         if self.restarting.contains_key(&volume) {
             return;
         }
-        let Consumer { kind, name, held, failure, .. } = &tracked.consumer;
+        let ReportedHolder { kind, name, held, failure, .. } = &tracked.holder;
         tracing::info!(volume, %kind, name, "restarting after a rotation");
         let inner = &mut *self.volumes.inner.lock();
         let next = next_versions(*kind, held, &inner.visible_versions(&volume));
@@ -273,7 +273,7 @@ impl Watcher {
     fn finish_restart(&mut self, volume: &str, outcome: RestartResult) {
         let Some((tracked, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
-        let Consumer { kind, name, .. } = &tracked.consumer;
+        let ReportedHolder { kind, name, .. } = &tracked.holder;
         let failure = outcome.as_ref().err().map(|reason| format!("after its restart, {reason}"));
         let trial = ledger.trials.entry(tracked.key()).or_default();
         *trial = std::mem::take(trial).after_restart(held.clone(), failure);
@@ -292,11 +292,11 @@ impl Watcher {
         }
     }
 
-    /// Updates the trials. Returns all consumers, and the failing ones that have new files to try.
-    fn judge_consumers(&mut self) -> (Vec<TrackedConsumer>, Vec<TrackedConsumer>) {
+    /// Updates the trials. Returns all holders, and the failing ones that have new files to try.
+    fn judge_holders(&mut self) -> (Vec<TrackedHolder>, Vec<TrackedHolder>) {
         let inner = &mut *self.volumes.inner.lock();
-        let mut consumers = self.survey.consumers(inner);
-        for tracked in &consumers {
+        let mut holders = self.survey.holders(inner);
+        for tracked in &holders {
             if tracked.condition == Condition::Looping {
                 let trial = || Trial {
                     held: tracked.started_with.clone(),
@@ -308,11 +308,11 @@ impl Watcher {
         }
         let mut retries = Vec::new();
         for (key, mut trial) in std::mem::take(&mut inner.ledger.trials) {
-            let running = consumers.iter().position(|tracked| tracked.key() == key);
+            let running = holders.iter().position(|tracked| tracked.key() == key);
             let mut tracked = running
-                .map_or_else(|| self.survey.stopped(&key, inner), |index| consumers[index].clone());
+                .map_or_else(|| self.survey.stopped(&key, inner), |index| holders[index].clone());
             let visible = inner.visible_versions(&tracked.volume);
-            let error = if tracked.consumer.kind == HolderKind::Unit {
+            let error = if tracked.holder.kind == HolderKind::Unit {
                 &self.survey.systemd_error
             } else {
                 &self.survey.engine_error
@@ -331,34 +331,34 @@ impl Watcher {
             trial.steady = Some((phase, since));
             if let Some(failure) = trial.reported_failure() {
                 // The details of each run are left out, or a crash loop would fill the log.
-                tracked.consumer = Consumer {
+                tracked.holder = ReportedHolder {
                     name: key.1.split_once(' ').map_or("", |(_, name)| name).to_owned(),
                     held: trial.held.clone(),
                     opened: Vec::new(),
                     is_unobserved: false,
                     failure: Some(failure),
-                    ..tracked.consumer
+                    ..tracked.holder
                 };
                 retries.extend(
                     (is_certain && trial.wants_retry(&tracked, &visible)).then(|| tracked.clone()),
                 );
-                consumers.retain(|other| other.key() != key);
-                consumers.push(tracked);
+                holders.retain(|other| other.key() != key);
+                holders.push(tracked);
             } else if let Some(index) = running {
-                consumers[index].consumer.is_settling = trial.settles_after.is_some();
+                holders[index].holder.is_settling = trial.settles_after.is_some();
             }
             inner.ledger.trials.insert(key, trial);
         }
-        (consumers, retries)
+        (holders, retries)
     }
 
     async fn send_signals(&mut self) {
-        let consumers = self.survey.consumers(&self.volumes.inner.lock());
-        for tracked in consumers.into_iter().filter(|tracked| tracked.is_outdated) {
+        let holders = self.survey.holders(&self.volumes.inner.lock());
+        for tracked in holders.into_iter().filter(|tracked| tracked.is_outdated) {
             let user = self.survey.containers.get(&tracked.id);
-            let Some(signal) = user.and_then(VolumeUser::signal) else { continue };
+            let Some(signal) = user.and_then(ContainerHolder::signal) else { continue };
             let versions = self.volumes.inner.lock().visible_versions(&tracked.volume);
-            let container = &tracked.consumer.name;
+            let container = &tracked.holder.name;
             if let Err(error) = containers::signal(
                 &self.volumes.engine,
                 &tracked.id,
@@ -392,7 +392,7 @@ impl Watcher {
         {
             return;
         }
-        let is_candidate = |user: &&VolumeUser| {
+        let is_candidate = |user: &&ContainerHolder| {
             ["exited", "created"].contains(&user.state.as_str()) && !user.belongs_to_swarm()
         };
         for user in self.survey.containers.values().filter(is_candidate) {
@@ -422,15 +422,15 @@ impl Watcher {
     }
 }
 
-/// Returns whether a healthy consumer is waiting for its turn to restart.
-fn wants_restart(TrackedConsumer { is_outdated, consumer, .. }: &TrackedConsumer) -> bool {
-    *is_outdated && consumer.on_rotation == OnRotation::Restart && consumer.failure.is_none()
+/// Returns whether a healthy holder is waiting for its turn to restart.
+fn wants_restart(TrackedHolder { is_outdated, holder, .. }: &TrackedHolder) -> bool {
+    *is_outdated && holder.on_rotation == OnRotation::Restart && holder.failure.is_none()
 }
 
-/// Returns whether a restart would only bring back versions that consumers have run on.
-fn is_rollback(TrackedConsumer { volume, consumer, .. }: &TrackedConsumer, inner: &Inner) -> bool {
-    let mut changes = next_versions(consumer.kind, &consumer.held, &inner.visible_versions(volume));
-    changes.retain(|version| !consumer.held.contains(version));
+/// Returns whether a restart would only bring back versions that holders have run on.
+fn is_rollback(TrackedHolder { volume, holder, .. }: &TrackedHolder, inner: &Inner) -> bool {
+    let mut changes = next_versions(holder.kind, &holder.held, &inner.visible_versions(volume));
+    changes.retain(|version| !holder.held.contains(version));
     let proven = inner.ledger.proven.get(volume).filter(|_| !changes.is_empty());
     proven.is_some_and(|proven| changes.iter().all(|version| proven.0.contains(version)))
 }

@@ -179,7 +179,7 @@ impl Rights {
             .retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
         facts
             .delivery
-            .failing_consumers
+            .failing_holders
             .retain(|(volume, _)| self.may(Verb::See, Kind::Service, volume));
         for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
             failure.reason = self.visible_reason(failure).to_owned();

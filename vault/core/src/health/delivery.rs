@@ -67,9 +67,9 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
 }
 
 fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
-    if let Some((first, _)) = problems.failing_consumers.first() {
+    if let Some((first, _)) = problems.failing_holders.first() {
         let holders: Vec<_> =
-            problems.failing_consumers.iter().map(|(_, holder)| holder.clone()).collect();
+            problems.failing_holders.iter().map(|(_, holder)| holder.clone()).collect();
         let list = truncated_list(&holders, NAMES_SHOWN);
         warnings.push(warning(
             false,
@@ -180,7 +180,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         warnings.push(warning(
             false,
             format!("nodes outside their placement still hold these volumes: {list}"),
-            format!("remove the consumers there (coffer volume ps {first}), or take the files away: coffer volume evict {first} NODE"),
+            format!("remove the holders there (coffer volume ps {first}), or take the files away: coffer volume evict {first} NODE"),
             Topic::for_objects("volumes-retained", &problems.retained_volumes),
         ));
     }

@@ -10,7 +10,7 @@ use crate::service::holder::Cause;
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::HolderKind;
 use crate::service::{Follow, RestartCondition, Service, TaskSpec};
-use crate::state::{Recipient, State};
+use crate::state::{Holder, State};
 use crate::time::Timestamp;
 
 /// How long a canary with a shorter monitor period waits for an open to be reported.
@@ -160,8 +160,8 @@ impl Trial<'_> {
             (self.judge_service(follower, canary_targets), follower.service.spec.update.monitor_ns)
         });
         let has_volumes = followers.iter().any(|follower| follower.service.spec.is_volume());
-        let consumers = if has_volumes { self.judge_consumers() } else { Verdict::Healthy };
-        verdicts.fold((consumers, 0), |(worst, longest), (verdict, monitor_ns)| {
+        let holders = if has_volumes { self.judge_holders() } else { Verdict::Healthy };
+        verdicts.fold((holders, 0), |(worst, longest), (verdict, monitor_ns)| {
             (worst.max(verdict), longest.max(monitor_ns))
         })
     }
@@ -229,22 +229,22 @@ impl Trial<'_> {
     }
 
     /// Judges the volumes, containers and units that take part in the canary.
-    fn judge_consumers(&self) -> Verdict {
-        let judge = |volume: &str, recipient: &Recipient| match &recipient.cause {
-            _ if !recipient.is_canary || recipient.kind == HolderKind::Task => Verdict::Healthy,
+    fn judge_holders(&self) -> Verdict {
+        let judge = |volume: &str, holder: &Holder| match &holder.cause {
+            _ if !holder.is_canary || holder.kind == HolderKind::Task => Verdict::Healthy,
             Some(Cause::Failed(reason)) => {
-                let node = self.state.node_name(recipient.node);
+                let node = self.state.node_name(holder.node);
                 let reason =
-                    format!("{} {} on {node} is failing: {reason}", recipient.kind, recipient.name);
+                    format!("{} {} on {node} is failing: {reason}", holder.kind, holder.name);
                 Verdict::Failed(Failure { service: volume.to_owned(), reason })
             }
-            _ if recipient.is_pending() => Verdict::Wait,
+            _ if holder.is_pending() => Verdict::Wait,
             _ => Verdict::Healthy,
         };
-        let groups = self.state.recipients(self.object);
-        let verdicts = groups.iter().flat_map(|(volume, group)| {
-            group.recipients.iter().map(|recipient| judge(volume, recipient))
-        });
+        let groups = self.state.holders(self.object);
+        let verdicts = groups
+            .iter()
+            .flat_map(|(volume, group)| group.holders.iter().map(|holder| judge(volume, holder)));
         verdicts.max().unwrap_or(Verdict::Healthy)
     }
 

@@ -71,7 +71,7 @@ pub enum HolderReport {
 /// The managers' response to a [`HolderReport`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
-    /// The volumes whose consumers the node may restart now.
+    /// The volumes whose holders the node may restart now.
     pub restart_turns: Vec<String>,
     /// Whether the report was not stored, and must be sent again in a second.
     pub is_deferred: bool,
@@ -143,7 +143,7 @@ impl fmt::Display for Cause {
             Self::FrozenByCase => "it is frozen until someone adopts it; see: coffer exposure ls",
             Self::UpdatePaused => "its service's update is paused after a failure",
             Self::LoadFailed => "it could not load the new version: check its node's log",
-            Self::RestartsPaused => "it is not restarted while another consumer is failing",
+            Self::RestartsPaused => "it is not restarted while another holder is failing",
             Self::Failed(reason) => reason,
             Self::NotNotified => "it has not opened the new version",
             Self::IgnoredSignal => "it was notified, but has not opened the new version",
@@ -159,14 +159,13 @@ impl fmt::Display for Cause {
 impl HolderReport {
     /// Estimates the report's size, as a number of versions.
     pub fn weight(&self) -> usize {
-        /// The number of versions that are as long as a consumer's name and failure can be.
+        /// The number of versions that are as long as a holder's name and failure can be.
         const TEXT: usize = 16;
         match self {
             Self::Volumes(report) => {
                 let entries = report.volumes.iter().flat_map(|usage| {
-                    let consumers =
-                        usage.consumers.iter().map(|consumer| consumer.versions().count());
-                    consumers.chain([usage.shown.len()])
+                    let holders = usage.holders.iter().map(|holder| holder.versions().count());
+                    holders.chain([usage.shown.len()])
                 });
                 let entries = entries.chain(report.newer_files.iter().map(|_| 0));
                 entries

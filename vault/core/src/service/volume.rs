@@ -11,7 +11,7 @@ use std::fmt;
 
 use crate::environment::{Environment, INDEX_FILE};
 use crate::id::{ObjectId, TaskId};
-use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
+use crate::limits::{HELD_REPORTED_MAX, HOLDER_TEXT_BYTES_MAX, HOLDERS_REPORTED_MAX};
 use crate::name::ServiceName;
 use crate::service::task::HeldVersion;
 use crate::service::{CertificateGrant, Grant, Mode, Placement, ServiceSpec, SpecError, TaskSpec};
@@ -45,7 +45,7 @@ pub struct VolumeSpec {
 pub enum CopyState {
     /// The node cannot build the newest files, and keeps those that it has.
     Failed,
-    /// The placement no longer includes the node, which keeps its files for their consumers.
+    /// The placement no longer includes the node, which keeps its files for their holders.
     Retained,
     Down,
     Updating,
@@ -67,7 +67,7 @@ pub struct VolumeReport {
     pub tasks_unaudited: bool,
     /// Whether the node is unable to audit file opens in volumes.
     pub volumes_unaudited: bool,
-    /// The reason why consumers may be missing or out of date. Usually empty.
+    /// The reason why holders may be missing or out of date. Usually empty.
     pub blind_spot: String,
     pub volumes: Vec<VolumeUse>,
     /// The files that the cluster has lost, as `VOLUME/PATH`, or as `VOLUME/*` for a whole volume.
@@ -78,21 +78,21 @@ pub struct VolumeReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeUse {
     pub volume: String,
-    /// The versions that a consumer would get if it started now. Here and in `consumers`, a
+    /// The versions that a holder would get if it started now. Here and in `holders`, a
     /// certificate appears under the service's ID, with a hash of its files as the version.
     pub shown: Vec<HeldVersion>,
-    pub consumers: Vec<Consumer>,
+    pub holders: Vec<ReportedHolder>,
     pub restart: Restart,
-    /// Whether versions or consumers were left out, because the report was too large.
+    /// Whether versions or holders were left out, because the report was too large.
     pub is_truncated: bool,
-    /// Whether the restart would return to versions that this node's consumers have run on.
+    /// Whether the restart would return to versions that this node's holders have run on.
     pub is_rollback: bool,
 }
 
 /// A container or systemd unit that has a volume's secrets, and is running or crashing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
-pub struct Consumer {
+pub struct ReportedHolder {
     pub kind: HolderKind,
     pub name: String,
     /// The versions that it was last started or signaled with, or else those in its files.
@@ -110,12 +110,12 @@ pub struct Consumer {
     pub lacks_variables: bool,
     /// Whether a restart would give it other variables, even if only by adding or removing one.
     pub has_old_variables: bool,
-    pub failure: Option<ConsumerFailure>,
+    pub failure: Option<HolderFailure>,
 }
 
-/// The reason why a consumer is not running properly.
+/// The reason why a holder is not running properly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConsumerFailure {
+pub struct HolderFailure {
     pub reason: String,
     /// Whether it was already failing before it got its present versions.
     pub is_repeated: bool,
@@ -123,8 +123,8 @@ pub struct ConsumerFailure {
     pub is_skipped: bool,
 }
 
-impl Consumer {
-    /// Describes a healthy consumer that has opened nothing.
+impl ReportedHolder {
+    /// Describes a healthy holder that has opened nothing.
     pub fn new(
         kind: HolderKind,
         name: &str,
@@ -171,7 +171,7 @@ pub enum HolderKind {
     Unit,
 }
 
-/// The action that a consumer has opted in to for when one of its secrets is rotated.
+/// The action that a holder has opted in to for when one of its secrets is rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnRotation {
     Nothing,
@@ -179,14 +179,14 @@ pub enum OnRotation {
     Restart,
 }
 
-/// A node's state in the rolling restart of a volume's consumers.
+/// A node's state in the rolling restart of a volume's holders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Restart {
     #[default]
     Idle,
-    /// The node has consumers to restart and is waiting for its turn.
+    /// The node has holders to restart and is waiting for its turn.
     Wanted,
-    /// The node may restart its consumers now. Only the managers set this state.
+    /// The node may restart its holders now. Only the managers set this state.
     Granted,
 }
 
@@ -194,15 +194,15 @@ pub enum Restart {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeInUse {
     #[error(
-        "volume {volume} is in use by {consumer} on {node}: stop the consumers listed by 'coffer volume ps {volume}', or run 'coffer volume rm --force {volume}'"
+        "volume {volume} is in use by {holder} on {node}: stop the holders listed by 'coffer volume ps {volume}', or run 'coffer volume rm --force {volume}'"
     )]
-    By { volume: String, consumer: String, node: String },
+    By { volume: String, holder: String, node: String },
     #[error(
         "volume {volume} may be in use on {node} ({reason}): try again, or run 'coffer volume rm --force {volume}'"
     )]
     Unknown { volume: String, node: String, reason: String },
     #[error(
-        "this would take a volume from a node that uses it: {0}. Stop the consumers first, or use --force: they then keep their files, but get no new versions or certificates"
+        "this would take a volume from a node that uses it: {0}. Stop the holders first, or use --force: they then keep their files, but get no new versions or certificates"
     )]
     Displaced(String),
 }
@@ -274,9 +274,9 @@ impl CopyState {
 }
 
 impl VolumeUse {
-    /// Returns whether the volume's files or any of its consumers hold a version of this object.
+    /// Returns whether the volume's files or any of its holders hold a version of this object.
     pub fn has(&self, object: ObjectId) -> bool {
-        let consumed = self.consumers.iter().flat_map(|consumer| &consumer.held);
+        let consumed = self.holders.iter().flat_map(|holder| &holder.held);
         self.shown.iter().chain(consumed).any(|held| held.object == object)
     }
 
@@ -305,35 +305,35 @@ impl VolumeReport {
         Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())
     }
 
-    /// Returns the versions held by all consumers, including duplicates.
+    /// Returns the versions held by all holders, including duplicates.
     pub fn held(&self) -> impl Iterator<Item = &HeldVersion> {
-        self.volumes.iter().flat_map(|usage| &usage.consumers).flat_map(Consumer::versions)
+        self.volumes.iter().flat_map(|usage| &usage.holders).flat_map(ReportedHolder::versions)
     }
 
     /// Truncates the report to its limits and makes its strings safe to print to a terminal.
     #[must_use]
     pub fn bounded(mut self) -> Self {
-        if self.volumes.len() > CONSUMERS_MAX {
-            self.volumes.truncate(CONSUMERS_MAX);
+        if self.volumes.len() > HOLDERS_REPORTED_MAX {
+            self.volumes.truncate(HOLDERS_REPORTED_MAX);
             TOO_MANY.clone_into(&mut self.blind_spot);
         }
         // Small entries come first, so that a large volume leaves the others complete.
         let mut by_size: Vec<_> = self.volumes.iter_mut().collect();
         by_size.sort_by_cached_key(|usage| {
             usage
-                .consumers
+                .holders
                 .iter()
-                .map(|consumer| consumer.held.len().max(HELD_REPORTED_MAX / CONSUMERS_MAX))
+                .map(|holder| holder.held.len().max(HELD_REPORTED_MAX / HOLDERS_REPORTED_MAX))
                 .fold(usage.shown.len(), usize::saturating_add)
         });
-        let mut consumers_left = CONSUMERS_MAX;
+        let mut holders_left = HOLDERS_REPORTED_MAX;
         let mut versions_left = HELD_REPORTED_MAX;
         for usage in by_size {
-            let mut try_add = |consumers: usize, versions: usize| {
+            let mut try_add = |holders: usize, versions: usize| {
                 let left =
-                    consumers_left.checked_sub(consumers).zip(versions_left.checked_sub(versions));
+                    holders_left.checked_sub(holders).zip(versions_left.checked_sub(versions));
                 match left {
-                    Some(left) => (consumers_left, versions_left) = left,
+                    Some(left) => (holders_left, versions_left) = left,
                     None => usage.is_truncated = true,
                 }
                 left.is_some()
@@ -341,18 +341,16 @@ impl VolumeReport {
             if !try_add(0, usage.shown.len()) {
                 usage.shown.clear();
             }
-            usage
-                .consumers
-                .retain(|consumer| try_add(1, consumer.held.len().max(consumer.opened.len())));
+            usage.holders.retain(|holder| try_add(1, holder.held.len().max(holder.opened.len())));
         }
         sanitize(&mut self.blind_spot);
         self.newer_files.truncate(NEWER_FILES_MAX);
         self.newer_files.iter_mut().for_each(sanitize);
         for usage in &mut self.volumes {
             sanitize(&mut usage.volume);
-            for consumer in &mut usage.consumers {
-                sanitize(&mut consumer.name);
-                consumer.failure.iter_mut().for_each(|failure| sanitize(&mut failure.reason));
+            for holder in &mut usage.holders {
+                sanitize(&mut holder.name);
+                holder.failure.iter_mut().for_each(|failure| sanitize(&mut failure.reason));
             }
         }
         self
@@ -368,7 +366,7 @@ pub fn swarm_slot(name: &str) -> Option<&str> {
 
 fn sanitize(text: &mut String) {
     let printable = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
-    *text = text.chars().take(CONSUMER_TEXT_BYTES_MAX).map(printable).collect();
+    *text = text.chars().take(HOLDER_TEXT_BYTES_MAX).map(printable).collect();
 }
 
 impl fmt::Display for HolderKind {
@@ -400,13 +398,14 @@ mod tests {
     fn oversized_report_is_truncated_and_flagged() {
         let kind = HolderKind::Unit;
         let on_rotation = OnRotation::Nothing;
-        let consumer = Consumer::new(kind, &"a\u{1b}".repeat(999), vec![], on_rotation);
-        let usage = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };
+        let holder = ReportedHolder::new(kind, &"a\u{1b}".repeat(999), vec![], on_rotation);
+        let usage =
+            VolumeUse { holders: vec![holder; HOLDERS_REPORTED_MAX], ..VolumeUse::default() };
         let report = VolumeReport { volumes: vec![usage; 2], ..VolumeReport::default() }.bounded();
         let [usage, truncated] = &report.volumes[..] else { panic!("{}", report.volumes.len()) };
-        assert_eq!(usage.consumers.len(), CONSUMERS_MAX);
-        assert_eq!(usage.consumers[0].name, "a ".repeat(CONSUMER_TEXT_BYTES_MAX / 2));
-        assert!(!usage.is_truncated && truncated.is_truncated && truncated.consumers.is_empty());
+        assert_eq!(usage.holders.len(), HOLDERS_REPORTED_MAX);
+        assert_eq!(usage.holders[0].name, "a ".repeat(HOLDER_TEXT_BYTES_MAX / 2));
+        assert!(!usage.is_truncated && truncated.is_truncated && truncated.holders.is_empty());
         assert_eq!(report.clone().bounded(), report);
     }
 }

@@ -5,8 +5,8 @@ pub(super) mod canaries;
 pub(super) mod expiry;
 pub(super) mod granted_files;
 pub(super) mod held;
+pub(super) mod holders;
 pub(super) mod problems;
-pub(super) mod recipients;
 pub(super) mod rotation;
 pub(super) mod standby;
 pub(super) mod transfer;
@@ -248,7 +248,7 @@ impl State {
         }
         self.canary_outcomes.remove(&id);
         self.canary_authors.remove(&id);
-        if self.holders(id).next().is_some() {
+        if self.held_counts(id).next().is_some() {
             self.delivery_index = stamp.index;
         }
         Ok(Outcome::Done)
@@ -518,7 +518,7 @@ impl State {
         let id = object.id;
         object.canary > 0
             || self.services_granted(id).next().is_some()
-            || self.holders(id).next().is_some()
+            || self.held_counts(id).next().is_some()
             || object.rotation().is_some()
             || self.need_for_api_secret(id).is_some()
     }

@@ -296,8 +296,8 @@ fn invariant_prefix_totals_equal_a_recount(state: &State) {
 
 fn invariant_holder_counts_match_tasks(state: &State) {
     for secret in state.secrets().iter() {
-        let holders: Vec<_> = state.holders(secret.id).collect();
-        for Holder { version, service, tasks } in &holders {
+        let holders: Vec<_> = state.held_counts(secret.id).collect();
+        for HeldCount { version, service, tasks } in &holders {
             let held = HeldVersion::new(secret.id, *version);
             let holding_tasks =
                 state.tasks().of_service(*service).filter(|task| task.held.contains(&held));

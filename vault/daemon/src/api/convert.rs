@@ -18,7 +18,7 @@ use coffer_core::service::task::{Task, TaskState};
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Actor;
 use coffer_core::state::command::outcome_cache::RequestId;
-use coffer_core::state::{Holder, State};
+use coffer_core::state::{HeldCount, State};
 use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
@@ -193,7 +193,7 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
 }
 
 pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secret) -> v1::Secret {
-    let to_holder = |to_holder: Holder| v1::Holder {
+    let to_holder = |to_holder: HeldCount| v1::Holder {
         version: to_holder.version,
         service: state.holder_name(to_holder.service),
         tasks: to_holder.tasks,
@@ -203,18 +203,18 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             .is_some_and(|service| service.spec.is_volume()),
         ..v1::Holder::default()
     };
-    let consumers = state.consumers_holding(object.id).flat_map(|(_, usage, consumer)| {
-        let mut in_use = HeldVersion::in_use(consumer.given(object.id), &consumer.opened);
+    let reported = state.reported_holders(object.id).flat_map(|(_, usage, holder)| {
+        let mut in_use = HeldVersion::in_use(holder.given(object.id), &holder.opened);
         in_use.dedup_by_key(|held| held.version);
         in_use.into_iter().map(|held| v1::Holder {
             version: held.version,
-            containers: (consumer.kind == HolderKind::Container).into(),
-            units: (consumer.kind == HolderKind::Unit).into(),
+            containers: (holder.kind == HolderKind::Container).into(),
+            units: (holder.kind == HolderKind::Unit).into(),
             service: usage.volume.clone(),
             ..v1::Holder::default()
         })
     });
-    let holders = state.holders(object.id).map(to_holder).chain(consumers);
+    let holders = state.held_counts(object.id).map(to_holder).chain(reported);
     v1::Secret {
         id: object.id.to_string(),
         version_index: object.meta.version_index,

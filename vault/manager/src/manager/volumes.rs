@@ -83,7 +83,7 @@ impl Manager {
             .await
     }
 
-    /// Lets a volume's restarts go on without the consumers that are failing.
+    /// Lets a volume's restarts go on without the holders that are failing.
     pub async fn skip_failing(
         &self,
         context: RequestContext,

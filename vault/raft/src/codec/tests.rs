@@ -510,7 +510,7 @@ fn task_is_restored_with_or_without_held_versions() {
     let action = Action::Service(ServiceAction::ChangeTasks(vec![change]));
     state.apply(99, Command { at: timestamp, era: 0, request: None, actor: None, action });
     let object = ObjectId::from_entropy([4; 17]);
-    let holders: Vec<_> = state.holders(object).collect();
+    let holders: Vec<_> = state.held_counts(object).collect();
     assert_eq!(holders.len(), 1);
     let is_task = |record: &stored::snapshot_record::Record| {
         matches!(record, stored::snapshot_record::Record::Task(_))
@@ -522,7 +522,7 @@ fn task_is_restored_with_or_without_held_versions() {
         restore(decode_record(&record).unwrap(), &mut builder).unwrap();
         bytes.extend(record);
     }
-    assert_eq!(builder.finish().holders(object).collect::<Vec<_>>(), holders);
+    assert_eq!(builder.finish().held_counts(object).collect::<Vec<_>>(), holders);
     assert_golden("snapshot-tasks-held", &bytes);
     for record in snapshot_records(&state).filter(is_task) {
         let stored::snapshot_record::Record::Task(mut task) = record else { unreachable!() };
@@ -530,7 +530,7 @@ fn task_is_restored_with_or_without_held_versions() {
         task.held.clear();
         let mut builder = StateBuilder::default();
         restore(stored::snapshot_record::Record::Task(task), &mut builder).unwrap();
-        assert_eq!(builder.finish().holders(object).count(), 0);
+        assert_eq!(builder.finish().held_counts(object).count(), 0);
     }
 }
 

@@ -32,7 +32,7 @@ const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
 
 /// A container that uses volumes from a given driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeUser {
+pub struct ContainerHolder {
     pub id: String,
     pub name: String,
     pub volumes: Vec<String>,
@@ -41,7 +41,7 @@ pub struct VolumeUser {
     pub labels: BTreeMap<String, String>,
 }
 
-impl VolumeUser {
+impl ContainerHolder {
     /// Returns whether the container has processes, which may hold secrets.
     pub fn is_alive(&self) -> bool {
         ["running", "paused"].contains(&self.state.as_str())
@@ -238,16 +238,16 @@ impl Engine {
     }
 
     /// Returns the containers, running or not, that use any of these volumes through a driver.
-    pub async fn list_volume_users(
+    pub async fn list_holders(
         &self,
         driver: &str,
         names: &[String],
-    ) -> Result<Vec<VolumeUser>, LocalError> {
+    ) -> Result<Vec<ContainerHolder>, LocalError> {
         let names = BTreeSet::from_iter(names);
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(filter_volume_users(self.list("all=1&", json!({"volume": names})).await?, driver))
+        Ok(filter_holders(self.list("all=1&", json!({"volume": names})).await?, driver))
     }
 
     /// Removes a node's orphaned task containers.
@@ -274,7 +274,7 @@ impl Engine {
 }
 
 /// Selects the containers that use a driver's volumes.
-fn filter_volume_users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
+fn filter_holders(containers: Vec<ListedContainer>, driver: &str) -> Vec<ContainerHolder> {
     let to_user = |ListedContainer { id, state, names, labels, mounts, .. }| {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
@@ -283,7 +283,7 @@ fn filter_volume_users(containers: Vec<ListedContainer>, driver: &str) -> Vec<Vo
         let mounts = mounts?.into_iter().filter(|mount| mount.driver == driver);
         let volumes: Vec<_> = mounts.map(|mount| mount.name).collect();
         let labels = labels.unwrap_or_default();
-        (!volumes.is_empty()).then_some(VolumeUser { id, name, volumes, state, labels })
+        (!volumes.is_empty()).then_some(ContainerHolder { id, name, volumes, state, labels })
     };
     containers.into_iter().filter_map(to_user).collect()
 }
@@ -321,10 +321,9 @@ mod tests {
             {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, local_volume]},
             {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [coffer_volume]},
         ]);
-        let volume_users =
-            filter_volume_users(serde_json::from_value(containers).unwrap(), "coffer");
+        let holders = filter_holders(serde_json::from_value(containers).unwrap(), "coffer");
         let actual: Vec<_> =
-            volume_users.iter().map(|user| (user.name.as_str(), user.volumes.concat())).collect();
+            holders.iter().map(|user| (user.name.as_str(), user.volumes.concat())).collect();
         assert_eq!(actual, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);
     }
 }

@@ -31,7 +31,7 @@ pub(in crate::screens) struct Batch {
 
 /// The volumes and services that a change affects.
 #[derive(Default)]
-pub(super) struct Recipients {
+pub(super) struct Reach {
     pub(super) volumes: Vec<v1::Volume>,
     /// The names of the services, and of any volumes that could not be inspected.
     pub(super) others: Vec<String>,
@@ -161,7 +161,7 @@ impl Batch {
             let text = format!("The change was saved, but cannot be shown. {}", error.message);
             Status::unavailable(text)
         })?;
-        let Recipients { volumes, others } = self.recipients(cluster, &notices).await;
+        let Reach { volumes, others } = self.reach(cluster, &notices).await;
         // A version that someone else has written since must not count as this change's.
         let number = |secret: &v1::Secret| {
             if secret.version_index <= index { secret.current } else { u32::MAX }
@@ -178,11 +178,7 @@ impl Batch {
         })))
     }
 
-    pub(super) async fn recipients(
-        &self,
-        cluster: &Cluster,
-        notices: &v1::FolderNotices,
-    ) -> Recipients {
+    pub(super) async fn reach(&self, cluster: &Cluster, notices: &v1::FolderNotices) -> Reach {
         let mut names = self
             .holders
             .iter()
@@ -203,7 +199,7 @@ impl Batch {
         for volume in &volumes {
             names.remove(&format!("volume {}", name_of(volume)));
         }
-        Recipients { volumes, others: names.into_iter().collect() }
+        Reach { volumes, others: names.into_iter().collect() }
     }
 }
 

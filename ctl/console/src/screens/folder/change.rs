@@ -208,23 +208,23 @@ impl Step {
 }
 
 impl Progress<'_> {
-    fn consumers(&self) -> impl Iterator<Item = &v1::VolumeConsumer> {
-        self.volumes.iter().flat_map(|volume| &volume.consumers)
+    fn holders(&self) -> impl Iterator<Item = &v1::VolumeHolder> {
+        self.volumes.iter().flat_map(|volume| &volume.holders)
     }
 
     fn current_count(&self) -> usize {
-        let is_current = |consumer: &&v1::VolumeConsumer| {
-            !consumer.is_pending && matches!(consumer.state.as_str(), "opened" | "delivered")
+        let is_current = |holder: &&v1::VolumeHolder| {
+            !holder.is_pending && matches!(holder.state.as_str(), "opened" | "delivered")
         };
-        self.consumers().filter(is_current).count()
+        self.holders().filter(is_current).count()
     }
 
     fn headline(&self) -> String {
-        let consumers = self.consumers().collect::<Vec<_>>();
-        if consumers.is_empty() {
+        let holders = self.holders().collect::<Vec<_>>();
+        if holders.is_empty() {
             return "No container or unit is known to use these secrets".to_owned();
         }
-        format!("{} of {} up to date", self.current_count(), count_of(&consumers, "program"))
+        format!("{} of {} up to date", self.current_count(), count_of(&holders, "program"))
     }
 
     fn volume_command(&self) -> String {
@@ -236,22 +236,22 @@ impl Progress<'_> {
 
     fn status(&self) -> Badge {
         let any_volume = |test: fn(&v1::Volume) -> bool| self.volumes.iter().copied().any(test);
-        if self.consumers().any(|consumer| consumer.has_failed)
+        if self.holders().any(|holder| holder.has_failed)
             || any_volume(|volume| volume.state == "failed" || !volume.restart_failure.is_empty())
         {
             Tone::Bad.badge("Failing")
-        } else if self.consumers().any(|consumer| consumer.is_pending)
+        } else if self.holders().any(|holder| holder.is_pending)
             || any_volume(|volume| volume.nodes.iter().any(|node| node.state == "updating"))
         {
             Tone::Info.badge("In progress")
-        } else if self.current_count() < self.consumers().count() {
+        } else if self.current_count() < self.holders().count() {
             Tone::Warn.badge("Old values in use")
         } else if any_volume(|volume| volume.state == "down" || !volume.blind_spots.is_empty())
             || self.volumes.len() < self.change.volumes.len()
             || !self.change.others.is_empty()
         {
             Tone::Warn.badge("Unconfirmed")
-        } else if self.consumers().next().is_none() {
+        } else if self.holders().next().is_none() {
             Tone::Plain.badge("No programs")
         } else {
             Tone::Good.badge("Complete")

@@ -11,7 +11,7 @@ use coffer_proto::v1;
 use data_encoding::HEXLOWER;
 use ring::digest;
 
-use super::batch::{Batch, Recipients, name_of};
+use super::batch::{Batch, Reach, name_of};
 use super::draft::{Draft, Edit};
 use super::{Pairs, invisible_part, look_up, preview, read, values_of};
 use crate::cluster::Cluster;
@@ -29,7 +29,7 @@ struct Review {
     draft: Draft,
     rows: Vec<Row>,
     batch: Batch,
-    recipients: Recipients,
+    reach: Reach,
     /// Identifies the steps, and the versions that they replace. It does not depend on any value.
     fingerprint: String,
     shows_values: bool,
@@ -90,7 +90,7 @@ impl Review {
             draft,
             rows: Vec::new(),
             batch: Batch::new(&folder),
-            recipients: Recipients::default(),
+            reach: Reach::default(),
             fingerprint: String::new(),
             shows_values,
         };
@@ -170,7 +170,7 @@ impl Review {
         if self.can_save() {
             match self.batch.send(cluster, true).await {
                 Ok((_, notices)) => {
-                    self.recipients = self.batch.recipients(cluster, &notices).await;
+                    self.reach = self.batch.reach(cluster, &notices).await;
                     self.draft.warnings.extend(notices.warnings);
                 }
                 Err(error) => {
@@ -205,8 +205,8 @@ fn typing_warning(name: &str, value: &str) -> Option<String> {
 }
 
 /// Says what a container or unit does when its volume changes.
-fn reaction(consumer: &v1::VolumeConsumer) -> Badge {
-    match consumer.on_rotation.as_str() {
+fn reaction(holder: &v1::VolumeHolder) -> Badge {
+    match holder.on_rotation.as_str() {
         "restart" => Tone::Warn.badge("Restarts"),
         "signal" => Tone::Info.badge("Gets a signal"),
         _ => Tone::Plain.badge("Is not restarted"),

@@ -90,14 +90,14 @@ impl<'a> Worker<'a> {
         let held = vec![stored::Held { object: self.secret.clone(), version, is_standby: false }];
         let volume = volume.to_owned();
         let name = "<b>.service".to_owned();
-        let consumers = vec![stored::Consumer {
+        let holders = vec![stored::Consumer {
             is_unit: true,
             name,
             opened: held.clone(),
             held,
             ..Default::default()
         }];
-        let volumes = vec![stored::VolumeUse { volume, consumers, ..Default::default() }];
+        let volumes = vec![stored::VolumeUse { volume, consumers: holders, ..Default::default() }];
         let volumes = Some(stored::VolumeReport { volumes, ..Default::default() });
         let report = stored::HolderReport { volumes, tasks: Vec::new() };
         self.send(Vec::new(), Some(report.encode_to_vec()));

@@ -340,8 +340,8 @@ fn holder_is_pending_between_its_stop_and_its_replacement() {
     let mut bench = restarting_after_rotation(1);
     let pending = |bench: &Bench| -> Vec<bool> {
         let secret = bench.state.any_value(ObjectId::from_entropy([5; 17])).unwrap();
-        let groups = bench.state.recipients(secret).into_values();
-        groups.flat_map(|group| group.recipients).map(|holder| holder.is_pending()).collect()
+        let groups = bench.state.holders(secret).into_values();
+        groups.flat_map(|group| group.holders).map(|holder| holder.is_pending()).collect()
     };
     let stopping = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(11 * SECOND, stopping, TaskState::Shutdown);

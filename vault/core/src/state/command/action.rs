@@ -110,7 +110,7 @@ pub enum ServiceAction {
     ReportTasks(NodeId, Vec<TaskReport>),
     /// Records what the programs on these nodes hold.
     ReportHolders(Vec<(NodeId, HolderReport)>),
-    /// Lets a volume's restarts go on without the consumers that are failing.
+    /// Lets a volume's restarts go on without the holders that are failing.
     SkipFailing(ServiceId),
     /// Removes a volume's files from a node that has retained them.
     Evict(ServiceId, NodeId),

@@ -160,7 +160,7 @@ impl State {
             return usize::MAX;
         }
         let services = self.services_granted(id).map(|_| UNITS_PER_SERVICE);
-        let tasks = self.holders(id).map(|holder| {
+        let tasks = self.held_counts(id).map(|holder| {
             usize::try_from(holder.tasks).unwrap_or(usize::MAX).div_ceil(ITEMS_PER_UNIT)
         });
         sum(services.chain(tasks).chain([1]))

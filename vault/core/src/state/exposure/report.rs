@@ -11,7 +11,7 @@ use crate::exposure::{
 };
 use crate::limits::{CASE_BATCH_MAX, CASE_PATIENCE_SECS, ITEM_FINGERPRINTS_MAX, ITEM_VERSIONS_MAX};
 use crate::secret::rotation::{RotationChange, RoundStep};
-use crate::state::{Recipient, State};
+use crate::state::{Holder, State};
 use crate::time::Timestamp;
 use crate::words::quoted;
 
@@ -31,7 +31,7 @@ pub struct Entry {
     /// The command that moves it forward. Empty once it is closed.
     pub remedy: String,
     /// The holders of its versions, each with the name of its service or volume.
-    pub holders: Vec<(String, Recipient)>,
+    pub holders: Vec<(String, Holder)>,
     /// The certificates that it stands for.
     pub serials: Vec<Serial>,
     /// The last moment at which the subject could reach a key or config. An earlier confirmation

@@ -13,7 +13,7 @@ use crate::id::ObjectId;
 use crate::name::SecretName;
 use crate::secret::rotation::RoundStep;
 use crate::secret::{Class, Meta, Secret, Version};
-use crate::state::{Recipient, State};
+use crate::state::{Holder, State};
 use crate::words::quoted;
 
 const DESTROYED: &str = "the version was destroyed";
@@ -154,7 +154,7 @@ impl State {
         let destroyed = &secret.lifecycle().destroyed;
         let mut numbers = BTreeSet::new();
         if secret.next > 2 {
-            numbers.extend(self.holders(secret.id).map(|holder| holder.version));
+            numbers.extend(self.held_counts(secret.id).map(|holder| holder.version));
             numbers.extend(self.consumed_versions(secret.id).map(|held| held.version));
         }
         let is_disabled =
@@ -184,31 +184,26 @@ impl State {
 
     /// Returns the state of a secret's item, apart from people's decisions, and who holds one of
     /// its versions in which service or volume.
-    pub(super) fn assess(
-        &self,
-        id: ObjectId,
-        item: &Item,
-    ) -> (ItemState, Vec<(String, Recipient)>) {
+    pub(super) fn assess(&self, id: ObjectId, item: &Item) -> (ItemState, Vec<(String, Holder)>) {
         let is_exposed = |number: u32| item.versions.binary_search(&number).is_ok();
         let secret = self.secrets().get(id);
         let mut holders = Vec::new();
-        if self.holders(id).next().is_some() || self.consumed_versions(id).next().is_some() {
+        if self.held_counts(id).next().is_some() || self.consumed_versions(id).next().is_some() {
             let meta = Meta { version_index: 0, created_at: self.clock, updated_at: self.clock };
-            let is_holder = |recipient: &Recipient| {
-                self.nodes.contains(&recipient.node)
-                    && recipient.held.iter().copied().any(is_exposed)
+            let is_holder = |holder: &Holder| {
+                self.nodes.contains(&holder.node) && holder.held.iter().copied().any(is_exposed)
             };
             let removed = || {
                 Some(Arc::new(Secret::empty(id, meta, SecretName::parse_stored(&item.scope).ok()?)))
             };
             for (name, group) in
-                secret.cloned().or_else(removed).iter().flat_map(|secret| self.recipients(secret))
+                secret.cloned().or_else(removed).iter().flat_map(|secret| self.holders(secret))
             {
-                let holding = group.recipients.into_iter().filter(is_holder);
-                holders.extend(holding.map(|recipient| (name.clone(), recipient)));
+                let holding = group.holders.into_iter().filter(is_holder);
+                holders.extend(holding.map(|holder| (name.clone(), holder)));
             }
         }
-        let is_held = holders.iter().any(|(_, recipient)| !recipient.needed.is_empty());
+        let is_held = holders.iter().any(|(_, holder)| !holder.needed.is_empty());
         let is_disabled = secret.and_then(|secret| secret.rotation()).is_some_and(|rotation| {
             item.versions.iter().all(|number| rotation.has_disabled(*number))
         });

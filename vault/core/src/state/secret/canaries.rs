@@ -281,15 +281,14 @@ impl State {
 
     /// Returns whether a program has opened this version, or has it and needs only delivery.
     pub(crate) fn is_opened(&self, object: &Secret, version: u32) -> bool {
-        let mut recipients =
-            self.recipients(object).into_values().flat_map(|group| group.recipients);
-        recipients.any(|recipient| {
-            let has_opened = recipient.state == HolderState::Opened
-                || recipient.cause == Some(Cause::DeliveryOnly);
+        let mut holders = self.holders(object).into_values().flat_map(|group| group.holders);
+        holders.any(|holder| {
+            let has_opened =
+                holder.state == HolderState::Opened || holder.cause == Some(Cause::DeliveryOnly);
             // A grant of `standby` gets a pending version without putting it to use.
             has_opened
-                && recipient.expected == Some(version)
-                && (recipient.is_canary || object.current() == version)
+                && holder.expected == Some(version)
+                && (holder.is_canary || object.current() == version)
         })
     }
 }

@@ -20,7 +20,7 @@ use crate::time::Timestamp;
 
 /// The number of tasks in one service that hold a particular version of a secret or config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct HeldCount {
     pub version: u32,
     pub service: ServiceId,
     pub tasks: u64,
@@ -38,8 +38,8 @@ pub struct CanaryOrders {
 impl State {
     /// Returns how many tasks of each service hold each version of an object, ordered by version
     /// and then by service.
-    pub fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
-        self.tasks.holders(object)
+    pub fn held_counts(&self, object: ObjectId) -> impl Iterator<Item = HeldCount> {
+        self.tasks.held_counts(object)
     }
 
     /// Returns a service's name, or its ID if it has been removed and only its tasks remain.
@@ -280,17 +280,17 @@ impl State {
         };
         let rank = |task: &Arc<Task>| {
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
-            let consumers = usage.map_or(&[][..], |usage| &usage.consumers);
+            let holders = usage.map_or(&[][..], |usage| &usage.holders);
             let has_restarts =
-                consumers.iter().any(|consumer| consumer.on_rotation == OnRotation::Restart);
+                holders.iter().any(|holder| holder.on_rotation == OnRotation::Restart);
             let holds_canary = task.held.iter().any(is_canary);
             (
                 Reverse([
                     holds_canary,
                     self.is_ready(task.node),
-                    consumers.iter().any(|consumer| consumer.failure.is_some()),
+                    holders.iter().any(|holder| holder.failure.is_some()),
                     has_restarts,
-                    !consumers.is_empty(),
+                    !holders.is_empty(),
                 ]),
                 task.node,
             )
@@ -384,7 +384,7 @@ impl State {
             return object.prune_lifecycle(limit);
         }
         let mut needed = self.pins(object);
-        needed.extend(self.holders(object.id).map(|holder| holder.version));
+        needed.extend(self.held_counts(object.id).map(|holder| holder.version));
         needed.extend(self.consumed_versions(object.id).map(|held| held.version));
         let versions_in_transit = self.versions_in_transit(object);
 
@@ -419,7 +419,7 @@ impl State {
     /// Returns the services whose tasks have any version of the object, including removed services.
     pub(in crate::state) fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
         let granted = self.services_granted(object).map(|service| service.id);
-        granted.chain(self.holders(object).map(|holder| holder.service)).collect()
+        granted.chain(self.held_counts(object).map(|holder| holder.service)).collect()
     }
 
     /// Returns the history of the version labels that a service's grants use for this object. The

@@ -10,7 +10,7 @@ use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::holder::HolderState;
 use crate::service::task::{HeldVersion, TaskState};
-use crate::service::volume::{Consumer, CopyState, HolderKind, Restart, VolumeUse};
+use crate::service::volume::{CopyState, HolderKind, ReportedHolder, Restart, VolumeUse};
 use crate::service::{Delivery, Grant, Service};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -31,7 +31,7 @@ pub struct DeliveryProblems {
     /// The rounds that wait for a holder, but are not late yet.
     pub waiting_rounds: Vec<(SecretName, Failure)>,
     /// The failing containers and units, each after the name of its volume.
-    pub failing_consumers: Vec<(String, String)>,
+    pub failing_holders: Vec<(String, String)>,
     /// The volumes whose rolling restart stopped because of a failure.
     pub failed_restarts: Vec<String>,
     /// The services with tasks that are taking a long time to stop. A removed service is listed by
@@ -82,15 +82,15 @@ impl State {
         self.secrets().get(id).or_else(|| self.configs().get(id)).map(AsRef::as_ref)
     }
 
-    /// Returns the consumers on the nodes where one of them holds a version of an object.
-    pub fn consumers_holding(
+    /// Returns the holders on the nodes where one of them holds a version of an object.
+    pub fn reported_holders(
         &self,
         object: ObjectId,
-    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
+    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &ReportedHolder)> {
         self.volume_reports.holding(object).flat_map(|(node, report)| {
             let uses = report.volumes.iter();
             uses.flat_map(move |usage| {
-                usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+                usage.holders.iter().map(move |holder| (node, usage, holder))
             })
         })
     }
@@ -100,7 +100,7 @@ impl State {
         &self,
         object: ObjectId,
     ) -> impl Iterator<Item = &HeldVersion> {
-        let held = self.consumers_holding(object).flat_map(|(.., consumer)| consumer.versions());
+        let held = self.reported_holders(object).flat_map(|(.., holder)| holder.versions());
         held.filter(move |held| held.object == object)
     }
 
@@ -208,22 +208,22 @@ impl State {
         let grants = failed.filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
         let suspects = grants.map(|grant| grant.object).chain(old.iter().copied());
         for (class, object) in self.values_of(suspects.collect()) {
-            let groups = self.recipients(object);
-            let recipients = || groups.values().flat_map(|group| &group.recipients);
+            let groups = self.holders(object);
+            let holders = || groups.values().flat_map(|group| &group.holders);
             let is_late = now.secs().saturating_sub(object.meta.updated_at.secs()) >= LAG_WARN_SECS;
             let is_lagging = old.contains(&object.id)
-                && recipients().any(|recipient| {
-                    recipient.needed.iter().any(|held| !is_latest(object, held))
-                        && (recipient.needs_operator() || is_late && recipient.is_pending())
+                && holders().any(|holder| {
+                    holder.needed.iter().any(|held| !is_latest(object, held))
+                        && (holder.needs_operator() || is_late && holder.is_pending())
                 });
             let entry = || (class, object.name.to_string());
             if is_lagging {
                 problems.lagging.push(entry());
-            } else if recipients().any(|recipient| recipient.state == HolderState::Stale) {
+            } else if holders().any(|holder| holder.state == HolderState::Stale) {
                 problems.stale.push(entry());
             }
-            if recipients().any(|recipient| {
-                recipient.state == HolderState::Failing && recipient.kind == HolderKind::Task
+            if holders().any(|holder| {
+                holder.state == HolderState::Failing && holder.kind == HolderKind::Task
             }) {
                 problems.failing_tasks.push(entry());
             }
@@ -233,13 +233,13 @@ impl State {
         for (node, usage) in
             reports.flat_map(|(node, report)| report.volumes.iter().map(move |usage| (node, usage)))
         {
-            let failing = usage.consumers.iter().filter(|consumer| consumer.failure.is_some());
-            let describe = |consumer: &Consumer| {
-                format!("{} {} on {}", consumer.kind, consumer.name, self.node_name(node))
+            let failing = usage.holders.iter().filter(|holder| holder.failure.is_some());
+            let describe = |holder: &ReportedHolder| {
+                format!("{} {} on {}", holder.kind, holder.name, self.node_name(node))
             };
             problems
-                .failing_consumers
-                .extend(failing.map(|consumer| (usage.volume.clone(), describe(consumer))));
+                .failing_holders
+                .extend(failing.map(|holder| (usage.volume.clone(), describe(holder))));
             waiting.extend((usage.restart == Restart::Wanted).then_some(&usage.volume));
         }
         waiting.retain(|volume| self.restart_failure(volume).is_some());
@@ -264,8 +264,7 @@ impl State {
             list.push(service.spec.name.to_string());
         }
         let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
-        let unused =
-            uses.filter(|usage| usage.consumers.iter().any(|consumer| consumer.lacks_variables));
+        let unused = uses.filter(|usage| usage.holders.iter().any(|holder| holder.lacks_variables));
         problems.unused_variables =
             Vec::from_iter(unused.map(|usage| usage.volume.clone()).collect::<BTreeSet<_>>());
         for volume in self.volumes() {

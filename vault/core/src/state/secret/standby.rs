@@ -12,7 +12,7 @@ use crate::service::holder::{Cause, HolderState};
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{HolderKind, VolumeUse};
 use crate::service::{Grant, Service};
-use crate::state::{Recipient, State};
+use crate::state::{Holder, State};
 use crate::words::quoted;
 
 /// The time that an open may take to be reported.
@@ -104,10 +104,10 @@ impl HolderSearch<'_> {
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
         let task_blockers = services.iter().filter_map(|service| self.find_task_blocker(*service));
-        let groups = state.recipients(self.secret);
+        let groups = state.holders(self.secret);
         let holders =
             groups.iter().filter(|(name, _)| self.waits_for(name)).flat_map(|(name, group)| {
-                group.recipients.iter().filter_map(|recipient| self.holder_blocker(name, recipient))
+                group.holders.iter().filter_map(|holder| self.holder_blocker(name, holder))
             });
         most_urgent(
             holders
@@ -175,7 +175,7 @@ impl HolderSearch<'_> {
                 )
             });
         let is_relevant = |usage: &VolumeUse| {
-            let consumed = usage.consumers.iter().flat_map(|consumer| &consumer.held);
+            let consumed = usage.holders.iter().flat_map(|holder| &holder.held);
             usage.shown.iter().chain(consumed).any(|held| self.covers(held))
                 || self.state.may_omit(usage, self.secret.id)
         };
@@ -192,39 +192,39 @@ impl HolderSearch<'_> {
         most_urgent(stale.into_iter().chain(blind_spot))
     }
 
-    fn holder_blocker(&self, service: &str, recipient: &Recipient) -> Option<Blocker> {
+    fn holder_blocker(&self, service: &str, holder: &Holder) -> Option<Blocker> {
         let is_job =
             || self.state.service_named(service).is_some_and(|service| service.spec.is_job());
         // A failing holder may need a rollback to the version that the round would disable.
         let may_fail =
-            recipient.state == HolderState::Failing || recipient.cause == Some(Cause::Settling);
+            holder.state == HolderState::Failing || holder.cause == Some(Cause::Settling);
         let needs_previous = may_fail && !self.expected.is_standby;
-        if !needs_previous && !self.is_behind(&recipient.needed)
+        if !needs_previous && !self.is_behind(&holder.needed)
             || self.expected.is_standby && is_job()
         {
             return None;
         }
-        let is_stale = recipient.state == HolderState::Stale && !recipient.is_pending();
+        let is_stale = holder.state == HolderState::Stale && !holder.is_pending();
         // These texts do not change from one moment to the next, since a change costs a log entry.
-        let advice = match recipient.kind {
-            _ if is_stale || recipient.cause == Some(Cause::FrozenByCase) => recipient.reason(),
-            _ if recipient.cause == Some(Cause::Stopping) => "wait for it to stop".to_owned(),
+        let advice = match holder.kind {
+            _ if is_stale || holder.cause == Some(Cause::FrozenByCase) => holder.reason(),
+            _ if holder.cause == Some(Cause::Stopping) => "wait for it to stop".to_owned(),
             HolderKind::Task => format!("check 'coffer service ps {service}' and that node's log"),
             HolderKind::Volume | HolderKind::Container | HolderKind::Unit => {
                 format!("see 'coffer volume ps {service}'")
             }
         };
-        let holder = if recipient.kind == HolderKind::Task && !is_stale {
+        let name = if holder.kind == HolderKind::Task && !is_stale {
             format!("a task of {service}")
         } else {
-            format!("{} {}", recipient.kind, recipient.name)
+            format!("{} {}", holder.kind, holder.name)
         };
-        let mut blocker = self.lagging_holder_blocker(service, &holder, recipient.node, &advice);
+        let mut blocker = self.lagging_holder_blocker(service, &name, holder.node, &advice);
         if is_stale {
             blocker.grace_secs = self.secret.rotation().map_or(0, |rotation| {
                 (rotation.schedule.every_secs / 10).max(STALE_GRACE_SECS_MIN)
             });
-        } else if recipient.has_failed() && recipient.kind != HolderKind::Task {
+        } else if holder.has_failed() && holder.kind != HolderKind::Task {
             blocker.grace_secs = 0;
         }
         Some(blocker)

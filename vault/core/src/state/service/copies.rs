@@ -14,7 +14,7 @@ use crate::state::event::EventAction;
 use crate::state::{Stamp, State, not_found};
 use crate::words::truncated_list;
 
-const CONSUMERS_NAMED_MAX: usize = 10;
+const DISPLACED_NAMED_MAX: usize = 10;
 
 impl State {
     pub fn volumes(&self) -> impl Iterator<Item = &Service> {
@@ -87,9 +87,9 @@ impl State {
         copies
     }
 
-    /// Rejects a change that takes a volume from a node that has, or may have, consumers of it.
+    /// Rejects a change that takes a volume from a node that has, or may have, holders of it.
     pub fn refuse_displacement(&self, after: &Self, rights: &Rights) -> Result<(), VolumeInUse> {
-        let mut consumers = Vec::new();
+        let mut holders = Vec::new();
         let uses = self
             .volume_reports()
             .flat_map(|(id, report)| report.volumes.iter().map(move |usage| (id, report, usage)));
@@ -101,27 +101,25 @@ impl State {
             if !is_placed(self) || is_placed(after) {
                 continue;
             }
-            let names = usage
-                .consumers
-                .iter()
-                .map(|consumer| format!("{} {}", consumer.kind, consumer.name));
+            let names =
+                usage.holders.iter().map(|holder| format!("{} {}", holder.kind, holder.name));
             let names = names.chain(
                 (usage.is_truncated || !report.blind_spot.is_empty())
-                    .then(|| "unknown consumers".to_owned()),
+                    .then(|| "unknown holders".to_owned()),
             );
             let node = self.node_name(id);
             if rights.may(Verb::See, Kind::Service, &usage.volume) {
-                consumers.extend(
+                holders.extend(
                     names.map(|name| format!("{name} on {node} (volume {})", usage.volume)),
                 );
             } else {
-                consumers.extend(names.map(|_| format!("a consumer on {node} (hidden from you)")));
+                holders.extend(names.map(|_| format!("a holder on {node} (hidden from you)")));
             }
         }
-        if consumers.is_empty() {
+        if holders.is_empty() {
             return Ok(());
         }
-        Err(VolumeInUse::Displaced(truncated_list(&consumers, CONSUMERS_NAMED_MAX)))
+        Err(VolumeInUse::Displaced(truncated_list(&holders, DISPLACED_NAMED_MAX)))
     }
 
     pub(super) fn update_volume(

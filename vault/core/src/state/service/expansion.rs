@@ -331,7 +331,7 @@ impl<'a> Selection<'a> {
         let recent = [&delivered.version, &previous]
             .into_iter()
             .filter_map(|version| secret.resolve(version));
-        let held = state.holders(secret.id).filter_map(|holder| secret.version(holder.version));
+        let held = state.held_counts(secret.id).filter_map(|holder| secret.version(holder.version));
         let good =
             recent.chain(held).find(|version| unfit_reason(&version.form, needs_word).is_none());
         good.map(|version| version.number)

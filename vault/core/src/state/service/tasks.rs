@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::service::task::{HeldVersion, Task};
-use crate::state::Holder;
+use crate::state::HeldCount;
 
 /// All tasks, indexed by ID, service and node.
 #[derive(Clone, Debug, Default)]
@@ -117,10 +117,13 @@ impl Tasks {
 
     /// Returns how many tasks of each service hold each version of an object, ordered by version
     /// and then by service.
-    pub(in crate::state) fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
+    pub(in crate::state) fn held_counts(
+        &self,
+        object: ObjectId,
+    ) -> impl Iterator<Item = HeldCount> {
         let first = (object, 0, ServiceId::from(ObjectId::MIN));
         let held = self.held.range(first..).take_while(move |((id, ..), _)| *id == object);
-        held.map(|((_, version, service), tasks)| Holder {
+        held.map(|((_, version, service), tasks)| HeldCount {
             version: *version,
             service: *service,
             tasks: *tasks,

@@ -13,7 +13,7 @@ use crate::node::NodeStatus;
 use crate::service::holder::{HolderReport, certificate_slot};
 use crate::service::task::{HeldVersion, Task};
 use crate::service::volume::{
-    Consumer, ConsumerFailure, OnRotation, Restart, VolumeInUse, VolumeReport, VolumeUse,
+    HolderFailure, OnRotation, ReportedHolder, Restart, VolumeInUse, VolumeReport, VolumeUse,
 };
 use crate::service::{Service, TaskSpec};
 use crate::state::State;
@@ -30,32 +30,31 @@ fn openable(spec: &TaskSpec) -> impl Iterator<Item = ObjectId> {
     spec.grants.iter().map(|grant| grant.object).chain(certificates)
 }
 
-/// Returns a consumer's failure, if it holds back the restarts of others.
-fn blocking_failure(consumer: &Consumer) -> Option<&ConsumerFailure> {
-    consumer
+/// Returns a holder's failure, if it holds back the restarts of others.
+fn blocking_failure(holder: &ReportedHolder) -> Option<&HolderFailure> {
+    holder
         .failure
         .as_ref()
-        .filter(|failure| !failure.is_skipped && consumer.on_rotation != OnRotation::Nothing)
+        .filter(|failure| !failure.is_skipped && holder.on_rotation != OnRotation::Nothing)
 }
 
-/// Pairs the consumers that differ between two reports. Returns `None` if anything has happened
+/// Pairs the holders that differ between two reports. Returns `None` if anything has happened
 /// besides their reopening files and settling, or if restarts depend on the report.
-fn reloaded_consumers<'a>(
+fn reloaded_holders<'a>(
     stored: &'a VolumeReport,
     report: &'a VolumeReport,
-) -> Option<Vec<(&'a Consumer, &'a Consumer)>> {
-    let consumers =
-        |report: &'a VolumeReport| report.volumes.iter().flat_map(|usage| &usage.consumers);
+) -> Option<Vec<(&'a ReportedHolder, &'a ReportedHolder)>> {
+    let holders = |report: &'a VolumeReport| report.volumes.iter().flat_map(|usage| &usage.holders);
     let mut updated = stored.clone();
-    let before = updated.volumes.iter_mut().flat_map(|usage| &mut usage.consumers);
-    for (old, new) in before.zip(consumers(report)) {
+    let before = updated.volumes.iter_mut().flat_map(|usage| &mut usage.holders);
+    for (old, new) in before.zip(holders(report)) {
         if old.on_rotation != OnRotation::Restart && (old.is_settling || old.opened != new.opened) {
             old.is_settling = new.is_settling;
         }
         old.opened.clone_from(&new.opened);
     }
     let is_idle = report.volumes.iter().all(|usage| usage.restart == Restart::Idle);
-    let changed = consumers(stored).zip(consumers(report)).filter(|(old, new)| old != new);
+    let changed = holders(stored).zip(holders(report)).filter(|(old, new)| old != new);
     (is_idle && updated == *report).then(|| changed.collect())
 }
 
@@ -148,7 +147,7 @@ impl State {
                 }
             }
             HolderReport::Volumes(report) => {
-                let reloads = reloaded_consumers(self.volume_report(node)?, report)?;
+                let reloads = reloaded_holders(self.volume_report(node)?, report)?;
                 changes.extend(reloads.into_iter().map(|(old, new)| (&old.opened, &new.opened)));
             }
         }
@@ -205,16 +204,15 @@ impl State {
         for usage in &mut report.volumes {
             usage.shown.sort_unstable();
             let previous =
-                before.volume(&usage.volume).into_iter().flat_map(|usage| &usage.consumers);
-            let skipped = previous.filter(|consumer| {
-                consumer.failure.as_ref().is_some_and(|failure| failure.is_skipped)
-            });
-            let skipped: BTreeSet<_> = skipped.map(|consumer| &consumer.name).collect();
-            for consumer in &mut usage.consumers {
-                consumer.held = self.filter_held(&consumer.held, &objects);
-                consumer.opened = self.filter_held(&consumer.opened, &objects);
-                let is_skipped = skipped.contains(&consumer.name);
-                consumer.failure.iter_mut().for_each(|failure| failure.is_skipped = is_skipped);
+                before.volume(&usage.volume).into_iter().flat_map(|usage| &usage.holders);
+            let skipped = previous
+                .filter(|holder| holder.failure.as_ref().is_some_and(|failure| failure.is_skipped));
+            let skipped: BTreeSet<_> = skipped.map(|holder| &holder.name).collect();
+            for holder in &mut usage.holders {
+                holder.held = self.filter_held(&holder.held, &objects);
+                holder.opened = self.filter_held(&holder.opened, &objects);
+                let is_skipped = skipped.contains(&holder.name);
+                holder.failure.iter_mut().for_each(|failure| failure.is_skipped = is_skipped);
             }
             usage.restart = match usage.restart {
                 Restart::Idle => Restart::Idle,
@@ -248,24 +246,24 @@ impl State {
         }
     }
 
-    /// Lets a volume's restarts go on without the consumers that are failing now.
+    /// Lets a volume's restarts go on without the holders that are failing now.
     pub(in crate::state) fn skip_failing(&mut self, volume: ServiceId) -> Outcome {
         let name = self.holder_name(volume);
         let nodes: BTreeSet<_> = self.restart_blockers(&name).map(|(node, ..)| node).collect();
         for node in nodes {
             let mut report = self.volume_report(node).cloned().unwrap_or_default();
             let uses = report.volumes.iter_mut().filter(|usage| usage.volume == name);
-            let consumers = uses.flat_map(|usage| &mut usage.consumers);
-            consumers
-                .filter_map(|consumer| consumer.failure.as_mut())
+            let holders = uses.flat_map(|usage| &mut usage.holders);
+            holders
+                .filter_map(|holder| holder.failure.as_mut())
                 .for_each(|failure| failure.is_skipped = true);
             self.volume_reports.set(node, report);
         }
         Outcome::Done
     }
 
-    /// Returns whether a node may now restart one of a volume's healthy consumers. It needs the
-    /// newest versions, no other running node may be restarting, and no consumer may be failing.
+    /// Returns whether a node may now restart one of a volume's healthy holders. It needs the
+    /// newest versions, no other running node may be restarting, and no holder may be failing.
     fn may_restart(&self, node: NodeId, usage: &VolumeUse, now: Timestamp) -> bool {
         let others = || {
             self.volume_uses(&usage.volume)
@@ -277,7 +275,7 @@ impl State {
         }
         let is_blocked = |is_urgent: bool| {
             others().chain([usage]).any(|other| {
-                other.consumers.iter().any(|consumer| self.holds_back(other, consumer, is_urgent))
+                other.holders.iter().any(|holder| self.holds_back(other, holder, is_urgent))
             })
         };
         let needs_certificate = || {
@@ -291,47 +289,47 @@ impl State {
         !is_blocked(usage.is_rollback) || !is_blocked(true) && needs_certificate()
     }
 
-    /// Returns whether a consumer holds back a restart. An urgent one stops only for a consumer
+    /// Returns whether a holder holds back a restart. An urgent one stops only for a holder
     /// that the same files have just broken, since it would break all the others too.
-    fn holds_back(&self, usage: &VolumeUse, consumer: &Consumer, is_urgent: bool) -> bool {
-        let is_unproven = consumer.is_settling && consumer.on_rotation == OnRotation::Restart;
-        blocking_failure(consumer).map_or(is_unproven && !is_urgent, |failure| {
-            !is_urgent || !failure.is_repeated && self.has_tried_newest(usage, consumer)
+    fn holds_back(&self, usage: &VolumeUse, holder: &ReportedHolder, is_urgent: bool) -> bool {
+        let is_unproven = holder.is_settling && holder.on_rotation == OnRotation::Restart;
+        blocking_failure(holder).map_or(is_unproven && !is_urgent, |failure| {
+            !is_urgent || !failure.is_repeated && self.has_tried_newest(usage, holder)
         })
     }
 
-    /// Returns whether a consumer's last start or signal was with the newest files.
+    /// Returns whether a holder's last start or signal was with the newest files.
     pub(in crate::state) fn has_tried_newest(
         &self,
         usage: &VolumeUse,
-        consumer: &Consumer,
+        holder: &ReportedHolder,
     ) -> bool {
-        consumer.held.iter().all(|held| usage.shown.binary_search(held).is_ok())
+        holder.held.iter().all(|held| usage.shown.binary_search(held).is_ok())
             && self.shows_newest(usage)
     }
 
-    /// Returns whether a node's restarts wait for a consumer that has failed with the newest files.
+    /// Returns whether a node's restarts wait for a holder that has failed with the newest files.
     pub(in crate::state) fn are_restarts_paused(&self, waiting: &VolumeUse) -> bool {
-        self.restart_blockers(&waiting.volume).any(|(_, usage, consumer)| {
-            self.has_tried_newest(usage, consumer)
-                && self.holds_back(usage, consumer, waiting.is_rollback)
+        self.restart_blockers(&waiting.volume).any(|(_, usage, holder)| {
+            self.has_tried_newest(usage, holder)
+                && self.holds_back(usage, holder, waiting.is_rollback)
         })
     }
 
     fn restart_blockers(
         &self,
         volume: &str,
-    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &Consumer)> {
+    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &ReportedHolder)> {
         let uses = self.volume_uses(volume).filter(|(node, _)| self.is_ready(*node));
-        let consumers = uses.flat_map(|(node, usage)| {
-            usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+        let holders = uses.flat_map(|(node, usage)| {
+            usage.holders.iter().map(move |holder| (node, usage, holder))
         });
-        consumers.filter(|(.., consumer)| blocking_failure(consumer).is_some())
+        holders.filter(|(.., holder)| blocking_failure(holder).is_some())
     }
 
     /// Describes a failure that holds back a volume's rolling restart, if there is one.
     pub fn restart_failure(&self, volume: &str) -> Option<String> {
-        let (node, _, Consumer { kind, name, .. }) = self.restart_blockers(volume).next()?;
+        let (node, _, ReportedHolder { kind, name, .. }) = self.restart_blockers(volume).next()?;
         Some(format!("{kind} {name} on {} is failing", self.node_name(node)))
     }
 
@@ -386,16 +384,13 @@ impl State {
     /// Rejects the removal of a volume that a container or systemd unit uses, or may be using.
     pub fn require_unused(&self, service: &Service) -> Result<(), VolumeInUse> {
         let volume = service.spec.name.to_string();
-        let first_consumer = |(node, usage): (NodeId, &VolumeUse)| {
-            usage
-                .consumers
-                .first()
-                .map(|consumer| (node, format!("{} {}", consumer.kind, consumer.name)))
+        let first_holder = |(node, usage): (NodeId, &VolumeUse)| {
+            usage.holders.first().map(|holder| (node, format!("{} {}", holder.kind, holder.name)))
         };
-        if let Some((node, consumer)) = self.volume_uses(&volume).find_map(first_consumer) {
+        if let Some((node, holder)) = self.volume_uses(&volume).find_map(first_holder) {
             return Err(VolumeInUse::By {
                 volume: volume.clone(),
-                consumer,
+                holder,
                 node: self.node_name(node),
             });
         }

@@ -60,7 +60,7 @@ pub(super) fn with_tasks() -> State {
 
 /// Returns each holder's version, service name and task count.
 fn holders(state: &State) -> Vec<(u32, String, u64)> {
-    let holders = state.holders(id(5));
+    let holders = state.held_counts(id(5));
     let mut holders: Vec<_> = holders
         .map(|holder| (holder.version, state.holder_name(holder.service), holder.tasks))
         .collect();
@@ -173,7 +173,7 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
     state.run(5, at(30, create_secret(6, "b")));
     let claim = vec![held(6, 1), held(5, 1), held(5, 7), held(5, 8)];
     state.run(6, at(30, report(30, TaskState::Running, Some(claim))));
-    assert_eq!(state.holders(id(6)).count(), 0);
+    assert_eq!(state.held_counts(id(6)).count(), 0);
     assert_eq!(
         state.tasks().get(task(30)).unwrap().held,
         [held(5, HeldVersion::LOST)],

@@ -9,21 +9,18 @@ use crate::service::Follow;
 use crate::service::holder::{Cause, HolderReport, HolderState};
 use crate::service::volume::Restart;
 use crate::state::command::{NewTask, NodeAction};
-use crate::state::{Recipient, RecipientGroup};
+use crate::state::{Holder, HolderGroup};
 
-pub(super) fn groups(state: &State) -> impl Iterator<Item = RecipientGroup> {
-    state.recipients(state.any_value(id(5)).unwrap()).into_values()
+pub(super) fn groups(state: &State) -> impl Iterator<Item = HolderGroup> {
+    state.holders(state.any_value(id(5)).unwrap()).into_values()
 }
 
-pub(super) fn find(state: &State, name: &str) -> Recipient {
-    groups(state)
-        .flat_map(|group| group.recipients)
-        .find(|recipient| recipient.name == name)
-        .unwrap()
+pub(super) fn find(state: &State, name: &str) -> Holder {
+    groups(state).flat_map(|group| group.holders).find(|holder| holder.name == name).unwrap()
 }
 
-fn recipient_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, Option<Cause>) {
-    let Recipient { held, expected: desired, cause, .. } = find(state, name);
+fn holder_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, Option<Cause>) {
+    let Holder { held, expected: desired, cause, .. } = find(state, name);
     (held, desired, cause)
 }
 
@@ -31,12 +28,12 @@ fn recipient_summary(state: &State, name: &str) -> (Vec<u32>, Option<u32>, Optio
 fn only_canaries_should_have_the_pending_version() {
     let state = &mut canary::with_canary();
     canary::report(state, 30, TaskState::Preparing, 1);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::Starting)));
+    assert_eq!(holder_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::Starting)));
     for n in [30, 31] {
         canary::report(state, n, TaskState::Running, 1);
     }
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::LoadFailed)));
-    assert_eq!(recipient_summary(state, "web.2"), (vec![1], Some(1), None));
+    assert_eq!(holder_summary(state, "web.1"), (vec![1], Some(2), Some(Cause::LoadFailed)));
+    assert_eq!(holder_summary(state, "web.2"), (vec![1], Some(1), None));
     assert_eq!(["web.1", "web.2"].map(|name| find(state, name).is_canary), [true, false]);
 }
 
@@ -44,8 +41,7 @@ fn only_canaries_should_have_the_pending_version() {
 fn exited_and_unplaced_tasks_count_as_missing() {
     let state = &mut with_tasks();
     canary::report(state, 32, TaskState::Failed, 1);
-    let counts: Vec<_> =
-        groups(state).map(|group| (group.recipients.len(), group.missing)).collect();
+    let counts: Vec<_> = groups(state).map(|group| (group.holders.len(), group.missing)).collect();
     assert_eq!(counts, [(0, 2), (2, 0)]);
 }
 
@@ -69,11 +65,7 @@ fn lag_reason_depends_on_secret_update_mode() {
         run(state, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(new)])));
         canary::report(state, 30, TaskState::Running, 1);
         run(state, rotate(vec![new_version(5, 2)]));
-        assert_eq!(
-            recipient_summary(state, "web.1"),
-            (vec![1], Some(desired), status),
-            "{follow:?}"
-        );
+        assert_eq!(holder_summary(state, "web.1"), (vec![1], Some(desired), status), "{follow:?}");
     }
 }
 
@@ -81,11 +73,11 @@ fn lag_reason_depends_on_secret_update_mode() {
 fn holding_the_new_version_as_standby_still_lags() {
     let state = &mut standby::state_with_standby();
     standby::report(state, TaskState::Running, [1, 2]);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(1), None));
+    assert_eq!(holder_summary(state, "web.1"), (vec![1, 2], Some(1), None));
     run(state, standby::activate(2, 0));
-    assert_eq!(recipient_summary(state, "web.1"), (vec![1, 2], Some(2), Some(Cause::Delivering)));
+    assert_eq!(holder_summary(state, "web.1"), (vec![1, 2], Some(2), Some(Cause::Delivering)));
     standby::report(state, TaskState::Running, [2, 1]);
-    assert_eq!(recipient_summary(state, "web.1"), (vec![2, 1], Some(2), None));
+    assert_eq!(holder_summary(state, "web.1"), (vec![2, 1], Some(2), None));
 }
 
 #[test]
@@ -93,13 +85,13 @@ fn units_wait_for_restarts_and_down_nodes() {
     let state = &mut volumes::state_after_rotation();
     volumes::report(state, 3, 2, Restart::Wanted);
     assert_eq!(
-        recipient_summary(state, "shop.service"),
+        holder_summary(state, "shop.service"),
         (vec![1], Some(2), Some(Cause::AwaitsRestart))
     );
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
-    let recipients = groups(state).flat_map(|group| group.recipients);
-    let down = recipients.filter(|recipient| recipient.cause == Some(Cause::NodeDown));
-    assert_eq!(down.map(|recipient| recipient.name).collect::<Vec<_>>(), ["shop", "shop.service"]);
+    let holders = groups(state).flat_map(|group| group.holders);
+    let down = holders.filter(|holder| holder.cause == Some(Cause::NodeDown));
+    assert_eq!(down.map(|holder| holder.name).collect::<Vec<_>>(), ["shop", "shop.service"]);
 }
 
 pub(super) fn report_open(state: &mut State, n: u8, version: u32) {

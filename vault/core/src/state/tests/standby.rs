@@ -9,7 +9,7 @@ use crate::secret::canary_timers::{CanaryTimers, decide};
 use crate::secret::rotation::{RotationAction, RotationChange, Schedule};
 use crate::service::Mode;
 use crate::service::task::HeldVersion;
-use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeReport, VolumeUse};
+use crate::service::volume::{HolderKind, OnRotation, ReportedHolder, VolumeReport, VolumeUse};
 use crate::state::command::{NewTask, NodeAction, UpdateService};
 
 #[track_caller]
@@ -98,7 +98,7 @@ fn standby_is_pending_then_previous_then_current() {
         assert_eq!(assigned_versions(state), expected);
         report(state, TaskState::Running, expected);
     }
-    assert_eq!(state.holders(id(5)).map(|holder| holder.tasks).sum::<u64>(), 1);
+    assert_eq!(state.held_counts(id(5)).map(|holder| holder.tasks).sum::<u64>(), 1);
     assert_eq!(spread::find(state, "web.1").held.len(), 1);
 }
 
@@ -168,7 +168,7 @@ fn lost_node_blocks_for_longer_than_a_day() {
 }
 
 #[test]
-fn outdated_consumers_and_incomplete_reports_block_rounds() {
+fn outdated_holders_and_incomplete_reports_block_rounds() {
     let state = &mut state_with_standby();
     run(state, activate(2, 0));
     report(state, TaskState::Running, [2, 1]);
@@ -180,13 +180,13 @@ fn outdated_consumers_and_incomplete_reports_block_rounds() {
     ] {
         let kind = HolderKind::Unit;
         let on_rotation = OnRotation::Nothing;
-        let consumers = vec![Consumer {
+        let holders = vec![ReportedHolder {
             opened: pair(loaded),
-            ..Consumer::new(kind, "u", pair(loaded), on_rotation)
+            ..ReportedHolder::new(kind, "u", pair(loaded), on_rotation)
         }];
         let volume = "web".into();
         let shown = pair(mounted);
-        let volumes = vec![VolumeUse { volume, shown, consumers, ..VolumeUse::default() }];
+        let volumes = vec![VolumeUse { volume, shown, holders, ..VolumeUse::default() }];
         let report =
             VolumeReport { volumes, blind_spot: blind_spot.into(), ..VolumeReport::default() };
         run(state, report_volumes(node(), report));

@@ -8,7 +8,7 @@ use crate::node::{NodeStatus, Role};
 use crate::service::Mode;
 use crate::service::holder::{Cause, HolderReport};
 use crate::service::volume::{
-    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    HolderFailure, HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use crate::state::command::{NewTask, NodeAction, ServiceAction, UpdateService};
 
@@ -41,11 +41,11 @@ pub(super) fn state_after_rotation() -> State {
 pub(super) fn report(state: &mut State, node: u8, mounted_version: u32, restart: Restart) -> bool {
     let kind = HolderKind::Unit;
     let on_rotation = OnRotation::Restart;
-    let unit = Consumer::new(kind, "shop.service", vec![held(5, 1)], on_rotation);
+    let unit = ReportedHolder::new(kind, "shop.service", vec![held(5, 1)], on_rotation);
     let volume = "shop".to_owned();
     let shown = vec![held(5, mounted_version)];
     let volumes =
-        vec![VolumeUse { volume, shown, consumers: vec![unit], restart, ..VolumeUse::default() }];
+        vec![VolumeUse { volume, shown, holders: vec![unit], restart, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
     run(state, report_volumes(node_id(node), report));
     state.restart_turns(node_id(node)) == ["shop"]
@@ -56,26 +56,22 @@ pub(super) fn report_volumes(node: NodeId, report: VolumeReport) -> Action {
 }
 
 fn lags(state: &State) -> Vec<Option<Cause>> {
-    let recipients = spread::groups(state).flat_map(|group| group.recipients);
-    recipients
-        .filter(|recipient| recipient.kind == HolderKind::Unit)
-        .map(|unit| unit.cause)
-        .collect()
+    let holders = spread::groups(state).flat_map(|group| group.holders);
+    holders.filter(|holder| holder.kind == HolderKind::Unit).map(|unit| unit.cause).collect()
 }
 
 /// Reports that the unit on node 2 has failed with version 2.
 fn report_failure(state: &mut State, is_repeated: bool) {
-    let failure =
-        Some(ConsumerFailure { reason: "it exited".into(), is_repeated, is_skipped: true });
+    let failure = Some(HolderFailure { reason: "it exited".into(), is_repeated, is_skipped: true });
     let shown = vec![held(5, 2)];
-    let unit = Consumer {
+    let unit = ReportedHolder {
         failure,
-        ..Consumer::new(HolderKind::Unit, "shop.service", shown.clone(), OnRotation::Restart)
+        ..ReportedHolder::new(HolderKind::Unit, "shop.service", shown.clone(), OnRotation::Restart)
     };
     let volumes = vec![VolumeUse {
         volume: "shop".into(),
         shown,
-        consumers: vec![unit],
+        holders: vec![unit],
         ..VolumeUse::default()
     }];
     run(state, report_volumes(node_id(2), VolumeReport { volumes, ..VolumeReport::default() }));
@@ -143,9 +139,9 @@ fn only_a_report_that_clears_stale_holders_can_wait() {
     let report_of = |opened: &[u32], name| {
         let opened = opened.iter().map(|version| held(5, *version)).collect();
         let idle =
-            Consumer::new(HolderKind::Container, name, vec![held(5, 2)], OnRotation::Nothing);
-        let consumers = vec![Consumer { opened, ..idle }];
-        let volumes = vec![VolumeUse { volume: "shop".into(), consumers, ..VolumeUse::default() }];
+            ReportedHolder::new(HolderKind::Container, name, vec![held(5, 2)], OnRotation::Nothing);
+        let holders = vec![ReportedHolder { opened, ..idle }];
+        let volumes = vec![VolumeUse { volume: "shop".into(), holders, ..VolumeUse::default() }];
         VolumeReport { volumes, ..VolumeReport::default() }
     };
     for (before, after, name, can_wait) in [
@@ -174,7 +170,7 @@ fn node_cannot_report_a_volume_it_never_had() {
 }
 
 #[test]
-fn volume_with_a_consumer_cannot_be_removed() {
+fn volume_with_a_holder_cannot_be_removed() {
     let state = &mut state_after_rotation();
     let check = |state: &State| state.require_unused(state.service_named("shop").unwrap());
     assert_eq!(check(state), Ok(()));
@@ -218,7 +214,7 @@ fn unresponsive_engine_affects_only_its_mounted_volumes() {
 }
 
 #[test]
-fn canary_prefers_a_running_node_with_a_consumer() {
+fn canary_prefers_a_running_node_with_a_holder() {
     let state = &mut state_after_rotation();
     let first = |state: &State| Vec::from_iter(state.first_canary_nodes(service(20), 1));
     let (lower, higher) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };

@@ -196,7 +196,7 @@ impl State {
         tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
     }
 
-    /// Finds the volumes whose consumers may lack the new root, other than through a certificate
+    /// Finds the volumes whose holders may lack the new root, other than through a certificate
     /// that is being renewed.
     fn root_file_blockers(&self, phase: Phase) -> Vec<Blocker> {
         let Phase::Distributing { since_index, .. } = phase else { return Vec::new() };
@@ -217,7 +217,7 @@ impl State {
                     text: format!("{copy} has not received the new root"),
                 });
             }
-            self.volume_report(task.node)?.volume(&scope)?.consumers.first()?;
+            self.volume_report(task.node)?.volume(&scope)?.holders.first()?;
             let text = format!("the users of {copy} may not have reloaded {ROOTS_FILE}");
             Some(Blocker { needs_operator: true, scope, text })
         };
@@ -270,10 +270,9 @@ impl State {
                 }
                 Some(_) if phase != Phase::Reissuing => return None,
                 Some(_) => {
-                    let recipients = self.certificate_recipients(certificate, now_secs);
-                    let stale = recipients
-                        .iter()
-                        .find(|holder| holder.other_versions().next().is_some())?;
+                    let holders = self.certificate_holders(certificate, now_secs);
+                    let stale =
+                        holders.iter().find(|holder| holder.other_versions().next().is_some())?;
                     (false, format!("{task} still uses an old certificate: {}", stale.reason()))
                 }
             };
@@ -345,10 +344,10 @@ impl State {
             // A record is dropped some time after its certificate has expired.
             record.is_none_or(is_expiring)
         };
-        let recipients = self.certificate_recipients(certificate, now_secs);
-        recipients.iter().filter(|recipient| recipient.is_counted()).any(|recipient| {
-            let has_opened = [HolderState::Stale, HolderState::Opened].contains(&recipient.state);
-            recipient.other_versions().any(is_opened_expiring) || !has_opened && is_unnotified
+        let holders = self.certificate_holders(certificate, now_secs);
+        holders.iter().filter(|holder| holder.is_counted()).any(|holder| {
+            let has_opened = [HolderState::Stale, HolderState::Opened].contains(&holder.state);
+            holder.other_versions().any(is_opened_expiring) || !has_opened && is_unnotified
         })
     }
 

@@ -11,13 +11,13 @@ use coffer_core::service::Service;
 use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
-use coffer_core::state::{Recipient, State};
+use coffer_core::state::{Holder, State};
 use coffer_proto::v1;
 
 use crate::api::convert::{merge_holders, nanos};
 
 /// The maximum number of containers and units in one response.
-const CONSUMERS_SHOWN_MAX: usize = 10_000;
+const VOLUME_HOLDERS_SHOWN_MAX: usize = 10_000;
 /// The maximum total number of held versions listed in one response.
 pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 
@@ -31,76 +31,76 @@ pub(super) fn add_holder_details(
     object: &Secret,
     value: &mut v1::Secret,
 ) {
-    let groups = state.recipients(object);
-    let recipients = || {
-        groups.iter().flat_map(|(service, group)| {
-            group.recipients.iter().map(move |recipient| (service, recipient))
-        })
+    let groups = state.holders(object);
+    let holders = || {
+        groups
+            .iter()
+            .flat_map(|(service, group)| group.holders.iter().map(move |holder| (service, holder)))
     };
-    let holders = recipients().flat_map(|(service, recipient)| {
-        recipient.held.iter().map(|version| v1::Holder {
+    let counts = holders().flat_map(|(service, holder)| {
+        holder.held.iter().map(|version| v1::Holder {
             version: *version,
             service: service.clone(),
-            tasks: (recipient.kind <= HolderKind::Volume).into(),
-            containers: (recipient.kind == HolderKind::Container).into(),
-            units: (recipient.kind == HolderKind::Unit).into(),
-            is_volume: recipient.kind == HolderKind::Volume,
-            states: recipient
+            tasks: (holder.kind <= HolderKind::Volume).into(),
+            containers: (holder.kind == HolderKind::Container).into(),
+            units: (holder.kind == HolderKind::Unit).into(),
+            is_volume: holder.kind == HolderKind::Volume,
+            states: holder
                 .is_counted()
-                .then(|| (recipient.state.as_str().to_owned(), 1))
+                .then(|| (holder.state.as_str().to_owned(), 1))
                 .into_iter()
                 .collect(),
         })
     });
-    let holders = merge_holders(rights, holders);
-    for (_, recipient) in recipients().filter(|(_, recipient)| recipient.is_counted()) {
-        let is_exempt = matches!(recipient.cause, Some(Cause::Exempt(_)));
-        let state = if is_exempt { "pinned" } else { recipient.state.as_str() };
-        let unobserved = (recipient.cause == Some(Cause::Unobserved)).then_some("unobserved");
+    let counts = merge_holders(rights, counts);
+    for (_, holder) in holders().filter(|(_, holder)| holder.is_counted()) {
+        let is_exempt = matches!(holder.cause, Some(Cause::Exempt(_)));
+        let state = if is_exempt { "pinned" } else { holder.state.as_str() };
+        let unobserved = (holder.cause == Some(Cause::Unobserved)).then_some("unobserved");
         for key in unobserved.into_iter().chain([state]) {
             *value.holder_states.entry(key.to_owned()).or_default() += 1;
         }
     }
-    let mut lagging: Vec<_> = recipients()
-        .filter(|(_, recipient)| recipient.is_pending() || recipient.state == HolderState::Stale)
+    let mut lagging: Vec<_> = holders()
+        .filter(|(_, holder)| holder.is_pending() || holder.state == HolderState::Stale)
         .collect();
-    lagging.sort_by_key(|(_, recipient)| {
-        Reverse((recipient.has_failed(), recipient.is_pending(), recipient.state))
+    lagging.sort_by_key(|(_, holder)| {
+        Reverse((holder.has_failed(), holder.is_pending(), holder.state))
     });
-    let describe = |(service, recipient): (&String, _)| {
-        lagging_holder(state, recipient, rights.may(Verb::See, Kind::Service, service))
+    let describe = |(service, holder): (&String, _)| {
+        lagging_holder(state, holder, rights.may(Verb::See, Kind::Service, service))
     };
     value.lagging = lagging.into_iter().take(HOLDERS_SHOWN_MAX).map(describe).collect();
     if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
         rights.visible_reason(&cause).clone_into(&mut rotation.waits_for);
     }
     let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
-    let nodes = recipients().map(|(_, recipient)| recipient.node).chain(readers).collect();
+    let nodes = holders().map(|(_, holder)| holder.node).chain(readers).collect();
     value.blind_spots = state.holder_blind_spots(nodes, |usage| {
         usage.has(object.id) || state.may_omit(usage, object.id)
     });
-    if holders.len() > HOLDERS_SHOWN_MAX {
+    if counts.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
-    value.holders = holders.take(HOLDERS_SHOWN_MAX).collect();
+    value.holders = counts.take(HOLDERS_SHOWN_MAX).collect();
     value.canary = canary(state, rights, object);
 }
 
-fn lagging_holder(state: &State, recipient: &Recipient, is_visible: bool) -> v1::LaggingHolder {
-    let Recipient { kind, name, node, .. } = recipient;
-    let (holder, reason) = if is_visible {
-        (format!("{kind} {name} on {}", state.node_name(*node)), recipient.reason())
+fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::LaggingHolder {
+    let Holder { kind, name, node, .. } = holder;
+    let (description, reason) = if is_visible {
+        (format!("{kind} {name} on {}", state.node_name(*node)), holder.reason())
     } else {
         (format!("a {kind}"), "it belongs to a service that you may not see".to_owned())
     };
     v1::LaggingHolder {
-        version: recipient.held.first().copied().unwrap_or(0),
-        holder,
+        version: holder.held.first().copied().unwrap_or(0),
+        holder: description,
         reason,
-        state: recipient.state.as_str().to_owned(),
-        has_failed: recipient.has_failed(),
-        is_pending: recipient.is_pending(),
-        is_signaled: recipient.cause == Some(Cause::IgnoredSignal),
+        state: holder.state.as_str().to_owned(),
+        has_failed: holder.has_failed(),
+        is_pending: holder.is_pending(),
+        is_signaled: holder.cause == Some(Cause::IgnoredSignal),
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn held_versions(
 }
 
 /// Adds the containers and units to a volume's description.
-pub(super) fn add_consumers(
+pub(super) fn add_volume_holders(
     state: &State,
     rights: &Rights,
     service: &Service,
@@ -156,40 +156,38 @@ pub(super) fn add_consumers(
     let nodes = state.volume_uses(name).map(|(node, _)| node).chain(state.nodes_running(service));
     status.blind_spots = state.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
-    let recipients = state.volume_recipients(service, state.clock().secs());
+    let assessed = state.volume_holders(service, state.clock().secs());
     let has_certificates =
         service.spec.task.has_roots || !service.spec.task.certificates.is_empty();
     let mut versions = 0;
     let certified = state
         .task_certificates(service)
-        .flat_map(|certificate| state.certificate_recipients(&certificate, state.clock().secs()));
+        .flat_map(|certificate| state.certificate_holders(&certificate, state.clock().secs()));
     let stale_certificates: BTreeSet<_> = certified
-        .filter(|recipient| recipient.state == HolderState::Stale)
-        .map(|recipient| (recipient.node, recipient.name))
+        .filter(|holder| holder.state == HolderState::Stale)
+        .map(|holder| (holder.node, holder.name))
         .collect();
     let uses = state.volume_uses(name);
-    for (node, published, consumer) in uses.flat_map(|(node, usage)| {
-        usage.consumers.iter().map(move |consumer| (node, &usage.shown, consumer))
+    for (node, published, reported) in uses.flat_map(|(node, usage)| {
+        usage.holders.iter().map(move |reported| (node, &usage.shown, reported))
     }) {
-        versions += consumer.held.len();
-        if status.consumers.len() >= CONSUMERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
-            status
-                .blind_spots
-                .push(format!("only {} consumers are listed", status.consumers.len()));
+        versions += reported.held.len();
+        if status.holders.len() >= VOLUME_HOLDERS_SHOWN_MAX || versions > HELD_SHOWN_MAX {
+            status.blind_spots.push(format!("only {} holders are listed", status.holders.len()));
             break;
         }
-        let mut in_use = BTreeSet::from_iter(HeldVersion::in_use(&consumer.held, &consumer.opened));
+        let mut in_use = BTreeSet::from_iter(HeldVersion::in_use(&reported.held, &reported.opened));
         // A program keeps what it read from a file that the volume no longer has.
-        in_use.extend(consumer.opened.iter().filter(|held| state.any_value(held.object).is_some()));
+        in_use.extend(reported.opened.iter().filter(|held| state.any_value(held.object).is_some()));
         let (certificates, held): (Vec<HeldVersion>, Vec<_>) =
             in_use.iter().partition(|held| held.object == service.id.object());
-        let recipient = recipients.get(&(node, consumer.name.clone()));
+        let holder = assessed.get(&(node, reported.name.clone()));
         // The list of variables is reported like a certificate.
         let is_published =
-            consumer.has_old_variables || certificates.iter().all(|held| published.contains(held));
+            reported.has_old_variables || certificates.iter().all(|held| published.contains(held));
         let certificates = match is_published {
             _ if certificates.is_empty() || !has_certificates => "",
-            true if !stale_certificates.contains(&(node, consumer.name.clone())) => "current",
+            true if !stale_certificates.contains(&(node, reported.name.clone())) => "current",
             _ => "outdated",
         };
         let is_outdated = |held: &&HeldVersion| {
@@ -197,25 +195,25 @@ pub(super) fn add_consumers(
         };
         let outdated =
             held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
-        if consumer.lacks_variables {
+        if reported.lacks_variables {
             status.warnings.push(format!(
                 "container {} on {} started without the variables: add 'runtime: coffer' (in a Swarm, the init helper), or the label coffer.env=false if it needs only the files",
-                consumer.name,
+                reported.name,
                 state.node_name(node)
             ));
         }
-        status.consumers.push(v1::VolumeConsumer {
+        status.holders.push(v1::VolumeHolder {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
-            state: recipient.map_or("", |recipient| recipient.state.as_str()).to_owned(),
-            reason: recipient.map(Recipient::reason).unwrap_or_default(),
-            is_pending: recipient.is_some_and(Recipient::is_pending),
-            has_failed: recipient.is_some_and(Recipient::has_failed),
+            state: holder.map_or("", |holder| holder.state.as_str()).to_owned(),
+            reason: holder.map(Holder::reason).unwrap_or_default(),
+            is_pending: holder.is_some_and(Holder::is_pending),
+            has_failed: holder.is_some_and(Holder::has_failed),
             node_hostname: state.node_name(node),
-            kind: consumer.kind.to_string(),
-            name: consumer.name.clone(),
+            kind: reported.kind.to_string(),
+            name: reported.name.clone(),
             held: held_versions(state, rights, &held),
             certificates: certificates.to_owned(),
-            on_rotation: consumer.on_rotation.to_string(),
+            on_rotation: reported.on_rotation.to_string(),
         });
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::secret::{Class, Secret};
 use coffer_core::service::holder::{Cause, HolderState};
-use coffer_core::state::{Recipient, RecipientGroup, State};
+use coffer_core::state::{Holder, HolderGroup, State};
 use coffer_core::time::Timestamp;
 use coffer_proto::v1::rollouts_server::Rollouts;
 use coffer_proto::v1::{self, InspectSecretRequest};
@@ -21,7 +21,7 @@ use crate::node::Daemon;
 const PAUSE: Duration = Duration::from_millis(250);
 /// These keep a message small enough to send and draw after every pause.
 const GROUPS_MAX: usize = 100;
-const RECIPIENTS_MAX: usize = 2_000;
+const HOLDERS_MAX: usize = 2_000;
 
 type WatchResult = Result<Response<ResponseStream<v1::Rollout>>, Status>;
 
@@ -69,23 +69,17 @@ fn rollout(
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);
     let total = tally(groups.iter().map(|(_, group)| group), target);
-    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| {
-        group.recipients.iter().map(urgency).max()
-    });
-    let share = per_group_limit(groups.iter().map(|(_, group)| group.recipients.len()).collect());
-    let describe = |(name, mut group): (String, RecipientGroup)| {
+    keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.holders.iter().map(urgency).max());
+    let share = per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
+    let describe = |(name, mut group): (String, HolderGroup)| {
         let tally = Some(tally([&group], target));
         let is_visible = !name.is_empty();
-        keep_most_urgent(&mut group.recipients, share, urgency);
+        keep_most_urgent(&mut group.holders, share, urgency);
         let service = state.service_named(&name);
         v1::RolloutGroup {
             is_volume: service.is_some_and(|service| service.spec.is_volume()),
             is_removed: is_visible && service.is_none(),
-            recipients: group
-                .recipients
-                .iter()
-                .map(|member| recipient(state, member, is_visible))
-                .collect(),
+            holders: group.holders.iter().map(|member| holder(state, member, is_visible)).collect(),
             name,
             tally,
         }
@@ -96,50 +90,40 @@ fn rollout(
 
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would
 /// make an old version look unused.
-fn visible_groups(
-    state: &State,
-    rights: &Rights,
-    object: &Secret,
-) -> Vec<(String, RecipientGroup)> {
-    let all_groups = state.recipients(object).into_iter();
+fn visible_groups(state: &State, rights: &Rights, object: &Secret) -> Vec<(String, HolderGroup)> {
+    let all_groups = state.holders(object).into_iter();
     let (mut groups, hidden): (Vec<_>, Vec<_>) =
         all_groups.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
-    let mut recipients: Vec<_> =
-        hidden.into_iter().flat_map(|(_, group)| group.recipients).collect();
-    recipients.sort_by_key(|recipient| {
-        (!recipient.is_canary, recipient.held.first().copied(), recipient.kind)
-    });
-    if !recipients.is_empty() {
-        groups.push((String::new(), RecipientGroup { recipients, missing: 0 }));
+    let mut holders: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.holders).collect();
+    holders.sort_by_key(|holder| (!holder.is_canary, holder.held.first().copied(), holder.kind));
+    if !holders.is_empty() {
+        groups.push((String::new(), HolderGroup { holders, missing: 0 }));
     }
     groups
 }
 
-fn tally<'a>(
-    groups: impl IntoIterator<Item = &'a RecipientGroup>,
-    target: u32,
-) -> v1::RolloutTally {
+fn tally<'a>(groups: impl IntoIterator<Item = &'a HolderGroup>, target: u32) -> v1::RolloutTally {
     let mut sum = v1::RolloutTally::default();
     for group in groups {
         sum.missing += group.missing;
         sum.total += group.missing;
-        for recipient in &group.recipients {
-            let has_target = recipient.held.first() == Some(&target);
+        for holder in &group.holders {
+            let has_target = holder.held.first() == Some(&target);
             sum.total += 1;
-            sum.reached += u64::from(has_target && recipient.state < HolderState::Stale);
-            sum.lagging += u64::from(recipient.is_pending());
-            sum.exempt += u64::from(is_exempt(recipient) && !has_target);
+            sum.reached += u64::from(has_target && holder.state < HolderState::Stale);
+            sum.lagging += u64::from(holder.is_pending());
+            sum.exempt += u64::from(is_exempt(holder) && !has_target);
         }
     }
     sum
 }
 
-fn is_exempt(recipient: &Recipient) -> bool {
-    matches!(recipient.cause, Some(Cause::Exempt(_)))
+fn is_exempt(holder: &Holder) -> bool {
+    matches!(holder.cause, Some(Cause::Exempt(_)))
 }
 
-fn urgency(recipient: &Recipient) -> (bool, bool, HolderState) {
-    (recipient.needs_operator(), recipient.is_canary, recipient.state)
+fn urgency(holder: &Holder) -> (bool, bool, HolderState) {
+    (holder.needs_operator(), holder.is_canary, holder.state)
 }
 
 /// Shortens a list without changing its order.
@@ -153,35 +137,35 @@ fn keep_most_urgent<T, U: Ord>(entries: &mut Vec<T>, limit: usize, urgency: impl
     }
 }
 
-/// Returns how many recipients each group may list, so that a large group cannot hide a small one.
+/// Returns how many holders each group may list, so that a large group cannot hide a small one.
 fn per_group_limit(mut sizes: Vec<usize>) -> usize {
     sizes.sort_unstable();
-    let mut remaining = RECIPIENTS_MAX;
+    let mut remaining = HOLDERS_MAX;
     for (size, groups_left) in sizes.iter().zip((1..=sizes.len()).rev()) {
         if *size > remaining / groups_left {
             return remaining / groups_left;
         }
         remaining -= size;
     }
-    RECIPIENTS_MAX
+    HOLDERS_MAX
 }
 
-fn recipient(state: &State, recipient: &Recipient, is_visible: bool) -> v1::RolloutRecipient {
-    let names = is_visible
-        .then(|| (recipient.name.clone(), state.node_name(recipient.node), recipient.reason()));
+fn holder(state: &State, holder: &Holder, is_visible: bool) -> v1::RolloutHolder {
+    let names =
+        is_visible.then(|| (holder.name.clone(), state.node_name(holder.node), holder.reason()));
     let (name, node_hostname, reason) = names.unwrap_or_default();
-    v1::RolloutRecipient {
-        kind: recipient.kind.to_string(),
+    v1::RolloutHolder {
+        kind: holder.kind.to_string(),
         name,
         node_hostname,
         reason,
-        held: recipient.held.first().copied().unwrap_or(0),
-        desired: recipient.expected.unwrap_or(0),
-        also_held: recipient.held.iter().skip(1).copied().collect(),
-        is_canary: recipient.is_canary,
-        state: recipient.state.as_str().to_owned(),
-        is_exempt: is_exempt(recipient),
-        needs_operator: recipient.needs_operator(),
+        held: holder.held.first().copied().unwrap_or(0),
+        desired: holder.expected.unwrap_or(0),
+        also_held: holder.held.iter().skip(1).copied().collect(),
+        is_canary: holder.is_canary,
+        state: holder.state.as_str().to_owned(),
+        is_exempt: is_exempt(holder),
+        needs_operator: holder.needs_operator(),
     }
 }
 
@@ -191,7 +175,7 @@ mod tests {
 
     #[test]
     fn large_groups_share_the_remaining_capacity() {
-        assert_eq!(per_group_limit(vec![1_990, 10]), RECIPIENTS_MAX);
+        assert_eq!(per_group_limit(vec![1_990, 10]), HOLDERS_MAX);
         assert_eq!(per_group_limit(vec![9_000, 10, 1_500]), 995);
     }
 

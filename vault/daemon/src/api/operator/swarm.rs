@@ -161,13 +161,13 @@ impl Swarm for Daemon {
         let LeaveRequest { force: is_forced, unless_in_use } = request.into_inner();
         let can_leave = self.worker().is_some() || is_forced && is_owner;
         let volumes = self.volumes().filter(|_| unless_in_use && can_leave);
-        let consumers = volumes.map(|volumes| volumes.consumer_names()).unwrap_or_default();
-        if !consumers.is_empty() {
-            return Ok(Response::new(LeaveResponse { is_still_listed: true, consumers }));
+        let holders = volumes.map(|volumes| volumes.holder_names()).unwrap_or_default();
+        if !holders.is_empty() {
+            return Ok(Response::new(LeaveResponse { is_still_listed: true, holders }));
         }
         let result = self.leave(is_forced, is_owner).await;
         let is_removed = result.map_err(|error| errors::leave_status(&error))?;
-        Ok(Response::new(LeaveResponse { is_still_listed: !is_removed, consumers }))
+        Ok(Response::new(LeaveResponse { is_still_listed: !is_removed, holders }))
     }
 
     async fn rotate_token(

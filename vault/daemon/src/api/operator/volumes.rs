@@ -230,6 +230,6 @@ fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
         });
     }
     message.warnings = rights.folder_warnings(state, volume);
-    holders::add_consumers(state, rights, volume, &mut message);
+    holders::add_volume_holders(state, rights, volume, &mut message);
     message
 }

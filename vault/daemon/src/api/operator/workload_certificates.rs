@@ -173,10 +173,10 @@ impl Certs for Daemon {
     }
 }
 
-/// Returns the state of a task, or the most serious one among a volume's consumers, and its reason.
+/// Returns the state of a task, or the most serious one among a volume's holders, and its reason.
 fn worst_holder(state: &State, cert: &TaskCertificateState<'_>, now_secs: u64) -> v1::TaskCert {
-    let recipients = state.certificate_recipients(cert, now_secs);
-    let Some(worst) = recipients.iter().max_by_key(|recipient| recipient.state) else {
+    let holders = state.certificate_holders(cert, now_secs);
+    let Some(worst) = holders.iter().max_by_key(|holder| holder.state) else {
         return v1::TaskCert::default();
     };
     let reason = worst.cause.as_ref().map(|_| {

@@ -4,14 +4,14 @@ use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::secret::canary::{Decision, Failure};
 use coffer_core::service::holder::HolderReport;
 use coffer_core::service::volume::{
-    Consumer, ConsumerFailure, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
+    HolderFailure, HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use coffer_core::state::command::{SecretAction, ServiceAction};
 
 use super::{Action, Class, NodeId, ObjectId, held_versions};
 
 fn report() -> VolumeReport {
-    let consumer = |(kind, on_rotation)| Consumer {
+    let holder = |(kind, on_rotation)| ReportedHolder {
         kind,
         name: "web".into(),
         held: held_versions(),
@@ -22,7 +22,7 @@ fn report() -> VolumeReport {
         is_settling: true,
         has_old_variables: true,
         lacks_variables: true,
-        failure: Some(ConsumerFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
+        failure: Some(HolderFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
     };
     let kinds = [
         (HolderKind::Unit, OnRotation::Restart),
@@ -34,7 +34,7 @@ fn report() -> VolumeReport {
         is_rollback: true,
         volume: "shop".into(),
         shown: held_versions(),
-        consumers: kinds.map(consumer).into(),
+        holders: kinds.map(holder).into(),
         restart,
     };
     let restarts = [Restart::Idle, Restart::Wanted, Restart::Granted];

@@ -164,7 +164,7 @@ impl<'a> Round<'a> {
     fn earlier_run(&self, job: &Service) -> Option<Blocker> {
         let state = self.state;
         // The schedule may have had another job before, which may since have been removed.
-        let holders = state.holders(self.secret.id).map(|holder| holder.service);
+        let holders = state.held_counts(self.secret.id).map(|holder| holder.service);
         let is_standby = |grant: &Grant| grant.object == self.secret.id && grant.is_standby();
         let may_rotate = |service: &Service| {
             service.spec.is_job()

@@ -37,10 +37,8 @@ impl State {
                 ("requested".to_owned(), Some(start_round(existing?, stamp.at)?))
             }
             RotationChange::Force => {
-                let recipients =
-                    self.recipients(&secret).into_values().flat_map(|group| group.recipients);
-                let count =
-                    recipients.filter(|recipient| recipient.state >= HolderState::Stale).count();
+                let holders = self.holders(&secret).into_values().flat_map(|group| group.holders);
+                let count = holders.filter(|holder| holder.state >= HolderState::Stale).count();
                 let rotation = Rotation { is_forced: true, ..start_round(existing?, stamp.at)? };
                 (format!("forced; holders that may break: {count}"), Some(rotation))
             }

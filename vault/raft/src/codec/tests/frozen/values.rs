@@ -374,7 +374,7 @@ fn add_tasks(listing: &mut Listing<'_>) {
         let consumers = vec![stored::Consumer { on_rotation, ..Default::default() }];
         let volumes = vec![stored::VolumeUse { consumers, ..Default::default() }];
         let report = stored::VolumeReport { volumes, ..Default::default() };
-        Some(volume_report::decode_report(report).ok()?.volumes[0].consumers[0].on_rotation)
+        Some(volume_report::decode_report(report).ok()?.volumes[0].holders[0].on_rotation)
     });
 
     listing.words("InstanceCheck.status", ["passing", "warning", "critical"], |status| {

@@ -7,23 +7,23 @@ use crate::schedule::desired_tasks;
 use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
-use crate::service::volume::{Consumer, HolderKind, OnRotation, VolumeUse, swarm_slot};
+use crate::service::volume::{HolderKind, OnRotation, ReportedHolder, VolumeUse, swarm_slot};
 use crate::service::{Cause as UpdateCause, Delivery, Follow, Grant, Progress, Service, Update};
 use crate::state::workload::TaskCertificateState;
 use crate::state::{CanaryOrders, State};
 use crate::words::quoted;
 
-/// The recipients of a secret or config in one service or volume.
+/// The holders of a secret or config in one service or volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecipientGroup {
-    pub recipients: Vec<Recipient>,
+pub struct HolderGroup {
+    pub holders: Vec<Holder>,
     /// The number of tasks that should run, and are neither running nor listed.
     pub missing: u64,
 }
 
 /// A task, volume, container or systemd unit that holds a version, or should.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recipient {
+pub struct Holder {
     pub kind: HolderKind,
     pub name: String,
     pub node: NodeId,
@@ -72,7 +72,7 @@ struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    fn assess(self, desired: &Desired) -> Recipient {
+    fn assess(self, desired: &Desired) -> Holder {
         let is_delivery_only = self.is_delivery_only || desired.is_delivery_only;
         let has_opened_other = !desired.covers(self.opened);
         let exempt = desired.exempt.clone().map(Cause::Exempt);
@@ -104,7 +104,7 @@ impl Evidence<'_> {
             (held.is_standby, desired.versions.contains(held), Some(held) != main)
         });
         let mut listed = BTreeSet::new();
-        Recipient {
+        Holder {
             kind: self.kind,
             name: self.name,
             node: self.node,
@@ -153,7 +153,7 @@ impl Desired {
     }
 }
 
-impl Recipient {
+impl Holder {
     pub fn is_pending(&self) -> bool {
         self.cause.as_ref().is_some_and(Cause::is_pending)
     }
@@ -209,26 +209,26 @@ impl Recipient {
 }
 
 impl State {
-    /// Returns the recipients of an object, by the name of their service or volume.
-    pub fn recipients(&self, object: &Secret) -> BTreeMap<String, RecipientGroup> {
+    /// Returns the holders of an object, by the name of their service or volume.
+    pub fn holders(&self, object: &Secret) -> BTreeMap<String, HolderGroup> {
         let services = self.services_holding(object.id);
-        self.recipients_among(object, services, self.consumers_holding(object.id))
+        self.holders_among(object, services, self.reported_holders(object.id))
     }
 
-    fn recipients_among<'a>(
+    fn holders_among<'a>(
         &self,
         object: &Secret,
         services: impl IntoIterator<Item = ServiceId>,
-        consumers: impl Iterator<Item = (NodeId, &'a VolumeUse, &'a Consumer)>,
-    ) -> BTreeMap<String, RecipientGroup> {
+        reports: impl Iterator<Item = (NodeId, &'a VolumeUse, &'a ReportedHolder)>,
+    ) -> BTreeMap<String, HolderGroup> {
         let mut groups = BTreeMap::new();
         let mut by_copy = BTreeMap::new();
         for id in services {
-            groups.extend(self.task_recipients(id, object, &mut by_copy));
+            groups.extend(self.task_holders(id, object, &mut by_copy));
         }
         let mut paused = BTreeMap::new();
-        for (node, usage, consumer) in consumers {
-            let given = consumer.given(object.id);
+        for (node, usage, reported) in reports {
+            let given = reported.given(object.id);
             if given.is_empty() {
                 continue;
             }
@@ -240,36 +240,31 @@ impl State {
             let is_paused = *paused
                 .entry((&usage.volume, usage.is_rollback))
                 .or_insert_with(|| self.are_restarts_paused(usage));
-            let is_outdated = !desired.covers(HeldVersion::of_object(&consumer.held, object.id));
-            let mut evidence =
-                self.consumer_evidence(node, usage, consumer, is_outdated, is_paused);
+            let is_outdated = !desired.covers(HeldVersion::of_object(&reported.held, object.id));
+            let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
             evidence.given = given;
-            evidence.opened = HeldVersion::of_object(&consumer.opened, object.id);
+            evidence.opened = HeldVersion::of_object(&reported.opened, object.id);
             if !desired.covers(HeldVersion::of_object(&usage.shown, object.id)) {
                 evidence.delay = evidence.delay.or(delay).or(Some(Cause::Delivering));
             }
-            groups
-                .entry(usage.volume.clone())
-                .or_default()
-                .recipients
-                .push(evidence.assess(&desired));
+            groups.entry(usage.volume.clone()).or_default().holders.push(evidence.assess(&desired));
         }
         groups
     }
 
     /// Returns the tasks of a service, or the copies of a volume, and adds them to `by_copy`.
-    fn task_recipients(
+    fn task_holders(
         &self,
         id: ServiceId,
         object: &Secret,
         by_copy: &mut Copies,
-    ) -> Option<(String, RecipientGroup)> {
+    ) -> Option<(String, HolderGroup)> {
         let mut orders = CanaryOrders::default();
         let service = self.services.get(id.object()).map(AsRef::as_ref);
         let name = self.holder_name(id);
         let grants = grants_of(service, object.id);
         let long_running = service.filter(|service| !grants.is_empty() && !service.spec.is_job());
-        let mut recipients = Vec::new();
+        let mut holders = Vec::new();
         for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
             let desired = Desired::new(object, &grants, |grant| {
                 self.canary_version_for(task, grant, &mut orders)
@@ -289,27 +284,27 @@ impl State {
             let is_settling = service.is_some_and(|service| is_monitored(service, task));
             evidence.action = is_settling.then_some(Cause::Settling);
             let delay = evidence.delay.clone();
-            recipients.push(evidence.assess(&desired));
+            holders.push(evidence.assess(&desired));
             by_copy.insert((id, task.node), (desired, delay));
         }
         let mut missing = 0;
         if let Some(service) = long_running {
             let desired = Desired::new(object, &grants, |_| None);
             let ended = self.unreplaced_tasks(service, object).into_iter();
-            recipients.extend(ended.map(|evidence| evidence.assess(&desired)));
-            let listed = recipients.len().try_into().unwrap_or(u64::MAX);
+            holders.extend(ended.map(|evidence| evidence.assess(&desired)));
+            let listed = holders.len().try_into().unwrap_or(u64::MAX);
             missing = desired_tasks(self, service).saturating_sub(listed);
         }
-        let is_relevant = !grants.is_empty() || !recipients.is_empty();
-        is_relevant.then_some((name, RecipientGroup { recipients, missing }))
+        let is_relevant = !grants.is_empty() || !holders.is_empty();
+        is_relevant.then_some((name, HolderGroup { holders, missing }))
     }
 
-    /// Returns the recipients of a task's certificate: the task, or a volume and its consumers.
-    pub fn certificate_recipients(
+    /// Returns the holders of a task's certificate: the task, or a volume and its holders.
+    pub fn certificate_holders(
         &self,
         certificate: &TaskCertificateState<'_>,
         now_secs: u64,
-    ) -> Vec<Recipient> {
+    ) -> Vec<Holder> {
         let TaskCertificateState { service, task, grant, record, .. } = certificate;
         let slot = certificate_slot(&grant.target);
         let current =
@@ -326,75 +321,74 @@ impl State {
             is_notified: grant.signal.is_some() || grant.exec.is_some(),
             ..self.task_evidence(task, service.spec.name.as_str(), slot)
         };
-        let mut holders = vec![files];
+        let mut evidence = vec![files];
         if let Some(usage) = self
             .volume_report(task.node)
             .and_then(|report| report.volume(service.spec.name.as_str()))
         {
-            for consumer in &usage.consumers {
-                let given = HeldVersion::of_object(&consumer.held, service.id.object());
+            for reported in &usage.holders {
+                let given = HeldVersion::of_object(&reported.held, service.id.object());
                 let is_outdated = !given.iter().all(|held| usage.shown.contains(held));
-                holders.extend((!given.is_empty()).then(|| Evidence {
-                    opened: HeldVersion::of_object(&consumer.opened, slot),
-                    ..self.consumer_evidence(task.node, usage, consumer, is_outdated, false)
+                evidence.extend((!given.is_empty()).then(|| Evidence {
+                    opened: HeldVersion::of_object(&reported.opened, slot),
+                    ..self.holder_evidence(task.node, usage, reported, is_outdated, false)
                 }));
             }
         }
         let assess = |evidence: Evidence<'_>| {
             Evidence { given: &desired.versions, delay: delay.clone(), ..evidence }.assess(&desired)
         };
-        holders.into_iter().map(assess).collect()
+        evidence.into_iter().map(assess).collect()
     }
 
-    /// Returns each consumer of a volume by node and name, in its most serious state for any file.
-    pub fn volume_recipients(
+    /// Returns each holder of a volume by node and name, in its most serious state for any file.
+    pub fn volume_holders(
         &self,
         volume: &Service,
         now_secs: u64,
-    ) -> BTreeMap<(NodeId, String), Recipient> {
+    ) -> BTreeMap<(NodeId, String), Holder> {
         let name = volume.spec.name.as_str();
-        let consumers = self.volume_uses(name).flat_map(|(node, usage)| {
-            usage.consumers.iter().map(move |consumer| (node, usage, consumer))
+        let reports = self.volume_uses(name).flat_map(|(node, usage)| {
+            usage.holders.iter().map(move |reported| (node, usage, reported))
         });
-        let consumers: Vec<_> = consumers.collect();
-        if consumers.is_empty() {
+        let reports: Vec<_> = reports.collect();
+        if reports.is_empty() {
             return BTreeMap::new();
         }
-        let opened = consumers.iter().flat_map(|(.., consumer)| &consumer.opened);
+        let opened = reports.iter().flat_map(|(.., reported)| &reported.opened);
         let mut objects: BTreeSet<_> = opened.map(|held| held.object).collect();
         objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object));
         let groups = objects.into_iter().filter_map(|id| {
             let object = self.any_value(id)?;
-            self.recipients_among(object, [volume.id], consumers.iter().copied()).remove(name)
+            self.holders_among(object, [volume.id], reports.iter().copied()).remove(name)
         });
         let certified = self
             .task_certificates(volume)
-            .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
+            .flat_map(|certificate| self.certificate_holders(&certificate, now_secs));
         let mut worst = BTreeMap::new();
         for (node, usage) in self.volume_uses(name) {
-            let recipients = self.assess_names(volume, node, usage);
-            worst.extend(recipients.map(|recipient| ((node, recipient.name.clone()), recipient)));
+            let holders = self.assess_names(volume, node, usage);
+            worst.extend(holders.map(|holder| ((node, holder.name.clone()), holder)));
         }
-        for recipient in groups.flat_map(|group| group.recipients).chain(certified) {
-            if let Some(existing) = worst.get_mut(&(recipient.node, recipient.name.clone()))
-                && existing.kind == recipient.kind
-                && (existing.state, existing.is_pending())
-                    < (recipient.state, recipient.is_pending())
+        for holder in groups.flat_map(|group| group.holders).chain(certified) {
+            if let Some(existing) = worst.get_mut(&(holder.node, holder.name.clone()))
+                && existing.kind == holder.kind
+                && (existing.state, existing.is_pending()) < (holder.state, holder.is_pending())
             {
-                *existing = recipient;
+                *existing = holder;
             }
         }
         worst
     }
 
-    /// Assesses a node's consumers by what no single secret shows: that a folder has gained or lost
+    /// Assesses a node's holders by what no single secret shows: that a folder has gained or lost
     /// a name.
     fn assess_names(
         &self,
         volume: &Service,
         node: NodeId,
         usage: &VolumeUse,
-    ) -> impl Iterator<Item = Recipient> {
+    ) -> impl Iterator<Item = Holder> {
         let objects = |versions: &[HeldVersion]| -> BTreeSet<_> {
             versions.iter().map(|held| held.object).filter(|id| *id != volume.id.object()).collect()
         };
@@ -407,22 +401,20 @@ impl State {
             && !shown.is_empty()
             && copies.any(|task| objects(&task.held) != shown);
         let is_paused = self.are_restarts_paused(usage);
-        usage.consumers.iter().map(move |consumer| {
+        usage.holders.iter().map(move |reported| {
             let is_outdated =
-                consumer.has_old_variables && consumer.on_rotation == OnRotation::Restart;
-            let mut evidence =
-                self.consumer_evidence(node, usage, consumer, is_outdated, is_paused);
+                reported.has_old_variables && reported.on_rotation == OnRotation::Restart;
+            let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
             evidence.delay = evidence.delay.or_else(|| is_report_late.then_some(Cause::Delivering));
-            let mut recipient = evidence.assess(&Desired::default());
-            if consumer.has_old_variables
-                && recipient.state == HolderState::Delivered
-                && !consumer.is_delivery_only
+            let mut holder = evidence.assess(&Desired::default());
+            if reported.has_old_variables
+                && holder.state == HolderState::Delivered
+                && !reported.is_delivery_only
             {
-                recipient.state = HolderState::Stale;
-                recipient.cause =
-                    recipient.cause.filter(|_| is_outdated).or(Some(Cause::NotNotified));
+                holder.state = HolderState::Stale;
+                holder.cause = holder.cause.filter(|_| is_outdated).or(Some(Cause::NotNotified));
             }
-            recipient
+            holder
         })
     }
 
@@ -430,14 +422,14 @@ impl State {
     pub fn count_holders(&self, now_secs: u64) -> BTreeMap<HolderState, u64> {
         let objects: BTreeSet<_> = self.granted.iter().map(|(object, _)| *object).collect();
         let objects = objects.into_iter().filter_map(|id| self.any_value(id));
-        let groups = objects.flat_map(|object| self.recipients(object).into_values());
+        let groups = objects.flat_map(|object| self.holders(object).into_values());
         let certificates = self.services.iter().flat_map(|service| self.task_certificates(service));
-        let certified = certificates
-            .flat_map(|certificate| self.certificate_recipients(&certificate, now_secs));
+        let certified =
+            certificates.flat_map(|certificate| self.certificate_holders(&certificate, now_secs));
         let mut counts = BTreeMap::<_, u64>::new();
-        for recipient in groups.flat_map(|group| group.recipients).chain(certified) {
-            let count = counts.entry(recipient.state).or_default();
-            *count = count.saturating_add(recipient.is_counted().into());
+        for holder in groups.flat_map(|group| group.holders).chain(certified) {
+            let count = counts.entry(holder.state).or_default();
+            *count = count.saturating_add(holder.is_counted().into());
         }
         counts
     }
@@ -463,33 +455,33 @@ impl State {
         }
     }
 
-    /// Describes a consumer, without any versions. It `is_outdated` if it was last started or
+    /// Describes a holder, without any versions. It `is_outdated` if it was last started or
     /// signaled with others than it should have.
-    fn consumer_evidence(
+    fn holder_evidence(
         &self,
         node: NodeId,
         usage: &VolumeUse,
-        consumer: &Consumer,
+        reported: &ReportedHolder,
         is_outdated: bool,
         is_paused: bool,
     ) -> Evidence<'static> {
         let is_ready = self.is_ready(node);
-        let failure = consumer.failure.as_ref().filter(|_| is_ready).map(|failure| {
-            if is_outdated || !self.has_tried_newest(usage, consumer) {
+        let failure = reported.failure.as_ref().filter(|_| is_ready).map(|failure| {
+            if is_outdated || !self.has_tried_newest(usage, reported) {
                 Cause::Recovering
             } else {
                 Cause::Failed(failure.reason.clone())
             }
         });
-        let action = match consumer.on_rotation {
+        let action = match reported.on_rotation {
             OnRotation::Restart if is_paused => Some(Cause::RestartsPaused),
             OnRotation::Restart => Some(Cause::AwaitsRestart),
             OnRotation::Signal => Some(Cause::Settling),
             OnRotation::Nothing => None,
         };
         Evidence {
-            kind: consumer.kind,
-            name: consumer.name.clone(),
+            kind: reported.kind,
+            name: reported.name.clone(),
             node,
             given: &[],
             opened: &[],
@@ -497,10 +489,10 @@ impl State {
             delay: (!is_ready).then_some(Cause::NodeDown),
             action: action
                 .filter(|_| is_outdated)
-                .or_else(|| consumer.is_settling.then_some(Cause::Settling)),
-            is_notified: consumer.on_rotation == OnRotation::Signal,
-            is_observed: !consumer.is_unobserved,
-            is_delivery_only: consumer.is_delivery_only,
+                .or_else(|| reported.is_settling.then_some(Cause::Settling)),
+            is_notified: reported.on_rotation == OnRotation::Signal,
+            is_observed: !reported.is_unobserved,
+            is_delivery_only: reported.is_delivery_only,
         }
     }
 

@@ -58,7 +58,7 @@ fn create_volume(node: &Node) {
     node.coffer(&words("volume create shop --secret pw --all-nodes")).assert_ok();
 }
 
-pub(crate) fn wait_for_consumers(node: &Node, expected: &str) {
+pub(crate) fn wait_for_holders(node: &Node, expected: &str) {
     let format = "{{.Name}} {{.Secrets}} {{.OnRotation}}";
     wait_until(expected, || node.coffer(&["volume", "ps", "--format", format]).stdout == expected);
 }
@@ -77,7 +77,7 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     start(&engine, "plain", &[]);
     start(&engine, "restarted", &[RESTART]);
     start(&engine, "signaled", &["--label=coffer.on-rotation=SIGHUP"]);
-    wait_for_consumers(&node, "plain pw@1 nothing\nrestarted pw@1 restart\nsignaled pw@1 signal\n");
+    wait_for_holders(&node, "plain pw@1 nothing\nrestarted pw@1 restart\nsignaled pw@1 signal\n");
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
     assert_eq!(holders.assert_ok(), "4\n", "the volume's files, and three containers");
     let names = ["plain", "restarted", "signaled"];
@@ -160,7 +160,7 @@ fn audit_names_brief_readers_just_before_a_rotation_restart() {
     let _daemon = node.start_cluster();
     create_volume(&node);
     start(&engine, "web", &[RESTART]);
-    wait_for_consumers(&node, "web pw@1 restart\n");
+    wait_for_holders(&node, "web pw@1 restart\n");
 
     // The daemon records the first opens at once, and the later ones only after a pause.
     let script = format!("{0} sleep 0.1; {0}", BRIEF_READ.repeat(50));
@@ -245,7 +245,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     for engine in &engines {
         start(engine, "web", &[RESTART]);
     }
-    wait_for_consumers(&manager, &"web pw@1 restart\n".repeat(2));
+    wait_for_holders(&manager, &"web pw@1 restart\n".repeat(2));
 
     assert_eq!(rotate(&manager, "two").code, Some(0));
     let [first, second] = [0, 1].map(|i| {
@@ -297,7 +297,7 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     // Signal this container once. If the daemon sent the signal through the engine, Docker would
     // treat it as a manual stop and not restart the container after the reboot.
     start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
-    wait_for_consumers(&node, "web pw@1 signal\n");
+    wait_for_holders(&node, "web pw@1 signal\n");
     assert_eq!(rotate(&node, "two").code, Some(0));
     wait_until("the container has handled the signal", || reads(&engine, "web") == "one two");
     start(&engine, "stopped", &["--restart=unless-stopped"]);
@@ -347,7 +347,7 @@ fn container_restarts_when_a_lost_version_number_is_reused() {
         .coffer(&words("volume create shop --secret pw --constraint node.role==worker"))
         .assert_ok();
     start(&engine, "app", &[RESTART]);
-    wait_for_consumers(manager, "app pw@1 restart\n");
+    wait_for_holders(manager, "app pw@1 restart\n");
     daemon.stop();
     let copy = manager.copy_disk();
     let daemon = manager.start();
@@ -356,7 +356,7 @@ fn container_restarts_when_a_lost_version_number_is_reused() {
     daemon.stop();
     manager.restore_disk(&copy);
     let _daemon = manager.start();
-    wait_for_consumers(manager, "app pw@lost restart\n");
+    wait_for_holders(manager, "app pw@lost restart\n");
 
     rotate(manager, "two").assert_success();
     assert_eq!(reads(&engine, "app"), "one lost two");
@@ -377,7 +377,7 @@ fn thiefs_container_is_cut_off_with_a_manager_down() {
     let thief = Person::without_key("ci").with_token(&nodes[1], &token);
     thief.coffer("volume create shop --secret pw --constraint node.role==worker").assert_success();
     start(&engine, "loot", &[]);
-    wait_for_consumers(&nodes[0], "loot pw@1 nothing\n");
+    wait_for_holders(&nodes[0], "loot pw@1 nothing\n");
 
     daemons.remove(0).kill();
     let survivors = [&nodes[1], &nodes[2]];
