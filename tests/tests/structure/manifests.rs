@@ -40,6 +40,7 @@ const PURE_CRATES: &[&str] = &[
     "proptest",
     "rcgen",
     "ring",
+    "serde",
     "serde_json",
     "static_assertions",
     "thiserror",

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::labels::Labels;
 use crate::service::{Port, Reserved};
@@ -164,6 +166,20 @@ pub struct HeldVersion {
     /// Whether the version is held through a grant of `standby`. An activation swaps `current` and
     /// `standby`, so the numbers alone do not show whether a holder of both has caught up.
     pub is_standby: bool,
+}
+
+/// A node's own files store each version as `[ID, number, is_standby]`.
+impl Serialize for HeldVersion {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.object.as_str(), self.version, self.is_standby).serialize(serializer)
+    }
+}
+
+impl<'a> Deserialize<'a> for HeldVersion {
+    fn deserialize<D: Deserializer<'a>>(deserializer: D) -> Result<Self, D::Error> {
+        let (id, version, is_standby): (String, _, _) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { object: ObjectId::parse(&id).map_err(de::Error::custom)?, version, is_standby })
+    }
 }
 
 impl HeldVersion {
