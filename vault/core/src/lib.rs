@@ -33,6 +33,7 @@ pub mod name;
 pub mod node;
 #[cfg(debug_assertions)]
 pub mod planted;
+pub mod restarts;
 pub mod schedule;
 pub mod secret;
 pub mod service;

@@ -34,11 +34,14 @@ pub enum Bug {
     PeerKeyUsedTooEarly,
     DesiredRoleTreatedAsActual,
     MemoryLeakedByEachEntry,
+    FailedStartTakenForStop,
+    IntentLostAtRestart,
+    DependenciesIgnored,
 }
 
 impl Bug {
     /// Every bug, with the name that selects it.
-    pub const ALL: [(Self, &'static str); 25] = [
+    pub const ALL: [(Self, &'static str); 28] = [
         (Self::AcknowledgedBeforeFlush, "acknowledged-before-flush"),
         (Self::FlushErrorIgnored, "flush-error-ignored"),
         (Self::VoteSentBeforePersisted, "vote-sent-before-persisted"),
@@ -64,6 +67,9 @@ impl Bug {
         (Self::PeerKeyUsedTooEarly, "peer-key-used-too-early"),
         (Self::DesiredRoleTreatedAsActual, "desired-role-treated-as-actual"),
         (Self::MemoryLeakedByEachEntry, "memory-leaked-by-each-entry"),
+        (Self::FailedStartTakenForStop, "failed-start-taken-for-stop"),
+        (Self::IntentLostAtRestart, "intent-lost-at-restart"),
+        (Self::DependenciesIgnored, "dependencies-ignored"),
     ];
 
     /// Looks up a bug by name.

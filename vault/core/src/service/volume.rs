@@ -9,6 +9,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::environment::{Environment, INDEX_FILE};
 use crate::id::{ObjectId, TaskId};
 use crate::limits::{HELD_REPORTED_MAX, HOLDER_TEXT_BYTES_MAX, HOLDERS_REPORTED_MAX};
@@ -162,7 +164,7 @@ impl ReportedHolder {
 }
 
 /// The kind of workload that holds a version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HolderKind {
     Task,
     /// A volume's files on one node, regardless of whether any container or unit reads them.
@@ -172,8 +174,9 @@ pub enum HolderKind {
 }
 
 /// The action that a holder has opted in to for when one of its secrets is rotated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnRotation {
+    #[default]
     Nothing,
     Signal,
     Restart,
