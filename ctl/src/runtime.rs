@@ -13,12 +13,15 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use coffer_core::environment::SOCKET;
 use coffer_core::name::ServiceName;
+use coffer_core::restarts::docker::UNAVAILABLE;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::environment::{decode_variables, variable_name};
@@ -30,6 +33,9 @@ const ORIGINAL: &str = "coffer-original-env.json";
 /// The options before runc's command that take a value.
 const GLOBAL_OPTIONS: [&str; 5] = ["--root", "--log", "--log-format", "--criu", "--rootless"];
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a daemon that is reloading, and how often to try.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) fn main(args: &[OsString]) -> ExitCode {
     // Unlike a limit on core dumps, this is not inherited by the container.
@@ -112,7 +118,7 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
     for volume in volumes.collect::<BTreeMap<_, _>>().values() {
         let response = fetch(run_dir, id, volume).map_err(|error| {
             io::Error::other(format!(
-                "volume {volume} is not available on this node: cofferd does not respond ({error})"
+                "volume {volume} {UNAVAILABLE}: cofferd does not respond ({error})"
             ))
         })?;
         if let Some(more) = decode_variables(&response).map_err(io::Error::other)? {
@@ -131,12 +137,28 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
     private_file::replace(&path, config.to_string().as_bytes()).map_err(io::Error::other)
 }
 
+/// Asks the daemon for a volume's variables. The engine would not try again, so this does.
 fn fetch(run_dir: &Path, id: &str, volume: &ServiceName) -> io::Result<Vec<u8>> {
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
+    loop {
+        match fetch_once(run_dir, id, volume) {
+            Err(_) if Instant::now() < deadline => thread::sleep(RETRY_DELAY),
+            result => return result,
+        }
+    }
+}
+
+fn fetch_once(run_dir: &Path, id: &str, volume: &ServiceName) -> io::Result<Vec<u8>> {
     let mut stream = UnixStream::connect(run_dir.join(SOCKET))?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(format!("{id} {volume}\n").as_bytes())?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response)?;
+
+    // A daemon that exits closes the connection before the end of its response.
+    if serde_json::from_slice::<IgnoredAny>(&response).is_err() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
     Ok(response)
 }
 
