@@ -274,7 +274,7 @@ pub(crate) enum ClusterCommand {
     JoinToken(JoinTokenArgs),
     /// Leave the cluster
     #[command(
-        after_help = "Stops this node's tasks, empties its volumes (after asking, if they are in use) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine), serve-volumes (if the volume driver is on) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
+        after_help = "Stops this node's tasks, empties its volumes (after asking, if they are in use) and deletes its cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine), restarts.json (the containers and units that used them), serve-volumes (if the volume driver is on) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer cluster leave --force"
     )]
     Leave {
         /// Leave even if this node is a manager

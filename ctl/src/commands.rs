@@ -37,6 +37,7 @@ pub(crate) mod status;
 pub(crate) mod tasks;
 mod time;
 mod token;
+mod verdict;
 mod version;
 pub(crate) mod volume;
 mod webhook;

@@ -150,6 +150,9 @@ pub(crate) struct UpdateVolumeArgs {
     /// Go on restarting healthy containers and units, although others are failing
     #[arg(long)]
     pub(crate) skip_failing: bool,
+    /// Stop trying to start the stopped container or unit with this name, and forget its failure
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) leave_stopped: Option<String>,
     /// Take the volume from nodes that use it. They keep their files, but get no new versions
     #[arg(long)]
     pub(crate) force: bool,

@@ -29,15 +29,20 @@ impl Client {
             spec: Some(spec),
             expected: Some(expected),
             force,
-            skip_failing: false,
+            ..Default::default()
         };
         self.request(self.volumes().update_volume(request)).await.map(drop)
     }
 
     pub(crate) async fn skip_failing_holders(&self, name: &str) -> Result<(), CallError> {
         let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
-        let request =
-            v1::UpdateVolumeRequest { spec, expected: None, force: false, skip_failing: true };
+        let request = v1::UpdateVolumeRequest { spec, skip_failing: true, ..Default::default() };
+        self.request(self.volumes().update_volume(request)).await.map(drop)
+    }
+
+    pub(crate) async fn leave_stopped(&self, name: &str, holder: String) -> Result<(), CallError> {
+        let spec = Some(VolumeSpec { name: name.to_owned(), ..VolumeSpec::default() });
+        let request = v1::UpdateVolumeRequest { spec, leave_stopped: holder, ..Default::default() };
         self.request(self.volumes().update_volume(request)).await.map(drop)
     }
 

@@ -14,7 +14,6 @@ mod holders;
 mod inspect;
 mod list;
 mod newline;
-mod rollback_advice;
 pub(crate) mod rotate;
 mod round;
 mod schedule;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coffer_core::name::{Folded, ServiceName};
 use coffer_core::secret::Class;
 use coffer_core::service::{ServiceSpec, TaskSpec};
-use coffer_proto::v1::{Volume, VolumePlacement, VolumeSpec};
+use coffer_proto::v1::{ChangeState, Volume, VolumePlacement, VolumeSpec};
 use coffer_service_spec::message::{decode_volume, encode_volume};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -16,7 +16,7 @@ use crate::args::{
     CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs, WaitFor,
 };
 use crate::client::{CallError, Client, RejectionKind};
-use crate::commands::{following, for_each, service};
+use crate::commands::{following, for_each, service, verdict};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::progress::ProgressLine;
@@ -130,6 +130,9 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     if args.skip_failing {
         client.skip_failing_holders(&name).await?;
     }
+    if let Some(holder) = args.leave_stopped {
+        client.leave_stopped(&name, holder).await?;
+    }
     out::line(&args.reference)?;
     let volume = wait_for_nodes(&client, args.wait, &name).await?;
     if args.env == Some(true) && !args.wait.quiet {
@@ -220,26 +223,23 @@ pub(super) async fn wait_for_holders(
     }
 }
 
-/// Describes the first node or holder that a change has yet to reach. Fails if it never will.
+/// Describes what a change has yet to reach. Fails if it never will.
 fn first_awaited(volume: &Volume, goal: WaitFor) -> Result<Option<String>, Failure> {
-    let node_in =
-        |state| volume.nodes.iter().find(|node| node.state == state).map(show::describe_node);
-    if let Some(node) = node_in("updating") {
-        return Ok(Some(node));
+    let verdict = volume.verdict.clone().unwrap_or_default();
+    if verdict::satisfies(&verdict, goal) {
+        return Ok(None);
     }
-    // The others only wait for the one that is failing.
-    let failed = volume.holders.iter().filter(|holder| holder.has_failed);
-    let failed = failed.min_by_key(|holder| holder.state != "failing");
-    if let Some(text) = node_in("failed").or_else(|| failed.map(show::describe_holder)) {
+
+    let holder =
+        verdict.holder.as_ref().map(|holder| format!("{}: {}", holder.holder, holder.reason));
+    let text = holder.or_else(|| volume.blind_spots.first().cloned()).unwrap_or_default();
+    if verdict.state() == ChangeState::Failed {
         return Err(Failure::new(format_args!(
-            "the change was saved, but volume {} has a failure:\n  {}",
+            "the change was saved, but volume {} has a failure:\n  {}{}",
             show::name_of(volume),
-            out::printable(&text)
+            out::printable(&text),
+            verdict::advice(&verdict)
         )));
     }
-    let awaited = volume
-        .holders
-        .iter()
-        .find(|holder| holder.is_pending || goal == WaitFor::Opened && holder.state == "stale");
-    Ok(awaited.map(show::describe_holder).or_else(|| volume.blind_spots.first().cloned()))
+    Ok(Some(text))
 }

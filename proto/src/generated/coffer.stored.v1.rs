@@ -77,7 +77,7 @@ pub struct Command {
     pub level: u32,
     #[prost(
         oneof = "command::Action",
-        tags = "10, 11, 12, 230, 231, 232, 233, 234, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 860, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482, 880"
+        tags = "10, 11, 12, 230, 231, 232, 233, 234, 13, 14, 15, 16, 17, 18, 19, 20, 21, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 40, 41, 140, 42, 43, 44, 45, 46, 47, 60, 48, 49, 70, 71, 85, 86, 90, 91, 340, 92, 105, 106, 120, 150, 130, 160, 300, 161, 860, 861, 800, 801, 802, 803, 180, 200, 430, 165, 450, 480, 481, 482, 880"
     )]
     pub action: ::core::option::Option<command::Action>,
 }
@@ -206,6 +206,8 @@ pub mod command {
         ReportHolders(super::HolderReports),
         #[prost(string, tag = "860")]
         SkipFailing(::prost::alloc::string::String),
+        #[prost(message, tag = "861")]
+        LeaveStopped(super::StoppedHolder),
         #[prost(message, tag = "800")]
         EvictVolume(super::Eviction),
         #[prost(bool, tag = "801")]
@@ -461,6 +463,13 @@ pub struct RemovedPaths {
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoppedHolder {
+    #[prost(string, tag = "1")]
+    pub volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Eviction {
     #[prost(string, tag = "1")]
     pub volume: ::prost::alloc::string::String,
@@ -497,6 +506,10 @@ pub struct VolumeUse {
     pub is_truncated: bool,
     #[prost(bool, tag = "8")]
     pub is_rollback: bool,
+    #[prost(string, tag = "9")]
+    pub next: ::prost::alloc::string::String,
+    #[prost(bool, tag = "10")]
+    pub is_needed: bool,
     /// Absent if there is nothing to restart.
     #[prost(oneof = "volume_use::Restart", tags = "4, 5")]
     pub restart: ::core::option::Option<volume_use::Restart>,
@@ -532,14 +545,29 @@ pub struct Consumer {
     pub is_delivery_only: bool,
     #[prost(message, optional, tag = "8")]
     pub failure: ::core::option::Option<ConsumerFailure>,
+    /// At most one of this, `has_brief_proof` and `has_full_proof` is set.
     #[prost(bool, tag = "9")]
     pub is_settling: bool,
     #[prost(bool, tag = "10")]
     pub lacks_variables: bool,
     #[prost(bool, tag = "11")]
     pub has_old_variables: bool,
+    #[prost(bool, tag = "12")]
+    pub has_brief_proof: bool,
+    #[prost(bool, tag = "13")]
+    pub has_full_proof: bool,
+    #[prost(string, tag = "14")]
+    pub image: ::prost::alloc::string::String,
+    #[prost(bool, tag = "15")]
+    pub awaits_restart: bool,
+    #[prost(string, tag = "16")]
+    pub dependency: ::prost::alloc::string::String,
+    #[prost(string, tag = "17")]
+    pub missing_volume: ::prost::alloc::string::String,
+    #[prost(string, tag = "18")]
+    pub mistake: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerFailure {
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
@@ -547,6 +575,16 @@ pub struct ConsumerFailure {
     pub is_repeated: bool,
     #[prost(bool, tag = "3")]
     pub is_skipped: bool,
+    #[prost(bool, tag = "4")]
+    pub is_blamed: bool,
+    #[prost(bool, tag = "5")]
+    pub is_recovering: bool,
+    #[prost(bool, tag = "6")]
+    pub is_down: bool,
+    #[prost(bool, tag = "7")]
+    pub is_dismissed: bool,
+    #[prost(message, repeated, tag = "8")]
+    pub worked_with: ::prost::alloc::vec::Vec<Held>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HolderReports {

@@ -2311,7 +2311,7 @@ pub struct Secret {
     /// Reasons why the list of holders may be incomplete or out of date.
     #[prost(string, repeated, tag = "13")]
     pub blind_spots: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of holders in each state. A volume's own files count only while they are behind.
+    /// The number of holders in each state. A volume's copy on a node is not a holder.
     /// Those that were granted another version count as "pinned". "unobserved" is part of "delivered".
     #[prost(btree_map = "string, uint64", tag = "14")]
     pub holder_states: ::prost::alloc::collections::BTreeMap<
@@ -2324,6 +2324,33 @@ pub struct Secret {
     /// The volumes and services that follow its folder. Not set in a list response.
     #[prost(string, repeated, tag = "900")]
     pub followers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "16")]
+    pub verdict: ::core::option::Option<Verdict>,
+}
+/// Whether the latest change has reached its holders.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Verdict {
+    #[prost(enumeration = "ChangeState", tag = "1")]
+    pub state: i32,
+    /// The holder that decides the state, if one does.
+    #[prost(message, optional, tag = "2")]
+    pub holder: ::core::option::Option<LaggingHolder>,
+    /// After a failure, the rollbacks that would bring back what the failing holders last ran on.
+    #[prost(message, repeated, tag = "3")]
+    pub rollbacks: ::prost::alloc::vec::Vec<SuggestedRollback>,
+    /// After a failure, a volume whose other holders wait for the failing ones.
+    #[prost(string, tag = "4")]
+    pub paused_volume: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestedRollback {
+    /// "secret" or "config".
+    #[prost(string, tag = "1")]
+    pub class: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Canary {
@@ -2348,15 +2375,9 @@ pub struct LaggingHolder {
     pub holder: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Set if it or another holder has failed, in which case waiting will not help.
-    #[prost(bool, tag = "4")]
-    pub has_failed: bool,
     /// "failing", "behind", "stale", "delivered" or "opened".
     #[prost(string, tag = "5")]
     pub state: ::prost::alloc::string::String,
-    /// Set if Coffer has yet to deliver, restart or confirm something.
-    #[prost(bool, tag = "6")]
-    pub is_pending: bool,
     /// Set if it was signaled, and so should open the new version at any moment.
     #[prost(bool, tag = "7")]
     pub is_signaled: bool,
@@ -2369,7 +2390,7 @@ pub struct Holder {
     /// The service's name, or its ID if it was removed and only its tasks remain.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// For a volume, the number of nodes on which it serves this version.
+    /// 0 for a volume, which is listed even if only its files have this version.
     #[prost(uint64, tag = "3")]
     pub tasks: u64,
     /// The number of containers and systemd units that hold the version through this service or
@@ -3490,6 +3511,49 @@ impl RootPhase {
             "ROOT_PHASE_REISSUING" => Some(Self::Reissuing),
             "ROOT_PHASE_RETIRING" => Some(Self::Retiring),
             "ROOT_PHASE_WITHDRAWING" => Some(Self::Withdrawing),
+            _ => None,
+        }
+    }
+}
+/// From the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ChangeState {
+    Done = 0,
+    /// Coffer has nothing left to do, but a program has not opened the new files.
+    Stale = 1,
+    /// The list of holders may be incomplete.
+    Unconfirmed = 2,
+    Waiting = 3,
+    /// The change waits for something that is broken: a node is down, or a holder has not recovered.
+    Blocked = 4,
+    /// Waiting will not help.
+    Failed = 5,
+}
+impl ChangeState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Done => "CHANGE_STATE_DONE",
+            Self::Stale => "CHANGE_STATE_STALE",
+            Self::Unconfirmed => "CHANGE_STATE_UNCONFIRMED",
+            Self::Waiting => "CHANGE_STATE_WAITING",
+            Self::Blocked => "CHANGE_STATE_BLOCKED",
+            Self::Failed => "CHANGE_STATE_FAILED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CHANGE_STATE_DONE" => Some(Self::Done),
+            "CHANGE_STATE_STALE" => Some(Self::Stale),
+            "CHANGE_STATE_UNCONFIRMED" => Some(Self::Unconfirmed),
+            "CHANGE_STATE_WAITING" => Some(Self::Waiting),
+            "CHANGE_STATE_BLOCKED" => Some(Self::Blocked),
+            "CHANGE_STATE_FAILED" => Some(Self::Failed),
             _ => None,
         }
     }
@@ -9314,18 +9378,12 @@ pub struct Rollout {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutTally {
-    /// All holders, and the tasks that should run but do not.
+    /// All holders, and the tasks that should run but do not. A volume's copy is not a holder.
     #[prost(uint64, tag = "1")]
     pub total: u64,
     /// The holders that have the target version.
     #[prost(uint64, tag = "2")]
     pub reached: u64,
-    /// The holders that Coffer has yet to update, or that need an operator.
-    #[prost(uint64, tag = "3")]
-    pub lagging: u64,
-    /// The holders that were granted another version than the target, and have it.
-    #[prost(uint64, tag = "4")]
-    pub exempt: u64,
     /// The tasks that should run but do not.
     #[prost(uint64, tag = "5")]
     pub missing: u64,
@@ -9346,7 +9404,7 @@ pub struct RolloutGroup {
     #[prost(message, repeated, tag = "5")]
     pub holders: ::prost::alloc::vec::Vec<RolloutHolder>,
 }
-/// A task, volume, container or systemd unit that holds a version, or should.
+/// A task, container or systemd unit that holds a version or should, or a volume's copy that is behind.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RolloutHolder {
     /// "task", "volume", "container" or "unit".
@@ -9526,6 +9584,8 @@ pub struct Volume {
     /// The secrets of its folders that it lacks, and the containers that lack its variables.
     #[prost(string, repeated, tag = "14")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "15")]
+    pub verdict: ::core::option::Option<Verdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeNode {
@@ -9572,9 +9632,6 @@ pub struct VolumeHolder {
     /// Whether its state is still expected to change without anyone's help.
     #[prost(bool, tag = "10")]
     pub is_pending: bool,
-    /// Whether it fails with the newest versions.
-    #[prost(bool, tag = "11")]
-    pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateVolumeRequest {
@@ -9597,6 +9654,9 @@ pub struct UpdateVolumeRequest {
     /// Lets the restarts go on without the holders that are failing now. Nothing else is changed.
     #[prost(bool, tag = "4")]
     pub skip_failing: bool,
+    /// Ends the attempts to start the stopped holders with this name. Nothing else is changed.
+    #[prost(string, tag = "5")]
+    pub leave_stopped: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListVolumesRequest {

@@ -640,6 +640,11 @@ pub struct UpdateTaskStatusResponse {
     /// Coffer extension: the report on holders was not stored, and must be sent again in a second.
     #[prost(bool, tag = "1001")]
     pub coffer_is_deferred: bool,
+    /// Coffer extension: the failing holders that are not waited for, and those that stay stopped.
+    #[prost(string, repeated, tag = "1002")]
+    pub coffer_skipped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "1003")]
+    pub coffer_dismissed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskCertificateRequest {

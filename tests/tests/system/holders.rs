@@ -120,7 +120,7 @@ fn all_screens_agree_in_every_state() {
 
     worker_daemon.stop_with(Signal::TERM);
     as_root(manager, "secret rollback pw");
-    assert_shown(2, "behind", "Needs attention", "old versions are still in use");
+    assert_shown(1, "behind", "Needs attention", "old versions are still in use");
     let _worker_daemon = worker.start();
     remove(&engine, &["web"]);
 }

@@ -72,7 +72,7 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&NodeFactory) 
 /// Maps each planted bug to the check that detects it. This must match the table in
 /// `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
-const FOUND_BY: [(&str, &str); 25] = [
+const FOUND_BY: [(&str, &str); 28] = [
     ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
     ("flush-error-ignored", "nothing_is_acknowledged_after_a_failed_flush"),
     ("vote-sent-before-persisted", "unpersisted_vote_cannot_elect_a_leader"),
@@ -98,6 +98,9 @@ const FOUND_BY: [(&str, &str); 25] = [
     ("peer-key-used-too-early", "simulation_finds_planted_membership_bugs"),
     ("desired-role-treated-as-actual", "simulation_finds_planted_membership_bugs"),
     ("memory-leaked-by-each-entry", "heap_levels_off_under_steady_writes"),
+    ("failed-start-taken-for-stop", "simulation_finds_planted_restart_bugs"),
+    ("intent-lost-at-restart", "simulation_finds_planted_restart_bugs"),
+    ("dependencies-ignored", "simulation_finds_planted_restart_bugs"),
 ];
 
 #[cfg(debug_assertions)]

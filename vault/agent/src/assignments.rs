@@ -180,6 +180,8 @@ impl Reporter {
         let response = self.client.update_task_status(request).await?.into_inner();
         Ok(Receipt {
             restart_turns: response.coffer_restart_turns,
+            skipped: response.coffer_skipped,
+            dismissed: response.coffer_dismissed,
             is_deferred: response.coffer_is_deferred,
         })
     }

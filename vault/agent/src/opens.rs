@@ -53,10 +53,8 @@ pub(crate) struct Opened(BTreeMap<String, OpenedFile>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct OpenedFile {
-    #[serde(with = "versions")]
     versions: Vec<HeldVersion>,
     /// The versions that an unidentified process has opened since. The program may have either.
-    #[serde(with = "versions")]
     possible: Vec<HeldVersion>,
     /// Whether the open was not seen, but may have happened during a gap in observation.
     is_assumed: bool,
@@ -218,35 +216,6 @@ impl FromIterator<TrackedFile> for Opened {
             opened.insert(&file);
         }
         opened
-    }
-}
-
-/// Stores each version as `[ID, number, is_standby]`.
-pub(crate) mod versions {
-    use serde::de::Error as _;
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    use super::{HeldVersion, ObjectId};
-
-    pub(crate) fn serialize<S: Serializer>(
-        versions: &[HeldVersion],
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(
-            versions
-                .iter()
-                .map(|version| (version.object.as_str(), version.version, version.is_standby)),
-        )
-    }
-
-    pub(crate) fn deserialize<'a, D: Deserializer<'a>>(
-        deserializer: D,
-    ) -> Result<Vec<HeldVersion>, D::Error> {
-        let parse = |(id, version, is_standby): (String, u32, bool)| {
-            let object = ObjectId::parse(&id).map_err(D::Error::custom)?;
-            Ok(HeldVersion { object, version, is_standby })
-        };
-        Vec::deserialize(deserializer)?.into_iter().map(parse).collect()
     }
 }
 

@@ -12,10 +12,10 @@ mod mount_points;
 mod observer;
 mod plugin;
 mod reads;
+mod restarts_file;
 mod restored;
 mod source;
 mod survey;
-mod trial;
 mod units;
 mod variables;
 mod watch;
@@ -31,6 +31,7 @@ use std::{fs, io};
 use coffer_audit::secret_access::OpenLog;
 use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::name::ServiceName;
+use coffer_core::restarts::docker::{DRIVER, UNAVAILABLE};
 use coffer_core::service::assignment::{Assignment, VolumeAssignment};
 use coffer_core::service::task::{HeldVersion, TaskMetadata, TaskState};
 use coffer_fusefs::ram::RamFiles;
@@ -52,11 +53,9 @@ use reads::Reads;
 pub(crate) use restored::RestoreState;
 pub(crate) use source::Source;
 use source::{ObservedFile, Volume};
-use survey::Survey;
+use survey::Surveyor;
 pub(super) use watch::watch;
 
-/// The driver name that container engines use.
-const DRIVER: &str = "coffer";
 /// The name of a subdirectory of the run directory, which holds the mounts, and of the state
 /// directory, which records the volumes that exist.
 const VOLUMES_DIR: &str = "volumes";
@@ -76,13 +75,6 @@ const UNASSIGNED_TIMEOUT: Duration = Duration::from_secs(2);
 const LEDGER: &str = "consumers.json";
 /// The file in the state directory whose presence turns the driver on.
 const ENABLED: &str = "serve-volumes";
-/// Text included in every error for an unavailable volume. The engine stores the error with the
-/// container, which lets us recognize the failure later.
-const UNAVAILABLE: &str = "is not available on this node";
-/// How long a restarted container or systemd unit must stay up before the next one is restarted.
-const RESTART_SETTLE: Duration = Duration::from_secs(5);
-const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
-const RESTART_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// An error from the volume driver.
 #[derive(Debug, thiserror::Error)]
@@ -94,7 +86,7 @@ pub(crate) enum VolumeError {
     )]
     NotPlaced(String),
     #[error(
-        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or cannot build the files (see `coffer status` and `coffer volume inspect --pretty {0}`). Containers with the restart policy always or unless-stopped will start once the volume is ready"
+        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or cannot build the files (see `coffer status` and `coffer volume inspect --pretty {0}`). A container with a restart policy will start once the volume is ready"
     )]
     NotYet(String),
     #[error("secrets volume {0} not found")]
@@ -111,6 +103,7 @@ pub(crate) enum VolumeError {
 pub struct Volumes {
     /// The directory that holds the mounts, under the daemon's run directory.
     mount_dir: PathBuf,
+    state_dir: PathBuf,
     /// The directory that records which volumes the engine has created. The engine does not create
     /// them again after a reboot.
     registry_dir: PathBuf,
@@ -160,12 +153,10 @@ struct Inner {
     reported: BTreeSet<String>,
     /// How many times each unit has loaded a credential.
     loads_counted: BTreeMap<String, u64>,
-    /// Set when a mount is refused, and cleared once the containers have been checked.
-    has_refused_mount: bool,
     observer: Option<Observer>,
     /// The volumes whose opens may have been missed: until when, in seconds, and their files then.
     gaps: BTreeMap<String, (u64, Vec<TrackedFile>)>,
-    /// How many times the engine has mounted a volume.
+    /// How many times the engine has asked to mount a volume.
     mounts: u64,
 }
 
@@ -289,6 +280,7 @@ impl Volumes {
         let volumes = Self {
             released: Notify::new(),
             mount_dir: dir,
+            state_dir: directories.state.to_owned(),
             registry_dir: directories.state.join(VOLUMES_DIR),
             inner: Mutex::new(inner),
             mount_lock: Mutex::default(),
@@ -313,14 +305,13 @@ impl Volumes {
 
     /// Returns whether `cluster init` or `cluster join` turned the driver on.
     pub fn is_enabled(&self) -> bool {
-        self.registry_dir.with_file_name(ENABLED).exists()
+        self.state_dir.join(ENABLED).exists()
     }
 
     /// Turns the driver on, now, after restarts, and in any cluster that this node joins later.
     pub fn enable(self: &Arc<Self>) -> io::Result<()> {
-        let marker = self.registry_dir.with_file_name(ENABLED);
-        fs::File::create(&marker)?.sync_all()?;
-        marker.parent().map_or(Ok(()), |parent| fs::File::open(parent)?.sync_all())?;
+        fs::File::create(self.state_dir.join(ENABLED))?.sync_all()?;
+        fs::File::open(&self.state_dir)?.sync_all()?;
         self.serve_docker()
     }
 
@@ -489,7 +480,6 @@ impl Volumes {
         inner.ledger.shown.remove(name);
         inner.ledger.manifests.remove(name);
         inner.ledger.unit_volumes.remove(name);
-        inner.ledger.proven.remove(name);
         self.released.notify_one();
         let Some(volume) = inner.volumes.get_mut(name) else { return };
         self.changed.notify_one();
@@ -594,7 +584,7 @@ impl Volumes {
 
     /// Removes replaced files, and the volumes that are no longer placed on this node once their
     /// holders are gone or have been stopped for a while. Returns whether any such volume remains.
-    fn release_unused(&self, survey: &Survey) -> bool {
+    fn release_unused(&self, survey: &Surveyor) -> bool {
         let inner = &mut *self.inner.lock();
         for volume in inner.volumes.values() {
             volume.files.remove_replaced(REPLACED_RETENTION);
@@ -639,17 +629,16 @@ impl Volumes {
     /// container.
     async fn mount(&self, name: &str, engine_pid: i32) -> Result<PathBuf, VolumeError> {
         self.path(name)?;
-        if !self.wait_for_files(name, Inner::has, MOUNT_TIMEOUT).await {
-            let mut inner = self.inner.lock();
-            inner.has_refused_mount = true;
-            inner.ledger.failed_mounts.insert(name.to_owned());
-            let error =
-                if inner.is_absent(name) { VolumeError::NotPlaced } else { VolumeError::NotYet };
-            drop(inner);
-            self.save_ledger();
-            self.changed.notify_one();
+        let is_available = self.wait_for_files(name, Inner::has, MOUNT_TIMEOUT).await;
+        self.inner.lock().mounts += 1;
+        self.changed.notify_one();
+
+        if !is_available {
+            let is_absent = self.inner.lock().is_absent(name);
+            let error = if is_absent { VolumeError::NotPlaced } else { VolumeError::NotYet };
             return Err(error(name.to_owned()));
         }
+
         let tree = self.open_tree(name)?;
         self.save_ledger();
         let _guard = self.mount_lock.lock();
@@ -690,7 +679,6 @@ impl Volumes {
         let volume = inner.volumes.get_mut(name).filter(|volume| !volume.is_empty);
         let volume = volume.ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
         let tree = volume.files.tree()?;
-        inner.mounts += 1;
         if !std::mem::replace(&mut volume.is_shared, true) {
             inner.record_files(name, &self.opens);
         }

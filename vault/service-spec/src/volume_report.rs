@@ -5,7 +5,7 @@ use coffer_core::id::{ObjectId, TaskId};
 use coffer_core::service::holder::HolderReport;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
-    HolderFailure, HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
+    HolderFailure, HolderKind, OnRotation, Proof, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use coffer_proto::stored::volume_use::Restart as StoredRestart;
 use coffer_proto::{bound, stored};
@@ -60,12 +60,17 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         opened: encode_held(&holder.opened),
         is_unobserved: holder.is_unobserved,
         is_delivery_only: holder.is_delivery_only,
-        is_settling: holder.is_settling,
+        is_settling: holder.proof == Proof::Pending,
+        has_brief_proof: holder.proof == Proof::Brief,
+        has_full_proof: holder.proof == Proof::Full,
+        image: holder.image.clone(),
+        awaits_restart: holder.awaits_restart,
+        dependency: holder.dependency.clone(),
+        missing_volume: holder.missing_volume.clone(),
+        mistake: holder.mistake.clone(),
         lacks_variables: holder.lacks_variables,
         has_old_variables: holder.has_old_variables,
-        failure: holder.failure.clone().map(|HolderFailure { reason, is_repeated, is_skipped }| {
-            stored::ConsumerFailure { reason, is_repeated, is_skipped }
-        }),
+        failure: holder.failure.as_ref().map(encode_failure),
         on_rotation: (0..)
             .zip(REACTIONS)
             .find(|(_, reaction)| *reaction == holder.on_rotation)
@@ -75,6 +80,8 @@ pub fn encode_report(report: &VolumeReport) -> stored::VolumeReport {
         volume: usage.volume.clone(),
         is_truncated: usage.is_truncated,
         is_rollback: usage.is_rollback,
+        next: usage.next.clone(),
+        is_needed: usage.is_needed,
         shown: encode_held(&usage.shown),
         consumers: usage.holders.iter().map(holder_to).collect(),
         restart: match &usage.restart {
@@ -128,6 +135,8 @@ fn decode_use(usage: stored::VolumeUse) -> Result<VolumeUse, MessageError> {
         volume: usage.volume,
         is_truncated: usage.is_truncated,
         is_rollback: usage.is_rollback,
+        next: usage.next,
+        is_needed: usage.is_needed,
         shown: decode_held(usage.shown)?,
         holders: usage.consumers.into_iter().map(decode_holder).collect::<Result<_, _>>()?,
         restart: match usage.restart {
@@ -147,16 +156,46 @@ fn decode_holder(holder: stored::Consumer) -> Result<ReportedHolder, MessageErro
         opened: decode_held(holder.opened)?,
         is_unobserved: holder.is_unobserved,
         is_delivery_only: holder.is_delivery_only,
-        is_settling: holder.is_settling,
+        proof: match (holder.is_settling, holder.has_brief_proof, holder.has_full_proof) {
+            (true, ..) => Proof::Pending,
+            (_, true, _) => Proof::Brief,
+            (.., true) => Proof::Full,
+            _ => Proof::None,
+        },
+        image: holder.image,
+        awaits_restart: holder.awaits_restart,
+        dependency: holder.dependency,
+        missing_volume: holder.missing_volume,
+        mistake: holder.mistake,
         lacks_variables: holder.lacks_variables,
         has_old_variables: holder.has_old_variables,
-        failure: holder.failure.map(
-            |stored::ConsumerFailure { reason, is_repeated, is_skipped }| HolderFailure {
-                reason,
-                is_repeated,
-                is_skipped,
-            },
-        ),
+        failure: holder.failure.map(decode_failure).transpose()?,
         on_rotation: on_rotation.ok_or(MessageError::Range { field: "on_rotation" })?.1,
+    })
+}
+
+fn encode_failure(failure: &HolderFailure) -> stored::ConsumerFailure {
+    stored::ConsumerFailure {
+        reason: failure.reason.clone(),
+        worked_with: encode_held(&failure.worked_with),
+        is_blamed: failure.is_blamed,
+        is_repeated: failure.is_repeated,
+        is_recovering: failure.is_recovering,
+        is_down: failure.is_down,
+        is_skipped: failure.is_skipped,
+        is_dismissed: failure.is_dismissed,
+    }
+}
+
+fn decode_failure(failure: stored::ConsumerFailure) -> Result<HolderFailure, MessageError> {
+    Ok(HolderFailure {
+        reason: failure.reason,
+        worked_with: decode_held(failure.worked_with)?,
+        is_blamed: failure.is_blamed,
+        is_repeated: failure.is_repeated,
+        is_recovering: failure.is_recovering,
+        is_down: failure.is_down,
+        is_skipped: failure.is_skipped,
+        is_dismissed: failure.is_dismissed,
     })
 }

@@ -1,4 +1,4 @@
-//! The rotation panel, which shows a version reaching each task, volume, container and unit.
+//! The rotation panel, which shows a version reaching each task, container and unit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use coffer_core::service::holder::HolderState;
 use coffer_proto::v1::rollouts_client::RolloutsClient;
-use coffer_proto::v1::{self, RolloutGroup, RolloutHolder, RolloutTally};
+use coffer_proto::v1::{self, ChangeState, RolloutGroup, RolloutHolder, RolloutTally};
 use tonic::{Response, Status, Streaming};
 
 use crate::cluster::{Channel, Cluster};
@@ -125,17 +125,16 @@ impl Panel {
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
         let legend: BTreeSet<_> =
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
-        let (tone, status) = match tally {
+        let verdict = value.and_then(|value| value.verdict.as_ref());
+        let (tone, status) = match verdict.map(v1::Verdict::state).unwrap_or_default() {
             _ if is_canary => (Tone::Info, "Canary running"),
-            _ if legend.last() >= Some(&BlockStyle::Blocked) => (Tone::Bad, "Needs attention"),
-            RolloutTally { lagging: 1.., .. } => (Tone::Warn, "In progress"),
-            RolloutTally { missing: 1.., .. } => (Tone::Warn, "Tasks missing"),
-            _ if value.is_some_and(|value| !value.blind_spots.is_empty()) => {
-                (Tone::Warn, "Unconfirmed")
-            }
-            _ if legend.contains(&BlockStyle::Stale) => (Tone::Warn, "Old version in use"),
-            RolloutTally { total: 0, .. } => (Tone::Plain, "No holders"),
-            _ => (Tone::Good, "Complete"),
+            ChangeState::Failed | ChangeState::Blocked => (Tone::Bad, "Needs attention"),
+            ChangeState::Waiting => (Tone::Warn, "In progress"),
+            _ if tally.missing > 0 => (Tone::Warn, "Tasks missing"),
+            ChangeState::Unconfirmed => (Tone::Warn, "Unconfirmed"),
+            ChangeState::Stale => (Tone::Warn, "Old version in use"),
+            ChangeState::Done if tally.total == 0 => (Tone::Plain, "No holders"),
+            ChangeState::Done => (Tone::Good, "Complete"),
         };
         let notices = value.into_iter().flat_map(|value| {
             [
@@ -168,7 +167,10 @@ impl Row {
         };
         let has_page = !group.name.is_empty() && !group.is_removed;
         let tally = group.tally.unwrap_or_default();
-        let listed_count = u64::try_from(group.holders.len()).unwrap_or(u64::MAX);
+
+        // A volume's copy that is behind gets a reason, but no block, because it is not a holder.
+        let holders = group.holders.iter().filter(|holder| holder.kind != "volume");
+        let listed_count = u64::try_from(holders.clone().count()).unwrap_or(u64::MAX);
         let to_block = |holder: &RolloutHolder| Block {
             look: BlockStyle::of(holder, target),
             version: holder.held,
@@ -181,7 +183,7 @@ impl Row {
             }),
             icon,
             tally,
-            blocks: group.holders.iter().map(to_block).collect(),
+            blocks: holders.map(to_block).collect(),
             unlisted: tally.total.saturating_sub(tally.missing).saturating_sub(listed_count),
             reasons: reasons(&group.holders),
         }
@@ -235,7 +237,7 @@ impl BlockStyle {
 fn headline(rollout: &v1::Rollout) -> String {
     let RolloutTally { total, reached, .. } = rollout.tally.unwrap_or_default();
     if total == 0 {
-        return "No task holds it".to_owned();
+        return "Nothing holds it".to_owned();
     }
     let mut holders = rollout.groups.iter().flat_map(|group| &group.holders);
     let total_text =
@@ -245,12 +247,12 @@ fn headline(rollout: &v1::Rollout) -> String {
 }
 
 fn remainder(tally: RolloutTally, value: Option<&v1::Secret>, is_canary: bool) -> String {
-    let states = HolderState::ALL
-        .map(HolderState::as_str)
+    let states = ["pinned"].into_iter().chain(HolderState::ALL.map(HolderState::as_str));
+    let states = states.filter_map(|state| Some((*value?.holder_states.get(state)?, state)));
+    let counts = [(tally.missing, "not running")]
         .into_iter()
-        .filter_map(|state| Some((*value?.holder_states.get(state)?, state)));
-    let counts = [(tally.missing, "not running"), (tally.exempt, "pinned")];
-    let counts = counts.into_iter().chain(states).filter(|(amount, _)| *amount > 0);
+        .chain(states)
+        .filter(|(amount, _)| *amount > 0);
     let counts = counts.map(|(amount, state)| format!("{} {state}", number(amount)));
     let canary = is_canary.then(|| "It becomes current if the canaries stay healthy".to_owned());
     canary.into_iter().chain(counts).collect::<Vec<_>>().join(" \u{b7} ")

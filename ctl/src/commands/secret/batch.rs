@@ -10,11 +10,10 @@ use coffer_proto::v1;
 use tokio::time::Instant;
 
 use super::wait::{self, Goal};
-use crate::args::WaitFor;
 use crate::args::folders::ChangeWaitArgs;
 use crate::client::{Client, Labels, ReadSecret, print_notices};
 use crate::codec::Wiped;
-use crate::commands::volume;
+use crate::commands::{verdict, volume};
 use crate::exit::Failure;
 use crate::out;
 
@@ -169,11 +168,8 @@ impl Batch {
         }
         for (name, _) in self.steps.iter().filter(|(_, (verb, _))| *verb != REMOVE) {
             let name = format!("{}{name}", self.prefix);
-            let lagging = client.inspect_secret(Class::Secret, &name).await?.lagging;
-            if lagging
-                .iter()
-                .any(|holder| holder.is_pending || holder.has_failed || goal == WaitFor::Opened)
-            {
+            let verdict = client.inspect_secret(Class::Secret, &name).await?.verdict;
+            if !verdict::satisfies(&verdict.unwrap_or_default(), goal) {
                 let goal = Goal { canary: false, holders: Some(goal) };
                 wait::until(client, Class::Secret, &[(&name, 0)], goal, deadline - Instant::now())
                     .await?;

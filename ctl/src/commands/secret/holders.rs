@@ -20,27 +20,26 @@ pub(super) fn format_version_holders(holders: &[Holder], number: u32) -> String 
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Formats a holder's counts as `3` if there are only tasks, and otherwise as `2 nodes, 1 unit`.
+/// Formats a holder's counts as `3` if there are only tasks, and otherwise as `2 containers, 1 unit`.
 fn counts(holder: &Holder) -> String {
-    if !holder.is_volume && total(holder) == holder.tasks {
+    if total(holder) == holder.tasks {
         return holder.tasks.to_string();
     }
-    let task_noun = if holder.is_volume { "node" } else { "task" };
-    let kinds =
-        [(holder.tasks, task_noun), (holder.containers, "container"), (holder.units, "unit")];
+    let kinds = [(holder.tasks, "task"), (holder.containers, "container"), (holder.units, "unit")];
     let kinds = kinds.into_iter().filter(|(count, _)| *count > 0);
     let words =
         kinds.map(|(count, kind)| format!("{count} {kind}{}", if count == 1 { "" } else { "s" }));
     words.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns a holder's total number of tasks, containers and systemd units. A volume has one task
-/// per node.
+/// Returns a holder's total number of tasks, containers and systemd units.
 pub(super) fn total(holder: &Holder) -> u64 {
     holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
 }
 
-fn lagging_text(LaggingHolder { version, holder, reason, state, .. }: &LaggingHolder) -> String {
+pub(super) fn lagging_text(
+    LaggingHolder { version, holder, reason, state, .. }: &LaggingHolder,
+) -> String {
     let version = if *version == 0 { String::new() } else { format!(", v{version}") };
     out::printable(&format!("{holder} ({state}{version}): {reason}"))
 }

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 use coffer_core::words::quoted;
-use coffer_proto::v1;
+use coffer_proto::v1::{self, ChangeState};
 use tokio::time::{Instant, sleep};
 
-use super::{holders, rollback_advice};
+use super::holders;
 use crate::args::WaitFor;
 use crate::client::{CallError, Client, RejectionKind};
-use crate::out;
+use crate::commands::verdict;
 use crate::progress::ProgressLine;
+use crate::out;
 
 pub(super) const CHECK_FIRST: Duration = Duration::from_millis(20);
 pub(super) const CHECK_MAX: Duration = Duration::from_millis(500);
@@ -94,7 +95,7 @@ pub(super) async fn until(
                 Ok(secret) => {
                     was_failing |= secret.holder_states.contains_key("failing");
                     patience = settle_time(&secret, was_failing);
-                    check_progress(client, class, &secret, *version, goal).await?
+                    check_progress(class, &secret, *version, goal)?
                 }
                 // Keep waiting while the managers are unavailable, because a rotation survives a
                 // leader change.
@@ -180,8 +181,7 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     parts.join("; ")
 }
 
-async fn check_progress(
-    client: &Client,
+fn check_progress(
     class: Class,
     secret: &v1::Secret,
     version: u32,
@@ -213,23 +213,24 @@ async fn check_progress(
     let Some(wait_for) = goal.holders else {
         return Ok(Progress::Done(done_text(secret, goal), Vec::new()));
     };
-    let lines = holders::lagging_lines(&secret.lagging);
-    if secret.lagging.iter().any(|holder| holder.has_failed) {
-        let advice = rollback_advice::for_failure(client, class, secret).await;
-        return Err(WaitError::Failing { name, version, lagging: lines, advice });
+
+    let verdict = secret.verdict.clone().unwrap_or_default();
+    let mut lagging = holders::lagging_lines(&secret.lagging);
+    if verdict::satisfies(&verdict, wait_for) {
+        return Ok(Progress::Done(done_text(secret, goal), lagging));
     }
-    let awaited: Vec<_> = secret
-        .lagging
-        .iter()
-        .filter(|holder| holder.is_pending || wait_for == WaitFor::Opened)
-        .cloned()
-        .collect();
+    if verdict.state() == ChangeState::Failed {
+        let mut advice = verdict::advice(&verdict);
+        if verdict.rollbacks.is_empty() {
+            advice += "\nAn earlier change may be the cause. To see when each secret last changed, run: coffer secret ls";
+        }
+        return Err(WaitError::Failing { name, version, lagging, advice });
+    }
+
     let blind_spots = secret.blind_spots.iter().map(|text| out::printable(text));
-    let lagging: Vec<_> = holders::lagging_lines(&awaited).into_iter().chain(blind_spots).collect();
-    let text = match (lagging.first(), awaited.len()) {
-        (None, _) => return Ok(Progress::Done(done_text(secret, goal), lines)),
-        (Some(first), 0 | 1) => format!("waiting {INTERRUPT_NOTE}: {first}"),
-        (Some(first), count) => format!("waiting for {count} holders {INTERRUPT_NOTE}: {first}"),
-    };
+    let first =
+        verdict.holder.as_ref().map(holders::lagging_text).or_else(|| blind_spots.clone().next());
+    let text = format!("waiting {INTERRUPT_NOTE}: {}", first.unwrap_or_default());
+    lagging.extend(blind_spots);
     Ok(Progress::Waiting(text, WaitError::Lagging { name, version, lagging }))
 }

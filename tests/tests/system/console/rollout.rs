@@ -50,7 +50,7 @@ fn panel_follows_canaries_pins_and_lost_nodes() {
     let worker_daemon = worker.start();
     node.create_secret("shop-db", b"one");
     let console = Console::start(&node);
-    wait_for_texts(&console, PAGE, &["No task holds it"]);
+    wait_for_texts(&console, PAGE, &["Nothing holds it"]);
     create_service(&node, "web", "--replicas 2 --secret shop-db --restart-delay 1h");
     create_service(&node, "old", "--secret shop-db --secret-update pinned");
     let mut stream = console.stream(FEED);

@@ -47,7 +47,7 @@ fn services_and_volumes_show_tasks_errors_and_grants() {
         "volume?name=shop",
         &["Containers and units", "coffer volume ps shop"],
     );
-    wait_for_texts(&console, "secret?name=pw", &["2 of 2 holders have version 1"]);
+    wait_for_texts(&console, "secret?name=pw", &["1 of 1 task has version 1"]);
     let page = wait_for_texts(&console, "service?name=web", &["pw v1", "@current"]);
 
     let mut stream = console.stream("live-service?name=web");

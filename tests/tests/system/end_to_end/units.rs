@@ -56,7 +56,7 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     });
     assert_eq!(["restarted", "plain", "job"].map(|name| reads(&machine, name)), ["12", "1", "1"]);
     let holders = || machine.run("coffer secret versions --format '{{.Version}}:{{.Holders}}' pw");
-    assert_eq!(holders(), "2:2\n1:2\n");
+    assert_eq!(holders(), "2:1\n1:2\n");
     assert!(
         machine.run("coffer status").contains("stale programs still use an old version: secret pw")
     );
@@ -67,7 +67,7 @@ fn units_keep_their_version_unless_they_opt_into_restarts() {
     assert!(!rotation.stderr.contains("shop@job"), "{rotation:?}");
 
     machine.run("systemctl restart shop@plain && systemctl stop shop@job");
-    wait_until("nothing holds the old version", || holders() == "2:3\n1:0\n");
+    wait_until("nothing holds the old version", || holders() == "2:2\n1:0\n");
     wait_until("the audit names the units", || {
         let readers = machine.run("coffer audit reads --format '{{.Reader}} {{.Version}}' pw");
         ["job.service 1", "plain.service 2", "restarted.service 2"]

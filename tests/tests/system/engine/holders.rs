@@ -79,7 +79,7 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     start(&engine, "signaled", &["--label=coffer.on-rotation=SIGHUP"]);
     wait_for_holders(&node, "plain pw@1 nothing\nrestarted pw@1 restart\nsignaled pw@1 signal\n");
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
-    assert_eq!(holders.assert_ok(), "4\n", "the volume's files, and three containers");
+    assert_eq!(holders.assert_ok(), "3\n", "the volume's copy is not a holder");
     let names = ["plain", "restarted", "signaled"];
     let start_times = || names.map(|name| state(&engine, name, "StartedAt"));
     let before = start_times();
@@ -243,7 +243,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
     cluster::add_worker(&worker, &manager);
     create_volume(&manager);
     for engine in &engines {
-        start(engine, "web", &[RESTART]);
+        start(engine, "web", &[RESTART, "--label=coffer.watch-for=8s"]);
     }
     wait_for_holders(&manager, &"web pw@1 restart\n".repeat(2));
 
@@ -254,7 +254,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
         Run::execute(&mut date, b"").assert_ok_trimmed().parse::<u64>().unwrap()
     });
     assert!(
-        first.abs_diff(second) >= 5,
+        first.abs_diff(second) >= 8,
         "the second restart should wait until the first container has stayed up"
     );
 
@@ -290,7 +290,7 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
 fn containers_restart_after_reboot_once_their_volume_is_ready() {
     let mut engine = Engine::for_test();
     let node = node_for_engine(&engine);
-    let mut daemon = node.start_cluster();
+    let daemon = node.start_cluster();
     create_volume(&node);
     node.coffer(&["cluster", "update", "--autolock=true"]).assert_success();
     let key = node.coffer(&["cluster", "unlock-key", "-q"]).assert_ok();
@@ -304,30 +304,24 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     start(&engine, "once", &[]);
     docker(&engine, &["stop", "stopped"]).assert_ok();
 
-    // Docker starts after a locked daemon in the first round, and before the daemon in the second.
-    for (is_daemon_first, expected) in [(true, "one two two"), (false, "one two two two")] {
-        engine.shut_down();
-        daemon.stop_with(Signal::TERM);
-        remove_run_dir(&node);
-        let early_daemon = is_daemon_first.then(|| node.start());
-        engine.boot(&link_driver(&node));
-        assert_eq!(state(&engine, "web", "Status"), "exited");
-        let error = state(&engine, "web", "Error");
-        assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
-        daemon = early_daemon.unwrap_or_else(|| node.start());
-        node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
-        wait_until(&format!("the container is started after: {error}"), || {
-            reads(&engine, "web") == expected
-        });
-        let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));
-        assert_eq!(others, ["exited", "exited"]);
-    }
+    engine.shut_down();
+    daemon.stop_with(Signal::TERM);
+    remove_run_dir(&node);
+    let daemon = node.start();
+    engine.boot(&link_driver(&node));
+    assert_eq!(state(&engine, "web", "Status"), "exited");
+    assert!(state(&engine, "web", "Error").contains("the node is locked"));
+
+    node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
+    wait_until("the container is started", || reads(&engine, "web") == "one two two");
+    let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));
+    assert_eq!(others, ["exited", "exited"]);
     remove(&engine, &["web", "stopped", "once"]);
     daemon.stop();
 }
 
 /// Removes what a reboot removes: the run directory and the mounts in it.
-fn remove_run_dir(node: &Node) {
+pub(crate) fn remove_run_dir(node: &Node) {
     let mut unmount = Command::new("umount");
     Run::execute(unmount.args(["--recursive", "--lazy"]).arg(node.run_dir().join("volumes")), b"");
     fs::remove_dir_all(node.run_dir()).unwrap();

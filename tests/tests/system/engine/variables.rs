@@ -188,12 +188,12 @@ fn rollback_advice_names_the_secret_that_caused_the_failure() {
         assert_eq!(starts(&engine, name).last().unwrap(), "a2");
     }
 
-    // With only one container, nothing shows which versions work.
+    // The failing container itself remembers which versions worked.
     docker(&engine, &words("rm --force second")).assert_success();
     wait_until("one container is left", || states(&node) == "first:opened ");
     assert_eq!(advice("secret rotate --wait prod/A -", ""), ["--to 1 prod/A"]);
-    assert_eq!(advice("secret rotate --wait prod/B -", "4"), ["--to 2 prod/B"]);
-    assert_eq!(advice("secret rollback --wait --to 2 prod/B", ""), [""; 0]);
+    assert_eq!(advice("secret rotate --wait prod/B -", "4"), ["--to 1 prod/A", "--to 2 prod/B"]);
+    assert_eq!(advice("secret rollback --wait --to 2 prod/B", ""), ["--to 1 prod/A"]);
 }
 
 #[test]

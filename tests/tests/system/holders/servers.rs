@@ -106,7 +106,7 @@ fn stolen_workers_password_is_disabled_without_a_failed_login() {
     let ids: Vec<_> = workers.iter().map(|worker| cluster::add_worker(worker, manager)).collect();
     schedule_password(manager, &database, "manager", "worker");
     // The stolen host stays connected, and its container never lets go of the password.
-    let restarts = "--label=coffer.on-rotation=restart --stop-timeout=0";
+    let restarts = "--label=coffer.on-rotation=restart --label=coffer.watch-for=0 --stop-timeout=0";
     for (engine, flags) in engines.iter().zip(["", restarts, restarts]) {
         start_client(engine, &database, flags);
         wait_for_login(engine);

@@ -66,7 +66,8 @@ fn wrong_values_take_down_only_one_container() {
     for engine in &engines {
         run_container(
             engine,
-            "--name=web --restart=unless-stopped --label=coffer.on-rotation=restart",
+            "--name=web --restart=unless-stopped --label=coffer.on-rotation=restart \
+            --label=coffer.watch-for=0",
             APP,
         );
     }
@@ -104,7 +105,7 @@ fn wrong_values_take_down_only_one_unit() {
             "echo '{app}' >/run/app
             echo '[Service]
             LoadCredential=pw:/run/coffer/credentials.sock
-            Environment=COFFER_ON_ROTATION=restart
+            Environment=COFFER_ON_ROTATION=restart COFFER_WATCH_FOR=0
             Restart=on-failure
             RestartSec=2
             StandardOutput=append:/run/app.log

@@ -186,7 +186,8 @@ impl Cluster<'_> {
         for engine in self.engines {
             if engine.call("GET", "/containers/app/json", "").unwrap().status == 404 {
                 let command = "run -d --name app --network none --runtime coffer \
-                    --label coffer.on-rotation=restart --volume-driver coffer -v app:/run/secrets \
+                    --label coffer.on-rotation=restart --label coffer.watch-for=0 \
+                    --volume-driver coffer -v app:/run/secrets \
                     box:1 sh -c";
                 docker(engine, &[words(command), vec![APP_SCRIPT]].concat()).assert_success();
             }

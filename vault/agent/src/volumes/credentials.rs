@@ -91,14 +91,12 @@ fn parse_address(name: &[u8]) -> Option<CredentialRequest> {
     Some(CredentialRequest { unit: unit.to_owned(), id: id.to_owned() })
 }
 
-impl CredentialRequest {
-    /// Returns the unit's service name: `shop` for both `shop.service` and `shop@1.service`.
-    /// Service names cannot contain dots, so `php8.2-fpm.service` maps to `php8-2-fpm`.
-    fn service(&self) -> Result<ServiceName, NameError> {
-        let name = self.unit.rsplit_once('.').map_or(self.unit.as_str(), |(name, _)| name);
-        let name = name.split_once('@').map_or(name, |(name, _)| name);
-        ServiceName::parse(&name.replace('.', "-"))
-    }
+/// Returns the name of a unit's volume: `shop` for both `shop.service` and `shop@1.service`. Such
+/// names cannot contain dots, so `php8.2-fpm.service` maps to `php8-2-fpm`.
+pub(super) fn volume_of(unit: &str) -> Result<ServiceName, NameError> {
+    let name = unit.rsplit_once('.').map_or(unit, |(name, _)| name);
+    let name = name.split_once('@').map_or(name, |(name, _)| name);
+    ServiceName::parse(&name.replace('.', "-"))
 }
 
 /// The connection of a unit that is waiting for its secret.
@@ -265,7 +263,7 @@ impl Volumes {
         request: &CredentialRequest,
         pid: u32,
     ) -> Result<(Vec<OpenDetails>, Arc<Guarded>), CredentialError> {
-        let service = request.service()?;
+        let service = volume_of(&request.unit)?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let inner = &mut *self.inner.lock();
@@ -362,8 +360,7 @@ mod tests {
             ("-.mount", None),
             ("", None),
         ] {
-            let request = CredentialRequest { unit: unit.to_owned(), id: String::new() };
-            let service = request.service().ok();
+            let service = volume_of(unit).ok();
             assert_eq!(service.as_ref().map(ServiceName::as_str), expected, "{unit}");
         }
     }

@@ -11,8 +11,7 @@ use coffer_core::service::task::HeldVersion;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::manifest::Manifest;
-use super::trial::Trial;
-use crate::opens::{Opened, versions};
+use crate::opens::Opened;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
@@ -30,32 +29,21 @@ pub(super) struct Ledger {
     /// not change these.
     #[serde(with = "pairs")]
     pub launches: BTreeMap<(String, String), Record>,
-    /// The holders that are failing, or have just got new versions, keyed by volume name and
-    /// by their kind and name.
-    #[serde(with = "pairs")]
-    pub trials: BTreeMap<(String, String), Trial>,
-    /// Volumes that have failed to mount since this host booted.
-    pub failed_mounts: BTreeSet<String>,
     /// The files of each volume that is in the kernel's memory.
     pub manifests: BTreeMap<String, Manifest>,
     /// The volumes from which a unit has loaded a credential, whether or not it is still running.
     pub unit_volumes: BTreeSet<String>,
-    /// The versions that a rollback can safely return to, keyed by volume name.
-    pub proven: BTreeMap<String, Proven>,
 }
-
-/// The versions that healthy holders were restarted from, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Proven(#[serde(with = "versions")] pub Vec<HeldVersion>);
 
 /// The versions in a volume's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VolumeVersions {
-    #[serde(with = "versions")]
     pub now: Vec<HeldVersion>,
-    #[serde(with = "versions")]
     pub before: Vec<HeldVersion>,
     pub changed_secs: u64,
+    /// The containers that Coffer has started since then, by key, each with its run at the time.
+    #[serde(default)]
+    pub restarted: BTreeMap<String, String>,
 }
 
 /// A ledger entry for a container or a unit.
@@ -63,7 +51,6 @@ pub(super) struct VolumeVersions {
 pub(super) struct Record {
     /// For a container, its name. For a unit, the name of its volume.
     pub name: String,
-    #[serde(with = "versions")]
     pub held: Vec<HeldVersion>,
     /// The container's start time or the unit's invocation ID, which identifies one run. It is
     /// empty until known.
@@ -105,6 +92,7 @@ impl VolumeVersions {
         if versions != self.now {
             self.before = std::mem::replace(&mut self.now, versions);
             self.changed_secs = at_secs;
+            self.restarted.clear();
         }
     }
 
@@ -241,16 +229,18 @@ mod tests {
             unit_volumes: ["shop".to_owned()].into(),
             shown: [(
                 "e".into(),
-                VolumeVersions { now: version(2), before: version(1), changed_secs: 9 },
+                VolumeVersions {
+                    now: version(2),
+                    before: version(1),
+                    changed_secs: 9,
+                    restarted: [("f".into(), "g".into())].into(),
+                },
             )]
             .into(),
             loads: records.clone(),
             launches: records.clone(),
             starts: [("h".into(), UnitStart::default())].into(),
             containers: records,
-            trials: [(("f".into(), "g".into()), Trial::default())].into(),
-            proven: BTreeMap::new(),
-            failed_mounts: ["g".into()].into(),
         };
         let json = serde_json::to_vec(&ledger).unwrap();
         assert_eq!(serde_json::from_slice::<Ledger>(&json).unwrap(), ledger);

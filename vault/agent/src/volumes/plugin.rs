@@ -181,9 +181,7 @@ async fn dispatch(
             entries.map(VolumeResponse::Volumes)
         }
         "VolumeDriver.Mount" => {
-            let mountpoint = volumes.mount(name, engine_pid).await?;
-            volumes.changed.notify_one();
-            Ok(VolumeResponse::Mountpoint(mountpoint))
+            volumes.mount(name, engine_pid).await.map(VolumeResponse::Mountpoint)
         }
         // The volume stays mounted, because another container may start at any moment.
         "VolumeDriver.Unmount" => {

@@ -30,7 +30,7 @@ async fn displaced_volume_stays_until_its_unit_has_stopped_long_enough() {
     let volumes = volumes_in(dir.path());
     let remains_after = async |time| {
         tokio::time::advance(time).await;
-        volumes.release_unused(&Survey::default());
+        volumes.release_unused(&Surveyor::default());
         Vec::from_iter(volumes.inner.lock().names())
     };
     volumes.publish("unused", source(1, Vec::new())).unwrap();

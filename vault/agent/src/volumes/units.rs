@@ -3,117 +3,129 @@
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
+use coffer_core::restarts::{Condition, Settings, Verb};
+use coffer_core::service::volume::OnRotation;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
 
-use super::trial::Condition;
-use super::{RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
-
-/// The `Environment=` entry with which a unit opts in to restarts.
-const OPT_IN: &str = "COFFER_ON_ROTATION=restart";
-const DELIVERY_ONLY: &str = "COFFER_WAIT_FOR=delivery";
-const PROPERTIES: &str =
-    "--property=Id,ActiveState,SubState,InvocationID,Type,Job,Environment,Result,NRestarts";
+const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,InvocationID,Type,Job,Environment,\
+    Result,NRestarts,Restart,ExecMainCode,ExecMainStatus,ExecMainStartTimestampMonotonic,\
+    ExecMainExitTimestampMonotonic,ActiveExitTimestampMonotonic";
+/// The unit that has a job while the host shuts down.
+const SHUTDOWN: &str = "shutdown.target";
+/// The exit status with which systemd reports that it could not load a credential.
+const NO_CREDENTIALS: &str = "243";
 
 /// The state of a unit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "independent properties of a unit")]
+#[derive(Clone, Debug)]
 pub(super) struct Unit {
     pub condition: Condition,
     /// How often its own `Restart=` has restarted it.
     pub restarts: u64,
-    /// Whether the unit has no process that could hold a credential.
-    pub is_stopped: bool,
-    pub is_delivery_only: bool,
-    /// The invocation ID, which changes with each start.
+    /// The invocation ID, which changes with each start. It is empty once systemd has unloaded it.
     pub invocation: String,
-    pub has_job: bool,
-    pub wants_restart: bool,
+    pub settings: Settings,
 }
+
+struct Properties<'a>(BTreeMap<&'a str, &'a str>);
 
 /// Returns the states of these units, by name.
-pub(super) async fn show(units: Vec<String>) -> Result<BTreeMap<String, Unit>, String> {
-    Ok(parse(&systemctl(&["show", PROPERTIES], units).await?))
+pub(super) async fn show(mut names: Vec<String>) -> Result<BTreeMap<String, Unit>, String> {
+    let arguments = names.iter().cloned().chain([SHUTDOWN.to_owned()]).collect();
+    let output = systemctl(&["show", PROPERTIES], arguments).await?;
+    let mut blocks: Vec<_> = output.split("\n\n").map(Properties::parse).collect();
+
+    // A shutdown stops every unit, which must not pass for an operator's decision.
+    if blocks.pop().is_none_or(|shutdown| !shutdown.get("Job").is_empty()) {
+        return Err("the host is shutting down".to_owned());
+    }
+    Ok(names.drain(..).zip(blocks.iter().map(Properties::unit)).collect())
 }
 
-fn parse(output: &str) -> BTreeMap<String, Unit> {
-    let parse_unit = |block: &str| {
-        let properties: BTreeMap<_, _> =
-            block.lines().filter_map(|line| line.split_once('=')).collect();
-        let get = |name| properties.get(name).copied().unwrap_or_default();
-        let has_variable = |setting| get("Environment").split(' ').any(|entry| entry == setting);
-        let unit = Unit {
-            condition: match get("ActiveState") {
-                "active" => Condition::Up,
-                "failed" => Condition::Crashed,
-                "inactive" => Condition::Finished,
-                _ if get("SubState").starts_with("auto-restart") && get("Result") != "success" => {
-                    Condition::Looping
-                }
-                _ => Condition::Changing,
-            },
-            restarts: get("NRestarts").parse().unwrap_or(0),
-            is_stopped: ["inactive", "failed"].contains(&get("ActiveState"))
-                || get("SubState").starts_with("auto-restart"),
-            is_delivery_only: has_variable(DELIVERY_ONLY),
-            invocation: get("InvocationID").to_owned(),
-            has_job: !get("Job").is_empty(),
-            // Restarting a one-shot unit would do its work a second time.
-            wants_restart: has_variable(OPT_IN) && get("Type") != "oneshot",
+impl<'a> Properties<'a> {
+    fn parse(block: &'a str) -> Self {
+        Self(block.lines().filter_map(|line| line.split_once('=')).collect())
+    }
+
+    fn get(&self, name: &str) -> &'a str {
+        self.0.get(name).copied().unwrap_or_default()
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.get(name).parse().unwrap_or(0)
+    }
+
+    fn unit(&self) -> Unit {
+        let settings = self.settings();
+        Unit {
+            condition: self.condition(settings.on_rotation == OnRotation::Restart),
+            restarts: self.number("NRestarts"),
+            invocation: self.get("InvocationID").to_owned(),
+            settings,
+        }
+    }
+
+    fn settings(&self) -> Settings {
+        let mut settings = Settings {
+            image: self.get("Id").to_owned(),
+            has_restart_policy: self.get("Restart") != "no",
+            ..Settings::default()
         };
-        (get("Id").to_owned(), unit)
-    };
-    output.split("\n\n").map(parse_unit).collect()
+
+        for entry in self.get("Environment").split(' ') {
+            match entry.split_once('=').unwrap_or_default() {
+                // Restarting a one-shot unit would do its work a second time.
+                ("COFFER_ON_ROTATION", "restart") if self.get("Type") == "oneshot" => {}
+                ("COFFER_ON_ROTATION", "restart") => settings.on_rotation = OnRotation::Restart,
+                ("COFFER_WAIT_FOR", "delivery") => settings.is_delivery_only = true,
+                ("COFFER_WATCH_FOR", value) if settings.set_watch_for(value) => {}
+                ("COFFER_ON_ROTATION" | "COFFER_WAIT_FOR" | "COFFER_WATCH_FOR", _) => {
+                    entry.clone_into(&mut settings.mistake);
+                }
+                _ => {}
+            }
+        }
+        settings
+    }
+
+    fn condition(&self, has_opted_in: bool) -> Condition {
+        let is_waiting_to_restart = self.get("SubState").starts_with("auto-restart");
+        let has_succeeded = self.get("Result") == "success";
+        let lacked_credentials = !has_succeeded && self.get("ExecMainStatus") == NO_CREDENTIALS;
+        // A code of 1 means that the process exited, rather than being killed.
+        let has_finished = self.number("ExecMainCode") == 1 && self.number("ExecMainStatus") == 0;
+
+        match self.get("ActiveState") {
+            "active" | "reloading" if self.get("Job").is_empty() => Condition::Up,
+            "activating" if !is_waiting_to_restart => Condition::Starting,
+            "activating" | "failed" if lacked_credentials && has_opted_in => Condition::Stranded,
+            "activating" if has_succeeded => Condition::Cycling,
+            "activating" => Condition::Looping,
+            "inactive" if self.get("LoadState") != "loaded" => Condition::Removed,
+            "failed" | "inactive" if self.was_stopped() => Condition::Stopped,
+            "failed" => Condition::Crashed,
+            "inactive" if has_finished => Condition::Finished,
+            "inactive" => Condition::Inactive,
+            _ => Condition::Changing,
+        }
+    }
+
+    /// Returns whether it was stopped on request. It then stopped being active before its program
+    /// exited, with whatever code.
+    fn was_stopped(&self) -> bool {
+        let run = self.number("ExecMainStartTimestampMonotonic")
+            ..self.number("ExecMainExitTimestampMonotonic");
+        run.contains(&self.number("ActiveExitTimestampMonotonic"))
+            && !["watchdog", "oom-kill"].contains(&self.get("Result"))
+    }
 }
 
-async fn state(name: &str) -> Result<Unit, String> {
-    let unit = show(vec![name.to_owned()]).await?.remove(name);
-    unit.ok_or_else(|| "systemd has no such unit".to_owned())
-}
-
-/// Restarts a unit if it is running, and waits until it has stayed up for a while.
-pub(super) async fn restart(name: String) -> Result<(), String> {
-    run_job("try-restart", name).await
-}
-
-/// Restarts a failing unit, whether or not it is running.
-pub(super) async fn revive(name: String) -> Result<(), String> {
+/// Asks systemd to start or restart a unit, and does not wait for the result.
+pub(super) async fn run(verb: Verb, name: String) -> Result<(), String> {
     // It may have hit its start rate limit. This fails if systemd has unloaded the unit.
     systemctl(&["reset-failed"], vec![name.clone()]).await.ok();
-    run_job("restart", name).await
-}
 
-async fn run_job(verb: &str, name: String) -> Result<(), String> {
-    let old_invocation = state(&name).await?.invocation;
-    systemctl(&[verb, "--no-block"], vec![name.clone()]).await?;
-    let deadline = Instant::now() + RESTART_TIMEOUT;
-    let mut started = None;
-    while Instant::now() < deadline {
-        let unit = state(&name).await?;
-        match &started {
-            // The unit was not running, so there was nothing to restart.
-            None if !unit.has_job
-                && verb == "try-restart"
-                && unit.condition == Condition::Finished
-                && ["", &old_invocation].contains(&unit.invocation.as_str()) =>
-            {
-                return Ok(());
-            }
-            None if unit.has_job => {}
-            None if unit.condition == Condition::Up => {
-                started = Some((unit.invocation, Instant::now()));
-            }
-            None if !unit.is_stopped => {}
-            Some((invocation, since)) if !unit.is_stopped && unit.invocation == *invocation => {
-                if since.elapsed() >= RESTART_SETTLE {
-                    return Ok(());
-                }
-            }
-            None | Some(_) => return Err(format!("it exited; see: journalctl -u {name}")),
-        }
-        sleep(RESTART_CHECK_EVERY).await;
-    }
-    Err(format!("it did not start within {} s", RESTART_TIMEOUT.as_secs()))
+    let command = if verb == Verb::Start { "start" } else { "restart" };
+    systemctl(&[command, "--no-block"], vec![name]).await.map(drop)
 }
 
 /// Runs `systemctl`, which applies its own timeout to calls to systemd.
@@ -142,8 +154,27 @@ mod tests {
             ("Type=exec\nEnvironment=NO_COFFER_ON_ROTATION=restart", false),
             ("Type=exec\nEnvironment=", false),
         ] {
-            let units = parse(&format!("Id=other\n\n{properties}\nId=shop.service\n"));
-            assert_eq!(units["shop.service"].wants_restart, expected, "{properties}");
+            let on_rotation = Properties::parse(properties).settings().on_rotation;
+            assert_eq!(on_rotation == OnRotation::Restart, expected, "{properties}");
+        }
+    }
+
+    #[test]
+    fn mistyped_value_is_reported() {
+        let settings =
+            Properties::parse("Environment=COFFER_HOST=a COFFER_ON_ROTATION=yes").settings();
+        assert_eq!(settings.mistake, "COFFER_ON_ROTATION=yes");
+    }
+
+    #[test]
+    fn stop_and_crash_differ_only_in_their_timing() {
+        for (active_until, expected) in [(20, Condition::Stopped), (40, Condition::Crashed)] {
+            let properties = format!(
+                "ActiveState=failed\nResult=exit-code\nExecMainStatus=143\n\
+                 ExecMainStartTimestampMonotonic=10\nExecMainExitTimestampMonotonic=30\n\
+                 ActiveExitTimestampMonotonic={active_until}"
+            );
+            assert_eq!(Properties::parse(&properties).condition(true), expected);
         }
     }
 }

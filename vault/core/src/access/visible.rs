@@ -177,10 +177,13 @@ impl Rights {
             .delivery
             .waiting_rounds
             .retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
-        facts
-            .delivery
-            .failing_holders
-            .retain(|(volume, _)| self.may(Verb::See, Kind::Service, volume));
+        for holders in [
+            &mut facts.delivery.failing_holders,
+            &mut facts.delivery.mistyped_holders,
+            &mut facts.delivery.unrestartable_holders,
+        ] {
+            holders.retain(|holder| self.may(Verb::See, Kind::Service, &holder.volume));
+        }
         for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
             failure.reason = self.visible_reason(failure).to_owned();
         }

@@ -1,9 +1,11 @@
 //! Warnings about workers that are down, rotated values that have not reached their tasks, and
 //! tasks that are slow to stop.
 
+use std::collections::BTreeSet;
+
 use super::{Topic, Warning, truncated_list, warning};
 use crate::secret::Class;
-use crate::state::DeliveryProblems;
+use crate::state::{DeliveryProblems, HolderProblem};
 use crate::words::quoted;
 
 /// The maximum number of names listed in one warning.
@@ -12,6 +14,7 @@ const NAMES_SHOWN: usize = 10;
 /// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
 /// of the managers.
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    warn_about_containers(problems, warnings);
     warn_about_holders(problems, warnings);
     warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
@@ -59,25 +62,81 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             false,
             format!("a failure has paused the restarts after a rotation for these volumes: {list}"),
             format!(
-                "they resume when it has recovered. If the new version is not the cause, go on without it: coffer volume update --skip-failing {first}"
+                "they resume when it has recovered. If the new version is not the cause, or it needs a server that has not been restarted yet, go on without it: coffer volume update --skip-failing {first}"
             ),
             Topic::for_objects("restarts-paused", &problems.failed_restarts),
         ));
     }
 }
 
-fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
-    if let Some((first, _)) = problems.failing_holders.first() {
-        let holders: Vec<_> =
-            problems.failing_holders.iter().map(|(_, holder)| holder.clone()).collect();
-        let list = truncated_list(&holders, NAMES_SHOWN);
+fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    if let Some(HolderProblem { volume, stopped_name, .. }) = problems.failing_holders.first() {
+        let holders = descriptions(&problems.failing_holders);
+        let way_out = stopped_name.as_ref().map(|name| {
+            format!(
+                ". To leave one stopped: coffer volume update --leave-stopped {} {volume}",
+                quoted(name)
+            )
+        });
         warnings.push(warning(
             false,
-            format!("these containers or units are failing: {list}"),
-            format!("see why: coffer volume ps {first}; then repair them, or roll the secret back"),
+            format!(
+                "these containers or units are failing: {}",
+                truncated_list(&holders, NAMES_SHOWN)
+            ),
+            format!(
+                "see why: coffer volume ps {volume}; then repair them, or roll the secret back{}",
+                way_out.unwrap_or_default()
+            ),
             Topic::for_objects("consumers-failing", &holders),
         ));
     }
+
+    if !problems.unrestartable_holders.is_empty() {
+        let holders = descriptions(&problems.unrestartable_holders);
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("these containers are not restarted, because they would lack a volume: {list}"),
+            "create that volume again, place it on the node or turn its variables on; or recreate the container without it",
+            Topic::for_objects("holders-unrestartable", &holders),
+        ));
+    }
+
+    if !problems.mistyped_holders.is_empty() {
+        let holders = descriptions(&problems.mistyped_holders);
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!(
+                "these containers or units have a label or setting that Coffer ignores: {list}"
+            ),
+            "correct it, and then recreate the container or run: systemctl daemon-reload",
+            Topic::for_objects("holders-mistyped", &holders),
+        ));
+    }
+
+    if let Some((first, reason)) = problems.blind_nodes.first() {
+        let nodes: Vec<_> = problems.blind_nodes.iter().map(|(node, _)| node.clone()).collect();
+        let list = truncated_list(&nodes, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("Coffer cannot tell whether containers and units are running on: {list}"),
+            format!(
+                "{first} reports: {reason}. If Docker is gone for good, turn the volume driver off"
+            ),
+            Topic::for_objects("holders-unknown", &nodes),
+        ));
+    }
+}
+
+/// Lists each holder once, although it may have several volumes.
+fn descriptions(holders: &[HolderProblem]) -> Vec<String> {
+    let descriptions = holders.iter().map(|holder| holder.description.clone());
+    Vec::from_iter(descriptions.collect::<BTreeSet<_>>())
+}
+
+fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     if let Some((class, first)) = problems.failing_tasks.first() {
         let list = format_object_list(&problems.failing_tasks);
         warnings.push(warning(

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 use crate::id::{ObjectId, TaskId};
 use crate::secret::VersionRef;
 use crate::service::task::HeldVersion;
-use crate::service::volume::VolumeReport;
+use crate::service::volume::{ReportedHolder, VolumeReport};
 
 /// Where a holder stands, from the least to the most informative or serious.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,10 +35,16 @@ pub enum Cause {
     Stopping,
     JobRunning,
     AwaitsRestart,
+    /// The holder with this name is restarted first.
+    AwaitsDependency(String),
+    /// It is left running, because it could not start again without this volume.
+    LacksVolume(String),
     /// It has just been restarted or signaled, or has reopened a file, and may yet fail.
     Settling,
     /// It failed with another version, and has yet to stay up with this one.
     Recovering,
+    /// It is stopped for this reason, which should pass.
+    Stopped(String),
     NodeDown,
     /// The cluster has lost the write that created the version.
     Lost,
@@ -73,6 +79,9 @@ pub enum HolderReport {
 pub struct Receipt {
     /// The volumes whose holders the node may restart now.
     pub restart_turns: Vec<String>,
+    /// The keys of the failing holders that are not waited for, and of those that stay stopped.
+    pub skipped: Vec<String>,
+    pub dismissed: Vec<String>,
     /// Whether the report was not stored, and must be sent again in a second.
     pub is_deferred: bool,
 }
@@ -108,7 +117,7 @@ impl Cause {
 
     /// Returns whether the new version has failed, so that waiting will not help.
     pub fn has_failed(&self) -> bool {
-        matches!(self, Self::Failed(_) | Self::RestartsPaused)
+        matches!(self, Self::Failed(_) | Self::RestartsPaused | Self::LacksVolume(_))
     }
 
     /// Returns whether Coffer cannot finish without an operator.
@@ -144,7 +153,14 @@ impl fmt::Display for Cause {
             Self::UpdatePaused => "its service's update is paused after a failure",
             Self::LoadFailed => "it could not load the new version: check its node's log",
             Self::RestartsPaused => "it is not restarted while another holder is failing",
-            Self::Failed(reason) => reason,
+            Self::Failed(reason) | Self::Stopped(reason) => reason,
+            Self::AwaitsDependency(name) => return write!(f, "it is restarted after {name}"),
+            Self::LacksVolume(name) => {
+                return write!(
+                    f,
+                    "it is not restarted, because it could not start again without volume {name}"
+                );
+            }
             Self::NotNotified => "it has not opened the new version",
             Self::IgnoredSignal => "it was notified, but has not opened the new version",
             Self::Assumed => "it may have opened the old version while cofferd was not watching",
@@ -159,12 +175,12 @@ impl fmt::Display for Cause {
 impl HolderReport {
     /// Estimates the report's size, as a number of versions.
     pub fn weight(&self) -> usize {
-        /// The number of versions that are as long as a holder's name and failure can be.
+        /// The number of versions that are as long as a holder's texts usually are.
         const TEXT: usize = 16;
         match self {
             Self::Volumes(report) => {
                 let entries = report.volumes.iter().flat_map(|usage| {
-                    let holders = usage.holders.iter().map(|holder| holder.versions().count());
+                    let holders = usage.holders.iter().map(ReportedHolder::version_count);
                     holders.chain([usage.shown.len()])
                 });
                 let entries = entries.chain(report.newer_files.iter().map(|_| 0));

@@ -5,7 +5,7 @@
 //! holders and certificates work alike for both. Unlike a task, a copy has no process, is updated
 //! in place, and stays on a node that is drained or down.
 //!
-//! Each node reports the containers and units that consume its volumes.
+//! Each node reports the containers and units that hold its volumes.
 
 use std::fmt;
 
@@ -26,6 +26,7 @@ pub const ROOTS_FILE: &str = "ca.pem";
 const TOO_MANY: &str = "it has more containers and units than it can report";
 
 const NEWER_FILES_MAX: usize = 100;
+const WORKED_WITH_MAX: usize = 10;
 
 /// Marks a volume in a list of service names, which cannot contain spaces.
 pub(crate) const VOLUME_PREFIX: &str = "volume ";
@@ -89,9 +90,13 @@ pub struct VolumeUse {
     pub is_truncated: bool,
     /// Whether the restart would return to versions that this node's holders have run on.
     pub is_rollback: bool,
+    /// The key of the holder that the node would restart.
+    pub next: String,
+    /// Whether a failing holder depends on that one.
+    pub is_needed: bool,
 }
 
-/// A container or systemd unit that has a volume's secrets, and is running or crashing.
+/// A container or systemd unit that has a volume's secrets, and is running, or should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 pub struct ReportedHolder {
@@ -106,8 +111,17 @@ pub struct ReportedHolder {
     pub is_unobserved: bool,
     /// Whether it has declared that delivery is enough.
     pub is_delivery_only: bool,
-    /// Whether it has just got new versions, and has not yet shown that it runs with them.
-    pub is_settling: bool,
+    pub proof: Proof,
+    /// Its image or its unit's name. Set only with a brief or a full proof.
+    pub image: String,
+    /// Whether its node is going to restart it.
+    pub awaits_restart: bool,
+    /// The holder that must be restarted first, and a volume without which it could not start
+    /// again. Both are usually empty.
+    pub dependency: String,
+    pub missing_volume: String,
+    /// Describes a label or setting that was ignored. Usually empty.
+    pub mistake: String,
     /// Whether it mounts a volume that is meant for variables, but started without them.
     pub lacks_variables: bool,
     /// Whether a restart would give it other variables, even if only by adding or removing one.
@@ -115,14 +129,37 @@ pub struct ReportedHolder {
     pub failure: Option<HolderFailure>,
 }
 
+/// How far a holder has shown that it runs with new versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// It has not been given any lately.
+    None,
+    Pending,
+    /// Enough for the next restart on its own node.
+    Brief,
+    /// Enough for the same program on the other nodes.
+    Full,
+}
+
 /// The reason why a holder is not running properly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts that a node reports")]
 pub struct HolderFailure {
     pub reason: String,
+    /// Whether it has been restarted or given new versions since it last ran properly.
+    pub is_blamed: bool,
     /// Whether it was already failing before it got its present versions.
     pub is_repeated: bool,
-    /// Whether an operator has let the restarts go on without it. Only the managers set this.
+    /// Whether something is still being tried that may well end the failure.
+    pub is_recovering: bool,
+    /// Whether it is stopped, and its engine will not start it.
+    pub is_down: bool,
+    /// The versions that it last ran on, where it now has others.
+    pub worked_with: Vec<HeldVersion>,
+    /// Whether an operator has let the restarts go on without it, and whether one wants it to stay
+    /// stopped. Only the managers set these.
     pub is_skipped: bool,
+    pub is_dismissed: bool,
 }
 
 impl ReportedHolder {
@@ -141,7 +178,12 @@ impl ReportedHolder {
             on_rotation,
             is_unobserved: false,
             is_delivery_only: false,
-            is_settling: false,
+            proof: Proof::None,
+            image: String::new(),
+            awaits_restart: false,
+            dependency: String::new(),
+            missing_volume: String::new(),
+            mistake: String::new(),
             lacks_variables: false,
             has_old_variables: false,
             failure: None,
@@ -154,6 +196,22 @@ impl ReportedHolder {
         match HeldVersion::of_object(&self.held, object) {
             [] => HeldVersion::of_object(&self.opened, object),
             held => held,
+        }
+    }
+
+    /// Returns how many versions it adds to a report.
+    pub(crate) fn version_count(&self) -> usize {
+        let worked_with = self.failure.iter().flat_map(|failure| &failure.worked_with);
+        self.versions().chain(worked_with).count()
+    }
+
+    fn sanitize(&mut self) {
+        let Self { name, image, dependency, missing_volume, mistake, .. } = self;
+        [name, image, dependency, missing_volume, mistake].into_iter().for_each(sanitize);
+
+        if let Some(failure) = &mut self.failure {
+            sanitize(&mut failure.reason);
+            failure.worked_with.truncate(WORKED_WITH_MAX);
         }
     }
 
@@ -189,7 +247,7 @@ pub enum Restart {
     Idle,
     /// The node has holders to restart and is waiting for its turn.
     Wanted,
-    /// The node may restart its holders now. Only the managers set this state.
+    /// The node may restart its next holder now. Only the managers set this state.
     Granted,
 }
 
@@ -351,10 +409,8 @@ impl VolumeReport {
         self.newer_files.iter_mut().for_each(sanitize);
         for usage in &mut self.volumes {
             sanitize(&mut usage.volume);
-            for holder in &mut usage.holders {
-                sanitize(&mut holder.name);
-                holder.failure.iter_mut().for_each(|failure| sanitize(&mut failure.reason));
-            }
+            sanitize(&mut usage.next);
+            usage.holders.iter_mut().for_each(ReportedHolder::sanitize);
         }
         self
     }

@@ -117,6 +117,7 @@ impl State {
             ServiceAction::Registration(action) => self.act_on_registration(stamp, action),
             ServiceAction::ReportHolders(reports) => Ok(self.report_holders(reports, stamp.at)),
             ServiceAction::SkipFailing(id) => Ok(self.skip_failing(id)),
+            ServiceAction::LeaveStopped(id, name) => self.leave_stopped(id, &name),
         }
     }
 

@@ -11,6 +11,7 @@ pub(super) mod rotation;
 pub(super) mod standby;
 pub(super) mod transfer;
 pub(super) mod trash;
+pub(super) mod verdict;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,6 +5,7 @@ pub(super) mod expansion;
 pub(super) mod folders;
 pub(super) mod stopping;
 pub(super) mod tasks;
+mod turns;
 pub(super) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -193,16 +193,17 @@ pub(super) fn value_spec(spec: v1::SecretSpec) -> Result<(SecretName, Labels), R
 }
 
 pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secret) -> v1::Secret {
-    let to_holder = |to_holder: HeldCount| v1::Holder {
-        version: to_holder.version,
-        service: state.holder_name(to_holder.service),
-        tasks: to_holder.tasks,
-        is_volume: state
-            .services()
-            .get(to_holder.service.object())
-            .is_some_and(|service| service.spec.is_volume()),
-        ..v1::Holder::default()
-    };
+    let counts = state.held_counts(object.id).map(|HeldCount { version, service, tasks }| {
+        let existing = state.services().get(service.object());
+        let is_volume = existing.is_some_and(|service| service.spec.is_volume());
+        v1::Holder {
+            version,
+            service: state.holder_name(service),
+            tasks: if is_volume { 0 } else { tasks },
+            is_volume,
+            ..v1::Holder::default()
+        }
+    });
     let reported = state.reported_holders(object.id).flat_map(|(_, usage, holder)| {
         let mut in_use = HeldVersion::in_use(holder.given(object.id), &holder.opened);
         in_use.dedup_by_key(|held| held.version);
@@ -214,7 +215,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             ..v1::Holder::default()
         })
     });
-    let holders = state.held_counts(object.id).map(to_holder).chain(reported);
+    let holders = counts.chain(reported);
     v1::Secret {
         id: object.id.to_string(),
         version_index: object.meta.version_index,

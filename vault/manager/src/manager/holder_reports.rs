@@ -123,14 +123,11 @@ impl Manager {
             let due_at =
                 rotation.map(|index| self.holder_reports.catch_up.lock().due_at(index, now));
             if due_at.is_some_and(|due_at| due_at > now + COLLECTION) {
-                return Ok(Receipt { restart_turns: Vec::new(), is_deferred: true });
+                return Ok(Receipt { is_deferred: true, ..Receipt::default() });
             }
             while !self.store_in_batch(node, report.clone(), due_at).await? {}
         }
-        Ok(Receipt {
-            restart_turns: self.read().await?.state.restart_turns(node),
-            is_deferred: false,
-        })
+        Ok(self.read().await?.state.receipt(node))
     }
 
     /// Returns `false` if another caller took the report, and then failed or gave up. Before

@@ -93,6 +93,17 @@ impl Manager {
             .await
     }
 
+    /// Ends the attempts to start a volume's stopped holders with this name.
+    pub async fn leave_stopped(
+        &self,
+        context: RequestContext,
+        id: ServiceId,
+        name: String,
+    ) -> Result<Changed, CallError> {
+        let action = Action::Service(ServiceAction::LeaveStopped(id, name));
+        self.change(context, vec![id.object()], action).await
+    }
+
     /// Removes a volume, which must be forced if it is in use.
     pub async fn remove_volume(
         &self,

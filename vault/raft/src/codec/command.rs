@@ -214,6 +214,10 @@ fn encode_service_action(action: &ServiceAction) -> Stored {
             Stored::EvictVolume(stored::Eviction { volume: id.to_string(), node: node.to_string() })
         }
         ServiceAction::SkipFailing(id) => Stored::SkipFailing(id.to_string()),
+        ServiceAction::LeaveStopped(id, name) => Stored::LeaveStopped(stored::StoppedHolder {
+            volume: id.to_string(),
+            name: name.clone(),
+        }),
         ServiceAction::ReportHolders(reports) => {
             Stored::ReportHolders(delivery::encode_reports(reports))
         }
@@ -454,6 +458,9 @@ fn decode_action(action: Stored, supported: Level) -> Result<Action, CodecError>
             batch.reports,
             delivery::decode_node_report,
         )?)),
+        Stored::LeaveStopped(stored::StoppedHolder { volume, name }) => {
+            Action::Service(ServiceAction::LeaveStopped(ServiceId::parse(&volume)?, name))
+        }
         Stored::SkipFailing(id) => {
             Action::Service(ServiceAction::SkipFailing(ServiceId::parse(&id)?))
         }

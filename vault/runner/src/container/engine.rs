@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
-use coffer_core::service::volume::OnRotation;
-use coffer_core::service::{Keyword, Port, Protocol, Signal};
+use coffer_core::service::{Keyword, Port, Protocol};
+use coffer_core::time::Timestamp;
 use coffer_http::next;
 use coffer_http::unix::{JSON, LocalError, UnixClient, percent_encode_for_docker};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::replies::{InspectedContainer, ListedContainer, ListedPort, VolumeList};
+use super::replies::{Event, InspectedContainer, ListedContainer, ListedPort, VolumeList};
 use crate::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
@@ -24,9 +24,6 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a container may take to stop and start, including its own grace period.
 const ACTION_TIMEOUT: Duration = Duration::from_mins(5);
-/// The label with which a container opts in to an action when its secrets are rotated. The value is
-/// `restart` or the name of a signal.
-const OPT_IN: &str = "coffer.on-rotation";
 /// The label that marks a container run by Docker Swarm.
 const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
 
@@ -47,42 +44,8 @@ impl ContainerHolder {
         ["running", "paused"].contains(&self.state.as_str())
     }
 
-    pub fn on_rotation(&self) -> OnRotation {
-        match self.signal() {
-            _ if self.labels.get(OPT_IN).is_some_and(|label| label == "restart") => {
-                OnRotation::Restart
-            }
-            Some(_) => OnRotation::Signal,
-            None => OnRotation::Nothing,
-        }
-    }
-
-    pub fn signal(&self) -> Option<Signal> {
-        Signal::parse(self.labels.get(OPT_IN)?).ok()
-    }
-
-    /// Returns whether the container has the opt-in label with an invalid value.
-    pub fn has_bad_label(&self) -> bool {
-        self.labels.contains_key(OPT_IN) && self.on_rotation() == OnRotation::Nothing
-    }
-
-    /// Returns the service ID if Docker Swarm runs the container.
-    pub fn swarm_service(&self) -> Option<&str> {
-        self.labels.get(SWARM_SERVICE).map(String::as_str)
-    }
-
     pub fn belongs_to_swarm(&self) -> bool {
-        self.swarm_service().is_some()
-    }
-
-    /// Returns whether the container has declared that nothing should wait for its opens.
-    pub fn is_delivery_only(&self) -> bool {
-        self.labels.get("coffer.wait-for").is_some_and(|label| label == "delivery")
-    }
-
-    /// Returns whether the container has declared that it needs only its volumes' files.
-    pub fn declines_variables(&self) -> bool {
-        self.labels.get("coffer.env").is_some_and(|label| label == "false")
+        self.labels.contains_key(SWARM_SERVICE)
     }
 }
 
@@ -227,6 +190,41 @@ impl Engine {
             Err(LocalError::Refused { status: StatusCode::NOT_MODIFIED, .. }) => Ok(()),
             result => result.map(drop),
         }
+    }
+
+    /// Returns when each container was last told to stop, as far as the engine remembers. It keeps
+    /// a few hundred events, and none across a restart.
+    pub async fn stop_requests(
+        &self,
+        now: Timestamp,
+    ) -> Result<BTreeMap<String, Timestamp>, LocalError> {
+        /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
+        const RELOADS: [&str; 3] = ["1", "10", "12"];
+
+        // A `kill` comes first, but only if there is a process.
+        let filters = json!({"type": ["container"], "event": ["kill", "stop"]}).to_string();
+        let path = format!(
+            "/events?since=1&until={}.{:09}&filters={}",
+            now.secs(),
+            now.nanos() % 1_000_000_000,
+            percent_encode_for_docker(&filters)
+        );
+        let empty_body = (JSON, String::new());
+        let body =
+            self.local.fetch(Method::GET, &path, empty_body, ENGINE_RESPONSE_TIMEOUT).await?;
+
+        let mut requests = BTreeMap::new();
+        let events = serde_json::Deserializer::from_slice(&body).into_iter();
+        for Event { actor, time_ns } in events.map_while(Result::ok) {
+            if actor
+                .attributes
+                .get("signal")
+                .is_none_or(|signal| !RELOADS.contains(&signal.as_str()))
+            {
+                requests.insert(actor.id, Timestamp::from_nanos(time_ns));
+            }
+        }
+        Ok(requests)
     }
 
     /// Returns the names of a driver's volumes.

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use coffer_core::restarts::Probe;
+use coffer_core::restarts::docker::ContainerFacts;
+use coffer_core::time::Timestamp;
 use serde::Deserialize;
 
 /// An entry of `/containers/json`.
@@ -39,11 +42,30 @@ pub(super) struct VolumeList {
     pub volumes: Option<Vec<Named>>,
 }
 
+/// An entry of `/events`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Event {
+    pub actor: EventActor,
+    #[serde(rename = "timeNano")]
+    pub time_ns: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct EventActor {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub attributes: BTreeMap<String, String>,
+}
+
 /// The engine's description of one container.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct InspectedContainer {
     pub id: String,
+    /// The ID of its image.
+    pub image: String,
     pub state: ContainerState,
     host_config: HostConfig,
     /// How often its restart policy has restarted it since it was last started on request.
@@ -56,27 +78,24 @@ pub struct InspectedContainer {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerState {
     pub status: String,
-    pub running: bool,
     pub error: String,
     /// The start time, which distinguishes one run from the next.
     pub started_at: String,
     pid: u64,
     health: Option<Health>,
     pub exit_code: i64,
-    #[serde(rename = "OOMKilled")]
-    pub oom_killed: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Health {
     status: String,
-    log: Option<Vec<Probe>>,
+    log: Option<Vec<HealthLogEntry>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Probe {
+struct HealthLogEntry {
     start: String,
     exit_code: i64,
 }
@@ -88,6 +107,7 @@ struct HostConfig {
     auto_remove: bool,
     init: Option<bool>,
     pid_mode: String,
+    network_mode: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -108,23 +128,39 @@ impl InspectedContainer {
         Some(self.state.pid).filter(|pid| *pid != 0)
     }
 
-    /// Returns the container's health status. A container without a health check counts as
-    /// `healthy`.
-    pub fn health(&self) -> &str {
-        self.state.health.as_ref().map_or("healthy", |health| &health.status)
+    pub fn last_probe(&self) -> Option<Probe> {
+        let entry = self.state.health.as_ref()?.log.as_ref()?.last()?;
+        Some(Probe { started_at: entry.start.clone(), has_passed: entry.exit_code == 0 })
     }
 
-    /// Returns when its latest health check started, and whether it passed.
-    pub fn last_probe(&self) -> Option<(String, bool)> {
-        let probe = self.state.health.as_ref()?.log.as_ref()?.last()?;
-        Some((probe.start.clone(), probe.exit_code == 0))
+    /// Returns when its current or most recent run began.
+    pub fn started_at(&self) -> Timestamp {
+        let text = self.state.started_at.trim_end_matches('Z');
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        let nanos = format!("{fraction:0<9}").parse().unwrap_or(0);
+        Timestamp::parse(whole).unwrap_or_default().plus(nanos)
+    }
+
+    /// Returns the ID or name of the container whose network it shares.
+    pub fn network_owner(&self) -> Option<&str> {
+        self.host_config.network_mode.strip_prefix("container:")
     }
 
     pub fn is_removed_on_exit(&self) -> bool {
         self.host_config.auto_remove
     }
 
-    pub fn always_restarts(&self) -> bool {
-        ["always", "unless-stopped"].contains(&self.host_config.restart_policy.name.as_str())
+    /// Returns what its condition depends on. `killed_at` is the last request to stop it.
+    pub fn facts(&self, killed_at: Option<Timestamp>, belongs_to_swarm: bool) -> ContainerFacts {
+        let ContainerState { status, exit_code, error, health, .. } = &self.state;
+        ContainerFacts {
+            status: status.clone(),
+            exit_code: *exit_code,
+            error: error.clone(),
+            health: health.as_ref().map(|health| health.status.clone()).unwrap_or_default(),
+            restart_policy: self.host_config.restart_policy.name.clone(),
+            was_killed: killed_at.is_some_and(|time| time > self.started_at()),
+            belongs_to_swarm,
+        }
     }
 }

@@ -8,8 +8,8 @@ use askama::filters::HtmlSafe;
 use axum::extract::State;
 use axum::response::{IntoResponse, Redirect, Response};
 use coffer_core::words::{quoted, truncated_list};
-use coffer_proto::v1;
 use coffer_proto::v1::volumes_client::VolumesClient;
+use coffer_proto::v1::{self, ChangeState};
 use futures_util::future::{join, try_join_all};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -235,26 +235,21 @@ impl Progress<'_> {
     }
 
     fn status(&self) -> Badge {
-        let any_volume = |test: fn(&v1::Volume) -> bool| self.volumes.iter().copied().any(test);
-        if self.holders().any(|holder| holder.has_failed)
-            || any_volume(|volume| volume.state == "failed" || !volume.restart_failure.is_empty())
-        {
-            Tone::Bad.badge("Failing")
-        } else if self.holders().any(|holder| holder.is_pending)
-            || any_volume(|volume| volume.nodes.iter().any(|node| node.state == "updating"))
-        {
-            Tone::Info.badge("In progress")
-        } else if self.current_count() < self.holders().count() {
-            Tone::Warn.badge("Old values in use")
-        } else if any_volume(|volume| volume.state == "down" || !volume.blind_spots.is_empty())
-            || self.volumes.len() < self.change.volumes.len()
-            || !self.change.others.is_empty()
-        {
-            Tone::Warn.badge("Unconfirmed")
-        } else if self.holders().next().is_none() {
-            Tone::Plain.badge("No programs")
-        } else {
-            Tone::Good.badge("Complete")
+        let verdicts = self.volumes.iter().filter_map(|volume| volume.verdict.as_ref());
+        let is_partial =
+            self.volumes.len() < self.change.volumes.len() || !self.change.others.is_empty();
+
+        match verdicts.map(v1::Verdict::state).max().unwrap_or_default() {
+            ChangeState::Failed => Tone::Bad.badge("Failing"),
+            ChangeState::Blocked => Tone::Bad.badge("Needs attention"),
+            ChangeState::Waiting => Tone::Info.badge("In progress"),
+            ChangeState::Stale => Tone::Warn.badge("Old values in use"),
+            ChangeState::Unconfirmed => Tone::Warn.badge("Unconfirmed"),
+            ChangeState::Done if is_partial => Tone::Warn.badge("Unconfirmed"),
+            ChangeState::Done if self.holders().next().is_none() => {
+                Tone::Plain.badge("No programs")
+            }
+            ChangeState::Done => Tone::Good.badge("Complete"),
         }
     }
 }

@@ -55,13 +55,13 @@ async function keyboardAloneRotatesAndRollsBack(page) {
   await tabTo(page, 'textbox', /^Value/);
   await page.keyboard.type(TYPED);
   await follow(page, 'button', 'Save new version');
-  // The fifteenth is pinned.
-  await sees(page, HEADLINE, '14 of 15 holders have version 4');
+  // The fourteenth is pinned.
+  await sees(page, HEADLINE, '13 of 14 tasks have version 4');
   assert.equal(coffer('secret read db-password'), TYPED);
 
   await follow(page, 'link', 'Roll back');
   await follow(page, 'button', 'Roll back to version 3');
-  await sees(page, HEADLINE, '14 of 15 holders have version 3');
+  await sees(page, HEADLINE, '13 of 14 tasks have version 3');
   assert.equal(coffer('secret read db-password'), before);
 }
 
@@ -175,9 +175,9 @@ async function takePicture(page) {
   coffer('service update --detach --update-monitor 1m storefront');
   await page.setViewportSize({ width: 1280, height: 800 });
   await open(page, SECRET);
-  await sees(page, HEADLINE, /^14 of 15/);
+  await sees(page, HEADLINE, /^13 of 14/);
   coffer('secret rotate db-password --generate --canary 2 --detach');
-  await sees(page, HEADLINE, /^7 of 15/);
+  await sees(page, HEADLINE, /^6 of 14/);
   const { y, height } = await page.locator('#rollout').boundingBox();
   await page.setViewportSize({ width: 1280, height: Math.round(y + height) + 18 });
   await page.screenshot({ path: CONSOLE_PICTURE, caret: 'initial' });

@@ -145,7 +145,7 @@ fn panel_keeps_up_with_a_thousand_tasks() {
     });
     worker.report_unit("shop", 1);
     let panel = stream.wait_for("unit <b>.service on host-2: it has not opened the new version");
-    assert!(panel.contains("1,001 of 1,002 holders") && !panel.contains("<b>"));
+    assert!(panel.contains("1,000 of 1,001 holders") && !panel.contains("<b>"));
     wait_for_texts(&console, "volume?name=shop", &["<b>.service unit on host-2 shop-db v1"]);
 }
 

@@ -138,7 +138,7 @@ impl State {
             ServiceAction::ChangeTasks(_)
             | ServiceAction::ReportTasks(..)
             | ServiceAction::ReportHolders(_) => on_cluster(),
-            ServiceAction::SkipFailing(id) => Vec::from_iter(
+            ServiceAction::SkipFailing(id) | ServiceAction::LeaveStopped(id, _) => Vec::from_iter(
                 self.services.get(id.object()).map(|service| on_service(Verb::Write, service)),
             ),
         }

@@ -112,6 +112,8 @@ pub enum ServiceAction {
     ReportHolders(Vec<(NodeId, HolderReport)>),
     /// Lets a volume's restarts go on without the holders that are failing.
     SkipFailing(ServiceId),
+    /// Ends the attempts to start a volume's stopped holders with this name.
+    LeaveStopped(ServiceId, String),
     /// Removes a volume's files from a node that has retained them.
     Evict(ServiceId, NodeId),
     Registration(RegistrationAction),
@@ -305,7 +307,10 @@ impl SecretAction {
 impl ServiceAction {
     fn objects(&self) -> Vec<ObjectId> {
         match self {
-            Self::Rollback(id, _) | Self::Remove(id) | Self::SkipFailing(id) => vec![id.object()],
+            Self::Rollback(id, _)
+            | Self::Remove(id)
+            | Self::SkipFailing(id)
+            | Self::LeaveStopped(id, _) => vec![id.object()],
             Self::Evict(id, node) => vec![id.object(), node.object()],
             // Include the secrets and configs granted to the service, because its tasks can read
             // them without leaving an audit record, either through a template or as in-memory

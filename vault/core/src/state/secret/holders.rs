@@ -7,7 +7,9 @@ use crate::schedule::desired_tasks;
 use crate::secret::{Secret, VersionLabel, VersionRef};
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
-use crate::service::volume::{HolderKind, OnRotation, ReportedHolder, VolumeUse, swarm_slot};
+use crate::service::volume::{
+    HolderKind, OnRotation, Proof, ReportedHolder, VolumeUse, swarm_slot,
+};
 use crate::service::{Cause as UpdateCause, Delivery, Follow, Grant, Progress, Service, Update};
 use crate::state::workload::TaskCertificateState;
 use crate::state::{CanaryOrders, State};
@@ -171,9 +173,29 @@ impl Holder {
         self.needed.iter().map(|held| held.version).filter(|number| Some(*number) != self.expected)
     }
 
-    /// Returns whether it counts in a summary. A volume's own files do only while they are behind.
+    /// Returns whether it counts as a holder. A volume's copy on a node never does.
     pub fn is_counted(&self) -> bool {
-        self.kind != HolderKind::Volume || self.state == HolderState::Behind
+        self.kind != HolderKind::Volume
+    }
+
+    /// Returns whether a screen names it. A volume's copy is named while it is behind.
+    pub fn is_listed(&self) -> bool {
+        self.is_counted() || self.state == HolderState::Behind
+    }
+
+    /// Describes a volume's copy that does not have the newest files.
+    pub(super) fn copy_behind(name: &str, node: NodeId, cause: Cause) -> Self {
+        Self {
+            kind: HolderKind::Volume,
+            name: name.to_owned(),
+            node,
+            held: Vec::new(),
+            expected: None,
+            is_canary: false,
+            state: HolderState::Behind,
+            cause: Some(cause),
+            needed: Vec::new(),
+        }
     }
 
     /// Returns the reason for its state and, if it is stale, what to do about it.
@@ -238,7 +260,7 @@ impl State {
                 (Desired::new(object, &grants_of(volume, object.id), |_| None), None)
             });
             let is_paused = *paused
-                .entry((&usage.volume, usage.is_rollback))
+                .entry((&usage.volume, usage.is_rollback, usage.is_needed))
                 .or_insert_with(|| self.are_restarts_paused(usage));
             let is_outdated = !desired.covers(HeldVersion::of_object(&reported.held, object.id));
             let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
@@ -373,7 +395,7 @@ impl State {
         for holder in groups.flat_map(|group| group.holders).chain(certified) {
             if let Some(existing) = worst.get_mut(&(holder.node, holder.name.clone()))
                 && existing.kind == holder.kind
-                && (existing.state, existing.is_pending()) < (holder.state, holder.is_pending())
+                && (existing.is_pending(), existing.state) < (holder.is_pending(), holder.state)
             {
                 *existing = holder;
             }
@@ -402,8 +424,8 @@ impl State {
             && copies.any(|task| objects(&task.held) != shown);
         let is_paused = self.are_restarts_paused(usage);
         usage.holders.iter().map(move |reported| {
-            let is_outdated =
-                reported.has_old_variables && reported.on_rotation == OnRotation::Restart;
+            let is_outdated = reported.awaits_restart && reported.failure.is_none()
+                || reported.has_old_variables && reported.on_rotation == OnRotation::Restart;
             let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
             evidence.delay = evidence.delay.or_else(|| is_report_late.then_some(Cause::Delivering));
             let mut holder = evidence.assess(&Desired::default());
@@ -467,14 +489,25 @@ impl State {
     ) -> Evidence<'static> {
         let is_ready = self.is_ready(node);
         let failure = reported.failure.as_ref().filter(|_| is_ready).map(|failure| {
-            if is_outdated || !self.has_tried_newest(usage, reported) {
-                Cause::Recovering
-            } else {
+            if !is_outdated && self.has_tried_newest(usage, reported) {
                 Cause::Failed(failure.reason.clone())
+            } else if !reported.dependency.is_empty() {
+                Cause::AwaitsDependency(reported.dependency.clone())
+            } else if failure.is_down {
+                Cause::Stopped(failure.reason.clone())
+            } else {
+                Cause::Recovering
             }
         });
+
         let action = match reported.on_rotation {
+            OnRotation::Restart if !reported.missing_volume.is_empty() => {
+                Some(Cause::LacksVolume(reported.missing_volume.clone()))
+            }
             OnRotation::Restart if is_paused => Some(Cause::RestartsPaused),
+            OnRotation::Restart if !reported.dependency.is_empty() => {
+                Some(Cause::AwaitsDependency(reported.dependency.clone()))
+            }
             OnRotation::Restart => Some(Cause::AwaitsRestart),
             OnRotation::Signal => Some(Cause::Settling),
             OnRotation::Nothing => None,
@@ -489,7 +522,7 @@ impl State {
             delay: (!is_ready).then_some(Cause::NodeDown),
             action: action
                 .filter(|_| is_outdated)
-                .or_else(|| reported.is_settling.then_some(Cause::Settling)),
+                .or_else(|| (reported.proof == Proof::Pending).then_some(Cause::Settling)),
             is_notified: reported.on_rotation == OnRotation::Signal,
             is_observed: !reported.is_unobserved,
             is_delivery_only: reported.is_delivery_only,

@@ -1,6 +1,7 @@
 //! Finds the delivery problems that `coffer status` reports, and the gaps in what nodes can see.
 
 use std::collections::BTreeSet;
+use std::iter::repeat;
 
 use crate::id::{NodeId, ObjectId};
 use crate::limits::LAG_WARN_SECS;
@@ -10,7 +11,7 @@ use crate::secret::canary::{CanaryResult, Failure};
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::holder::HolderState;
 use crate::service::task::{HeldVersion, TaskState};
-use crate::service::volume::{CopyState, HolderKind, ReportedHolder, Restart, VolumeUse};
+use crate::service::volume::{CopyState, HolderKind, ReportedHolder, VolumeUse};
 use crate::service::{Delivery, Grant, Service};
 use crate::state::State;
 use crate::time::Timestamp;
@@ -30,8 +31,13 @@ pub struct DeliveryProblems {
     pub failing_tasks: Vec<(Class, String)>,
     /// The rounds that wait for a holder, but are not late yet.
     pub waiting_rounds: Vec<(SecretName, Failure)>,
-    /// The failing containers and units, each after the name of its volume.
-    pub failing_holders: Vec<(String, String)>,
+    pub failing_holders: Vec<HolderProblem>,
+    /// The containers and units with a label or setting that was ignored.
+    pub mistyped_holders: Vec<HolderProblem>,
+    /// The containers that are not restarted, because they could not start again.
+    pub unrestartable_holders: Vec<HolderProblem>,
+    /// The nodes that cannot query Docker or systemd, each with the reason.
+    pub blind_nodes: Vec<(String, String)>,
     /// The volumes whose rolling restart stopped because of a failure.
     pub failed_restarts: Vec<String>,
     /// The services with tasks that are taking a long time to stop. A removed service is listed by
@@ -54,6 +60,16 @@ pub struct DeliveryProblems {
     pub claimed_twice: Vec<String>,
     /// The files that the cluster has lost, each with its volume's name.
     pub newer_files: Vec<(String, String)>,
+}
+
+/// A container or unit that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HolderProblem {
+    pub volume: String,
+    /// For example, "container web on host-1".
+    pub description: String,
+    /// Its name, if it is failing and stopped.
+    pub stopped_name: Option<String>,
 }
 
 impl Service {
@@ -175,6 +191,7 @@ impl State {
         };
         self.add_volume_problems(&mut problems);
         self.add_holder_problems(&mut problems, now);
+        self.add_reported_problems(&mut problems);
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
             if self.canary_outcome(object.id).is_some_and(|outcome| {
                 outcome.result == CanaryResult::Untested
@@ -228,28 +245,59 @@ impl State {
                 problems.failing_tasks.push(entry());
             }
         }
-        let mut waiting = BTreeSet::new();
-        let reports = self.volume_reports().filter(|(node, _)| self.is_ready(*node));
-        for (node, usage) in
-            reports.flat_map(|(node, report)| report.volumes.iter().map(move |usage| (node, usage)))
-        {
-            let failing = usage.holders.iter().filter(|holder| holder.failure.is_some());
-            let describe = |holder: &ReportedHolder| {
-                format!("{} {} on {}", holder.kind, holder.name, self.node_name(node))
-            };
-            problems
-                .failing_holders
-                .extend(failing.map(|holder| (usage.volume.clone(), describe(holder))));
-            waiting.extend((usage.restart == Restart::Wanted).then_some(&usage.volume));
-        }
-        waiting.retain(|volume| self.restart_failure(volume).is_some());
-        problems.failed_restarts = waiting.into_iter().cloned().collect();
         let on_time = self
             .scheduled_secrets()
             .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));
         problems.waiting_rounds = on_time
             .filter_map(|secret| Some((secret.name.clone(), self.round_waits_for(secret)?)))
             .collect();
+    }
+
+    /// Adds what the nodes that are up say about their containers and units.
+    fn add_reported_problems(&self, problems: &mut DeliveryProblems) {
+        let mut waiting = BTreeSet::new();
+        for (node, report) in self.volume_reports().filter(|(node, _)| self.is_ready(*node)) {
+            if !report.blind_spot.is_empty() {
+                problems.blind_nodes.push((self.node_name(node), report.blind_spot.clone()));
+            }
+
+            let uses = report.volumes.iter();
+            for (volume, holder) in uses.flat_map(|usage| repeat(&usage.volume).zip(&usage.holders))
+            {
+                self.add_problems_of(holder, node, volume, problems);
+                waiting
+                    .extend((holder.awaits_restart && holder.failure.is_none()).then_some(volume));
+            }
+        }
+
+        waiting.retain(|volume| self.restart_failure(volume).is_some());
+        problems.failed_restarts = waiting.into_iter().cloned().collect();
+    }
+
+    fn add_problems_of(
+        &self,
+        holder: &ReportedHolder,
+        node: NodeId,
+        volume: &str,
+        problems: &mut DeliveryProblems,
+    ) {
+        let ReportedHolder { kind, name, failure, mistake, missing_volume, .. } = holder;
+        let is_down = failure.as_ref().is_some_and(|failure| failure.is_down);
+        let problem = |remark: String| HolderProblem {
+            volume: volume.to_owned(),
+            description: format!("{kind} {name} on {}{remark}", self.node_name(node)),
+            stopped_name: is_down.then(|| name.clone()),
+        };
+
+        if failure.is_some() {
+            problems.failing_holders.push(problem(String::new()));
+        }
+        if !mistake.is_empty() {
+            problems.mistyped_holders.push(problem(format!(" ({mistake})")));
+        }
+        if !missing_volume.is_empty() {
+            problems.unrestartable_holders.push(problem(format!(" (volume {missing_volume})")));
+        }
     }
 
     fn add_volume_problems(&self, problems: &mut DeliveryProblems) {

@@ -1,19 +1,18 @@
-//! Stores each node's report of the containers and systemd units that use its volumes, and decides
-//! which node may restart them next.
+//! Stores each node's report of the containers and systemd units that use its volumes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
+use crate::id::{NodeId, ObjectId, TaskId};
 use crate::limits::HELD_REPORTED_MAX;
 use crate::name::Folded;
 use crate::node::NodeStatus;
 use crate::service::holder::{HolderReport, certificate_slot};
 use crate::service::task::{HeldVersion, Task};
 use crate::service::volume::{
-    HolderFailure, OnRotation, ReportedHolder, Restart, VolumeInUse, VolumeReport, VolumeUse,
+    OnRotation, Proof, ReportedHolder, Restart, VolumeInUse, VolumeReport, VolumeUse,
 };
 use crate::service::{Service, TaskSpec};
 use crate::state::State;
@@ -30,14 +29,6 @@ fn openable(spec: &TaskSpec) -> impl Iterator<Item = ObjectId> {
     spec.grants.iter().map(|grant| grant.object).chain(certificates)
 }
 
-/// Returns a holder's failure, if it holds back the restarts of others.
-fn blocking_failure(holder: &ReportedHolder) -> Option<&HolderFailure> {
-    holder
-        .failure
-        .as_ref()
-        .filter(|failure| !failure.is_skipped && holder.on_rotation != OnRotation::Nothing)
-}
-
 /// Pairs the holders that differ between two reports. Returns `None` if anything has happened
 /// besides their reopening files and settling, or if restarts depend on the report.
 fn reloaded_holders<'a>(
@@ -48,8 +39,9 @@ fn reloaded_holders<'a>(
     let mut updated = stored.clone();
     let before = updated.volumes.iter_mut().flat_map(|usage| &mut usage.holders);
     for (old, new) in before.zip(holders(report)) {
-        if old.on_rotation != OnRotation::Restart && (old.is_settling || old.opened != new.opened) {
-            old.is_settling = new.is_settling;
+        let is_reloading = old.proof == Proof::Pending || old.opened != new.opened;
+        if old.on_rotation != OnRotation::Restart && is_reloading {
+            old.proof = new.proof;
         }
         old.opened.clone_from(&new.opened);
     }
@@ -103,14 +95,6 @@ impl State {
     /// Returns each node's usage report for one volume, skipping nodes that do not report it.
     pub fn volume_uses(&self, volume: &str) -> impl Iterator<Item = (NodeId, &VolumeUse)> {
         self.volume_reports().filter_map(|(node, report)| Some((node, report.volume(volume)?)))
-    }
-
-    /// Returns the volumes whose containers and systemd units the node may restart now.
-    pub fn restart_turns(&self, node: NodeId) -> Vec<String> {
-        let uses = self.volume_report(node).into_iter().flat_map(|report| &report.volumes);
-        uses.filter(|usage| usage.restart == Restart::Granted)
-            .map(|usage| usage.volume.clone())
-            .collect()
     }
 
     /// Returns the report as it would be stored, or `None` if it changes nothing.
@@ -203,23 +187,16 @@ impl State {
         report.volumes.retain(|usage| volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
             usage.shown.sort_unstable();
-            let previous =
-                before.volume(&usage.volume).into_iter().flat_map(|usage| &usage.holders);
-            let skipped = previous
-                .filter(|holder| holder.failure.as_ref().is_some_and(|failure| failure.is_skipped));
-            let skipped: BTreeSet<_> = skipped.map(|holder| &holder.name).collect();
-            for holder in &mut usage.holders {
-                holder.held = self.filter_held(&holder.held, &objects);
-                holder.opened = self.filter_held(&holder.opened, &objects);
-                let is_skipped = skipped.contains(&holder.name);
-                holder.failure.iter_mut().for_each(|failure| failure.is_skipped = is_skipped);
-            }
-            usage.restart = match usage.restart {
-                Restart::Idle => Restart::Idle,
-                _ if self.may_restart(node, usage, now) => Restart::Granted,
-                Restart::Wanted | Restart::Granted => Restart::Wanted,
-            };
         }
+        for holder in report.volumes.iter_mut().flat_map(|usage| &mut usage.holders) {
+            holder.held = self.filter_held(&holder.held, &objects);
+            holder.opened = self.filter_held(&holder.opened, &objects);
+            if let Some(failure) = &mut holder.failure {
+                failure.worked_with = self.filter_held(&failure.worked_with, &objects);
+            }
+        }
+
+        self.grant_turns(node, &mut report, now);
         (report != *before).then_some(report)
     }
 
@@ -244,93 +221,6 @@ impl State {
                 self.tasks.insert(Task { opened, ..Task::clone(task) });
             }
         }
-    }
-
-    /// Lets a volume's restarts go on without the holders that are failing now.
-    pub(in crate::state) fn skip_failing(&mut self, volume: ServiceId) -> Outcome {
-        let name = self.holder_name(volume);
-        let nodes: BTreeSet<_> = self.restart_blockers(&name).map(|(node, ..)| node).collect();
-        for node in nodes {
-            let mut report = self.volume_report(node).cloned().unwrap_or_default();
-            let uses = report.volumes.iter_mut().filter(|usage| usage.volume == name);
-            let holders = uses.flat_map(|usage| &mut usage.holders);
-            holders
-                .filter_map(|holder| holder.failure.as_mut())
-                .for_each(|failure| failure.is_skipped = true);
-            self.volume_reports.set(node, report);
-        }
-        Outcome::Done
-    }
-
-    /// Returns whether a node may now restart one of a volume's healthy holders. It needs the
-    /// newest versions, no other running node may be restarting, and no holder may be failing.
-    fn may_restart(&self, node: NodeId, usage: &VolumeUse, now: Timestamp) -> bool {
-        let others = || {
-            self.volume_uses(&usage.volume)
-                .filter(|(other, _)| *other != node && self.is_ready(*other))
-                .map(|(_, other)| other)
-        };
-        if !self.shows_newest(usage) || others().any(|other| other.restart == Restart::Granted) {
-            return false;
-        }
-        let is_blocked = |is_urgent: bool| {
-            others().chain([usage]).any(|other| {
-                other.holders.iter().any(|holder| self.holds_back(other, holder, is_urgent))
-            })
-        };
-        let needs_certificate = || {
-            let volume = self.service_named(&usage.volume).into_iter();
-            let mut certificates = volume.flat_map(|volume| self.task_certificates(volume));
-            certificates.any(|certificate| {
-                certificate.task.node == node
-                    && self.uses_expiring_certificate(&certificate, now.secs())
-            })
-        };
-        !is_blocked(usage.is_rollback) || !is_blocked(true) && needs_certificate()
-    }
-
-    /// Returns whether a holder holds back a restart. An urgent one stops only for a holder
-    /// that the same files have just broken, since it would break all the others too.
-    fn holds_back(&self, usage: &VolumeUse, holder: &ReportedHolder, is_urgent: bool) -> bool {
-        let is_unproven = holder.is_settling && holder.on_rotation == OnRotation::Restart;
-        blocking_failure(holder).map_or(is_unproven && !is_urgent, |failure| {
-            !is_urgent || !failure.is_repeated && self.has_tried_newest(usage, holder)
-        })
-    }
-
-    /// Returns whether a holder's last start or signal was with the newest files.
-    pub(in crate::state) fn has_tried_newest(
-        &self,
-        usage: &VolumeUse,
-        holder: &ReportedHolder,
-    ) -> bool {
-        holder.held.iter().all(|held| usage.shown.binary_search(held).is_ok())
-            && self.shows_newest(usage)
-    }
-
-    /// Returns whether a node's restarts wait for a holder that has failed with the newest files.
-    pub(in crate::state) fn are_restarts_paused(&self, waiting: &VolumeUse) -> bool {
-        self.restart_blockers(&waiting.volume).any(|(_, usage, holder)| {
-            self.has_tried_newest(usage, holder)
-                && self.holds_back(usage, holder, waiting.is_rollback)
-        })
-    }
-
-    fn restart_blockers(
-        &self,
-        volume: &str,
-    ) -> impl Iterator<Item = (NodeId, &VolumeUse, &ReportedHolder)> {
-        let uses = self.volume_uses(volume).filter(|(node, _)| self.is_ready(*node));
-        let holders = uses.flat_map(|(node, usage)| {
-            usage.holders.iter().map(move |holder| (node, usage, holder))
-        });
-        holders.filter(|(.., holder)| blocking_failure(holder).is_some())
-    }
-
-    /// Describes a failure that holds back a volume's rolling restart, if there is one.
-    pub fn restart_failure(&self, volume: &str) -> Option<String> {
-        let (node, _, ReportedHolder { kind, name, .. }) = self.restart_blockers(volume).next()?;
-        Some(format!("{kind} {name} on {} is failing", self.node_name(node)))
     }
 
     /// Returns whether a volume on a node contains only the versions that it should have now, and

@@ -48,7 +48,7 @@ pub(super) fn report(state: &mut State, node: u8, mounted_version: u32, restart:
         vec![VolumeUse { volume, shown, holders: vec![unit], restart, ..VolumeUse::default() }];
     let report = VolumeReport { volumes, ..VolumeReport::default() };
     run(state, report_volumes(node_id(node), report));
-    state.restart_turns(node_id(node)) == ["shop"]
+    state.receipt(node_id(node)).restart_turns == ["shop"]
 }
 
 pub(super) fn report_volumes(node: NodeId, report: VolumeReport) -> Action {
@@ -62,7 +62,13 @@ fn lags(state: &State) -> Vec<Option<Cause>> {
 
 /// Reports that the unit on node 2 has failed with version 2.
 fn report_failure(state: &mut State, is_repeated: bool) {
-    let failure = Some(HolderFailure { reason: "it exited".into(), is_repeated, is_skipped: true });
+    let failure = Some(HolderFailure {
+        reason: "it exited".into(),
+        is_repeated,
+        is_blamed: true,
+        is_skipped: true,
+        ..HolderFailure::default()
+    });
     let shown = vec![held(5, 2)];
     let unit = ReportedHolder {
         failure,
@@ -87,13 +93,27 @@ fn only_one_updated_node_restarts_at_a_time() {
     assert!(report(state, 3, 2, Restart::Wanted));
 }
 
+fn take_down(state: &mut State, node: u8) {
+    run(state, Action::Node(NodeAction::Report(vec![(node_id(node), NodeStatus::Down)])));
+}
+
 #[test]
-fn down_node_holds_versions_but_does_not_block_restarts() {
-    let state = &mut state_after_rotation();
-    assert!(report(state, 3, 2, Restart::Wanted));
-    run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
-    assert_eq!(lags(state), [Some(Cause::NodeDown)]);
-    assert!(report(state, 2, 2, Restart::Wanted));
+fn down_node_holds_restarts_back_for_ten_minutes() {
+    for has_failed in [false, true] {
+        let state = &mut state_after_rotation();
+        assert!(report(state, 2, 2, Restart::Wanted));
+        if has_failed {
+            report_failure(state, false);
+        }
+        take_down(state, 2);
+        assert_eq!(lags(state), [Some(Cause::NodeDown)]);
+
+        for (secs, may_restart) in [(599, false), (600, true)] {
+            state.run_until(Timestamp::from_secs(secs).nanos());
+            assert_eq!(state.restart_failure("shop").is_none(), may_restart, "{secs}");
+            assert_eq!(report(state, 3, 2, Restart::Wanted), may_restart, "{has_failed} {secs}");
+        }
+    }
 }
 
 #[test]
@@ -108,17 +128,21 @@ fn failure_stops_restarts_even_after_the_next_version() {
 }
 
 #[test]
-fn skipped_or_unreachable_failure_stops_no_restart() {
-    for action in [
-        Action::Service(ServiceAction::SkipFailing(service(20))),
-        Action::Node(NodeAction::Report(vec![(node_id(2), NodeStatus::Down)])),
-    ] {
-        let state = &mut state_after_rotation();
-        report_failure(state, false);
-        run(state, action);
-        report_failure(state, true);
-        assert!(report(state, 3, 2, Restart::Wanted));
-    }
+fn skipped_failure_stops_no_restart() {
+    let state = &mut state_after_rotation();
+    report_failure(state, false);
+    run(state, Action::Service(ServiceAction::SkipFailing(service(20))));
+    report_failure(state, true);
+    assert!(report(state, 3, 2, Restart::Wanted));
+}
+
+#[test]
+fn skipping_takes_the_turn_from_a_down_node() {
+    let state = &mut state_after_rotation();
+    assert!(report(state, 2, 2, Restart::Wanted));
+    take_down(state, 2);
+    run(state, Action::Service(ServiceAction::SkipFailing(service(20))));
+    assert!(report(state, 3, 2, Restart::Wanted));
 }
 
 #[test]
@@ -130,7 +154,7 @@ fn rollback_stops_only_for_a_failure_that_it_caused() {
         let mut report = state.volume_report(node_id(3)).unwrap().clone();
         report.volumes[0].is_rollback = true;
         run(state, report_volumes(node_id(3), report));
-        assert_eq!(state.restart_turns(node_id(3)) == ["shop"], is_repeated);
+        assert_eq!(state.receipt(node_id(3)).restart_turns == ["shop"], is_repeated);
     }
 }
 

@@ -345,7 +345,7 @@ impl State {
             record.is_none_or(is_expiring)
         };
         let holders = self.certificate_holders(certificate, now_secs);
-        holders.iter().filter(|holder| holder.is_counted()).any(|holder| {
+        holders.iter().filter(|holder| holder.is_listed()).any(|holder| {
             let has_opened = [HolderState::Stale, HolderState::Opened].contains(&holder.state);
             holder.other_versions().any(is_opened_expiring) || !has_opened && is_unnotified
         })

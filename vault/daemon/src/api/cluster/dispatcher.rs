@@ -217,6 +217,8 @@ impl Dispatcher for Daemon {
             let receipt = manager.store_holder_report(id, changes).await?;
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse {
                 coffer_restart_turns: receipt.restart_turns,
+                coffer_skipped: receipt.skipped,
+                coffer_dismissed: receipt.dismissed,
                 coffer_is_deferred: receipt.is_deferred,
             }));
         }

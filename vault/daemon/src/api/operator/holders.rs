@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, Rights, Verb};
+use coffer_core::id::ObjectId;
 use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::{Class, Secret};
@@ -11,7 +12,7 @@ use coffer_core::service::Service;
 use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
-use coffer_core::state::{Holder, State};
+use coffer_core::state::{ChangeState, Holder, State, Verdict};
 use coffer_proto::v1;
 
 use crate::api::convert::{merge_holders, nanos};
@@ -41,7 +42,7 @@ pub(super) fn add_holder_details(
         holder.held.iter().map(|version| v1::Holder {
             version: *version,
             service: service.clone(),
-            tasks: (holder.kind <= HolderKind::Volume).into(),
+            tasks: (holder.kind == HolderKind::Task).into(),
             containers: (holder.kind == HolderKind::Container).into(),
             units: (holder.kind == HolderKind::Unit).into(),
             is_volume: holder.kind == HolderKind::Volume,
@@ -74,16 +75,58 @@ pub(super) fn add_holder_details(
     if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
         rights.visible_reason(&cause).clone_into(&mut rotation.waits_for);
     }
-    let readers = state.readers_of(object.id).flat_map(|service| state.nodes_running(service));
-    let nodes = holders().map(|(_, holder)| holder.node).chain(readers).collect();
-    value.blind_spots = state.holder_blind_spots(nodes, |usage| {
-        usage.has(object.id) || state.may_omit(usage, object.id)
-    });
+    let verdict = state.verdict(object, &groups);
+    value.verdict = Some(describe_verdict(state, rights, &verdict));
+    value.blind_spots = verdict.blind_spots;
     if counts.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
     value.holders = counts.take(HOLDERS_SHOWN_MAX).collect();
     value.canary = canary(state, rights, object);
+}
+
+fn describe_verdict(state: &State, rights: &Rights, verdict: &Verdict) -> v1::Verdict {
+    let change_state = match verdict.state {
+        ChangeState::Done => v1::ChangeState::Done,
+        ChangeState::Stale => v1::ChangeState::Stale,
+        ChangeState::Unconfirmed => v1::ChangeState::Unconfirmed,
+        ChangeState::Waiting => v1::ChangeState::Waiting,
+        ChangeState::Blocked => v1::ChangeState::Blocked,
+        ChangeState::Failed => v1::ChangeState::Failed,
+    };
+
+    let mut rollbacks = Vec::new();
+    for (id, version) in &verdict.rollbacks {
+        if let Some((class, name)) = visible_name(state, rights, *id) {
+            let name = name.to_owned();
+            rollbacks.push(v1::SuggestedRollback {
+                class: class.to_string(),
+                name,
+                version: *version,
+            });
+        }
+    }
+    rollbacks.sort_by(|a, b| a.name.cmp(&b.name));
+
+    let paused_volume = verdict.paused_volume.clone();
+    v1::Verdict {
+        state: change_state.into(),
+        holder: verdict.holder.as_ref().map(|(service, holder)| {
+            lagging_holder(state, holder, rights.may(Verb::See, Kind::Service, service))
+        }),
+        rollbacks,
+        paused_volume: paused_volume
+            .filter(|name| rights.may(Verb::See, Kind::Service, name))
+            .unwrap_or_default(),
+    }
+}
+
+/// Returns the class and name of a secret or config, if the caller may see it.
+fn visible_name<'a>(state: &'a State, rights: &Rights, id: ObjectId) -> Option<(Class, &'a str)> {
+    [Class::Secret, Class::Config].into_iter().find_map(|class| {
+        let name = state.of_class(class).get(id)?.name.as_str();
+        rights.may(Verb::See, class, name).then_some((class, name))
+    })
 }
 
 fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::LaggingHolder {
@@ -98,8 +141,6 @@ fn lagging_holder(state: &State, holder: &Holder, is_visible: bool) -> v1::Laggi
         holder: description,
         reason,
         state: holder.state.as_str().to_owned(),
-        has_failed: holder.has_failed(),
-        is_pending: holder.is_pending(),
         is_signaled: holder.cause == Some(Cause::IgnoredSignal),
     }
 }
@@ -134,12 +175,8 @@ pub(super) fn held_versions(
     held: &[HeldVersion],
 ) -> Vec<v1::HeldVersion> {
     let describe = |held: &HeldVersion| {
-        let name = [Class::Secret, Class::Config].into_iter().find_map(|class| {
-            let name = state.of_class(class).get(held.object)?.name.as_str();
-            rights.may(Verb::See, class, name).then_some(name)
-        });
         let id = held.object.to_string();
-        let name = name.unwrap_or_default().to_owned();
+        let name = visible_name(state, rights, held.object).map_or("", |(_, name)| name).to_owned();
         v1::HeldVersion { id, name, version: held.version }
     };
     HeldVersion::distinct(held).map(describe).collect()
@@ -153,10 +190,12 @@ pub(super) fn add_volume_holders(
     status: &mut v1::Volume,
 ) {
     let name = service.spec.name.as_str();
-    let nodes = state.volume_uses(name).map(|(node, _)| node).chain(state.nodes_running(service));
-    status.blind_spots = state.holder_blind_spots(nodes.collect(), |usage| usage.volume == name);
     status.restart_failure = state.restart_failure(name).unwrap_or_default();
     let assessed = state.volume_holders(service, state.clock().secs());
+    let verdict = state.volume_verdict(service, &assessed);
+    status.verdict = Some(describe_verdict(state, rights, &verdict));
+    status.blind_spots = verdict.blind_spots;
+
     let has_certificates =
         service.spec.task.has_roots || !service.spec.task.certificates.is_empty();
     let mut versions = 0;
@@ -207,7 +246,6 @@ pub(super) fn add_volume_holders(
             state: holder.map_or("", |holder| holder.state.as_str()).to_owned(),
             reason: holder.map(Holder::reason).unwrap_or_default(),
             is_pending: holder.is_some_and(Holder::is_pending),
-            has_failed: holder.is_some_and(Holder::has_failed),
             node_hostname: state.node_name(node),
             kind: reported.kind.to_string(),
             name: reported.name.clone(),

@@ -91,9 +91,13 @@ fn rollout(
 /// Merges the services that the caller may not see into one unnamed group. Leaving them out would
 /// make an old version look unused.
 fn visible_groups(state: &State, rights: &Rights, object: &Secret) -> Vec<(String, HolderGroup)> {
-    let all_groups = state.holders(object).into_iter();
+    let mut all_groups = state.holders(object);
+    for group in all_groups.values_mut() {
+        group.holders.retain(Holder::is_listed);
+    }
+
     let (mut groups, hidden): (Vec<_>, Vec<_>) =
-        all_groups.partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
+        all_groups.into_iter().partition(|(name, _)| rights.may(Verb::See, Kind::Service, name));
     let mut holders: Vec<_> = hidden.into_iter().flat_map(|(_, group)| group.holders).collect();
     holders.sort_by_key(|holder| (!holder.is_canary, holder.held.first().copied(), holder.kind));
     if !holders.is_empty() {
@@ -107,19 +111,13 @@ fn tally<'a>(groups: impl IntoIterator<Item = &'a HolderGroup>, target: u32) -> 
     for group in groups {
         sum.missing += group.missing;
         sum.total += group.missing;
-        for holder in &group.holders {
+        for holder in group.holders.iter().filter(|holder| holder.is_counted()) {
             let has_target = holder.held.first() == Some(&target);
             sum.total += 1;
             sum.reached += u64::from(has_target && holder.state < HolderState::Stale);
-            sum.lagging += u64::from(holder.is_pending());
-            sum.exempt += u64::from(is_exempt(holder) && !has_target);
         }
     }
     sum
-}
-
-fn is_exempt(holder: &Holder) -> bool {
-    matches!(holder.cause, Some(Cause::Exempt(_)))
 }
 
 fn urgency(holder: &Holder) -> (bool, bool, HolderState) {
@@ -164,7 +162,7 @@ fn holder(state: &State, holder: &Holder, is_visible: bool) -> v1::RolloutHolder
         also_held: holder.held.iter().skip(1).copied().collect(),
         is_canary: holder.is_canary,
         state: holder.state.as_str().to_owned(),
-        is_exempt: is_exempt(holder),
+        is_exempt: matches!(holder.cause, Some(Cause::Exempt(_))),
         needs_operator: holder.needs_operator(),
     }
 }

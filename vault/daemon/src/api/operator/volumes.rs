@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
 use coffer_core::id::NodeId;
-use coffer_core::limits::NODES_MAX;
+use coffer_core::limits::{HOLDER_TEXT_BYTES_MAX, NODES_MAX};
 use coffer_core::service::volume::{CopyState, VolumeSpec};
 use coffer_core::service::{Service, TaskSpec};
 use coffer_core::state::State;
@@ -47,9 +47,14 @@ impl Volumes for Daemon {
     ) -> Reply<ChangeResponse> {
         let context = convert::request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
-        let v1::UpdateVolumeRequest { spec, expected, force, skip_failing } = request.into_inner();
+        let v1::UpdateVolumeRequest { spec, expected, force, skip_failing, leave_stopped } =
+            request.into_inner();
         let spec = spec.unwrap_or_default();
         let volume = rights.find_volume(&view.state, &spec.name).or_status()?;
+        if !leave_stopped.is_empty() {
+            let name = leave_stopped.chars().take(HOLDER_TEXT_BYTES_MAX).collect();
+            return change_response(manager.leave_stopped(context, volume.id, name).await);
+        }
         if skip_failing {
             return change_response(manager.skip_failing(context, volume.id).await);
         }

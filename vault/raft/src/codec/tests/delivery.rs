@@ -4,14 +4,14 @@ use coffer_core::cluster::restore::RestoreChange;
 use coffer_core::secret::canary::{Decision, Failure};
 use coffer_core::service::holder::HolderReport;
 use coffer_core::service::volume::{
-    HolderFailure, HolderKind, OnRotation, ReportedHolder, Restart, VolumeReport, VolumeUse,
+    HolderFailure, HolderKind, OnRotation, Proof, ReportedHolder, Restart, VolumeReport, VolumeUse,
 };
 use coffer_core::state::command::{SecretAction, ServiceAction};
 
 use super::{Action, Class, NodeId, ObjectId, held_versions};
 
 fn report() -> VolumeReport {
-    let holder = |(kind, on_rotation)| ReportedHolder {
+    let holder = |(kind, on_rotation, proof)| ReportedHolder {
         kind,
         name: "web".into(),
         held: held_versions(),
@@ -19,19 +19,35 @@ fn report() -> VolumeReport {
         opened: held_versions(),
         is_unobserved: true,
         is_delivery_only: true,
-        is_settling: true,
+        proof,
+        image: "sha256:0".into(),
+        awaits_restart: true,
+        dependency: "db".into(),
+        missing_volume: "bank".into(),
+        mistake: "y".into(),
         has_old_variables: true,
         lacks_variables: true,
-        failure: Some(HolderFailure { reason: "x".into(), is_repeated: true, is_skipped: true }),
+        failure: Some(HolderFailure {
+            reason: "x".into(),
+            is_repeated: true,
+            is_skipped: true,
+            is_blamed: true,
+            is_recovering: true,
+            is_down: true,
+            is_dismissed: true,
+            worked_with: held_versions(),
+        }),
     };
     let kinds = [
-        (HolderKind::Unit, OnRotation::Restart),
-        (HolderKind::Container, OnRotation::Signal),
-        (HolderKind::Container, OnRotation::Nothing),
+        (HolderKind::Unit, OnRotation::Restart, Proof::Pending),
+        (HolderKind::Container, OnRotation::Signal, Proof::Brief),
+        (HolderKind::Container, OnRotation::Nothing, Proof::Full),
     ];
     let volume = |restart| VolumeUse {
         is_truncated: true,
         is_rollback: true,
+        next: "container web".into(),
+        is_needed: true,
         volume: "shop".into(),
         shown: held_versions(),
         holders: kinds.map(holder).into(),
@@ -73,6 +89,10 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
                 (node, HolderReport::Volumes(report())),
                 (node, HolderReport::Tasks(vec![(node.object().into(), held_versions())])),
             ])),
+        ),
+        (
+            "leave-stopped",
+            Action::Service(ServiceAction::LeaveStopped(node.object().into(), "web".into())),
         ),
         ("skip-failing", Action::Service(ServiceAction::SkipFailing(node.object().into()))),
     ]

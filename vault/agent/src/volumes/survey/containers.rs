@@ -1,0 +1,393 @@
+//! The part of a survey that concerns containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coffer_core::restarts::{Mount, Observation, Restarts, Settings, Survey, holder_key};
+use coffer_core::service::task::HeldVersion;
+use coffer_core::service::volume::{HolderKind, OnRotation};
+use coffer_os::clock;
+use coffer_os::error_chain::chain;
+use coffer_runner::{ContainerHolder, InspectedContainer};
+use tokio::time::timeout;
+
+use super::Surveyor;
+use crate::volumes::containers::{self, label_settings};
+use crate::volumes::ledger::{Ledger, Record};
+use crate::volumes::observer::{self, mounts_of};
+use crate::volumes::reads::{Read, Reader};
+use crate::volumes::{Inner, Source, Volumes};
+
+/// A container that still runs this long after it was told to stop has ignored the signal.
+const STOP_TIME_MAX: Duration = Duration::from_mins(5);
+/// The engine answers at once, unless this daemon's clock is ahead of its own.
+const EVENTS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns whether a container is running, or its restart policy is about to run it again.
+fn has_process(container: &ContainerHolder) -> bool {
+    container.is_alive() || container.state == "restarting"
+}
+
+fn key_of(container: &ContainerHolder) -> String {
+    holder_key(HolderKind::Container, &container.name)
+}
+
+fn has_opted_in(container: &ContainerHolder) -> bool {
+    label_settings(&container.labels).on_rotation != OnRotation::Nothing
+}
+
+impl Surveyor {
+    /// Queries the engine, and adds its containers to the survey.
+    pub(super) async fn refresh(
+        &mut self,
+        volumes: &Volumes,
+        restarts: &Restarts,
+        survey: &mut Survey,
+    ) -> Result<(), String> {
+        observer::catch_up(volumes);
+        let reads = volumes.reads.lock().waiting();
+        self.note_reloads(&volumes.inner.lock(), &reads);
+
+        let mounts = volumes.inner.lock().mounts;
+        let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
+        let active = restarts.holders().filter(|(_, is_active)| *is_active);
+        let active: BTreeSet<_> = active.map(|(seen, _)| &seen.key).collect();
+
+        // After a mount, a program may be running although its container is still listed as created
+        // or exited. An inspection waits until its start is complete.
+        let may_have_started = mounts != self.mounts || self.engine_error.is_some();
+        let mut listed = volumes.containers().await.map_err(|error| chain(&error))?;
+        let mut inspected = BTreeMap::new();
+        for container in &mut listed {
+            let previous = self.inspected.get(&container.id);
+            if !may_have_started
+                && !has_process(container)
+                && !active.contains(&key_of(container))
+                && previous.is_some_and(|details| details.state.status == container.state)
+            {
+                continue;
+            }
+
+            match volumes.engine.inspect(&container.id).await {
+                Ok(details) => {
+                    container.state.clone_from(&details.state.status);
+                    inspected.insert(container.id.clone(), details);
+                }
+                Err(error) if error.is_not_found() => "removing".clone_into(&mut container.state),
+                Err(_) if ["removing", "dead"].contains(&container.state.as_str()) => {}
+                Err(error) => return Err(chain(&error)),
+            }
+        }
+
+        // This comes last, because a request to stop precedes the exit that it explains.
+        if !active.is_empty() || listed.iter().any(has_opted_in) {
+            let requests =
+                timeout(EVENTS_TIMEOUT, volumes.engine.stop_requests(clock::now())).await;
+            self.stop_requests.extend(requests.into_iter().flatten().flatten());
+        }
+
+        self.mounts = mounts;
+        self.inspected.extend(inspected);
+        self.remember(listed, survey);
+
+        for removed in launched.iter().filter(|(id, _)| !self.containers.contains_key(id)) {
+            volumes.inner.lock().ledger.launches.remove(removed);
+        }
+        self.update_ledger(volumes, &reads);
+        volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
+
+        survey.holders.extend(self.observations(&volumes.inner.lock()));
+        self.reloaded.clear();
+        Ok(())
+    }
+
+    /// Replaces the list of containers, and forgets those that are gone.
+    fn remember(&mut self, listed: Vec<ContainerHolder>, survey: &mut Survey) {
+        for (id, details) in &self.inspected {
+            if details.facts(self.stop_requests.get(id).copied(), false).was_killed {
+                survey.killed.insert(id.clone());
+            }
+        }
+
+        let existing = listed.into_iter().filter(|container| container.state != "removing");
+        self.containers = existing.map(|container| (container.id.clone(), container)).collect();
+        self.inspected.retain(|id, _| self.containers.contains_key(id));
+        self.stop_requests.retain(|id, _| self.containers.contains_key(id));
+
+        self.inits = self
+            .inspected
+            .iter()
+            .filter_map(|(id, details)| Some((id.clone(), containers::init_pid(details)?)))
+            .collect();
+        self.sees_processes |= !self.inits.is_empty();
+    }
+
+    /// Notes the containers that have reopened a changed file. This uses the previous survey,
+    /// because the new version may have crashed them already.
+    fn note_reloads(&mut self, inner: &Inner, reads: &[Read]) {
+        let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
+        for read in reads {
+            if let Reader::Lineage(pids) = &read.reader
+                && let Some(&id) = pids.iter().find_map(|pid| by_init.get(pid))
+                && let Some(record) =
+                    inner.ledger.containers.get(&(id.clone(), read.volume.clone()))
+                && record.opened.has_other(&read.file)
+            {
+                self.reloaded.insert(id.clone());
+            }
+        }
+    }
+
+    fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
+        let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
+        let has_unidentified = reads.iter().any(|read| matches!(read.reader, Reader::Mount(_)));
+        let by_mount: BTreeMap<_, _> = by_init
+            .iter()
+            .filter(|_| has_unidentified)
+            .flat_map(|(pid, id)| mounts_of((*pid).into()).into_iter().map(|mount| (mount, *id)))
+            .collect();
+        let Inner { ledger, gaps, .. } = &mut *volumes.inner.lock();
+        let gaps = std::mem::take(gaps);
+        let containers = self.containers.values().filter(|container| has_process(container));
+        let mounts = containers
+            .flat_map(|container| container.volumes.iter().map(move |volume| (container, volume)));
+        let records = mounts.map(|(container, volume)| {
+            let key = (container.id.clone(), volume.clone());
+            let mut record = self.build_record(container, &key, ledger);
+            let started_secs =
+                self.inspected.get(&container.id).map_or(0, |details| details.started_at().secs());
+            if let Some((_, files)) =
+                gaps.get(volume).filter(|(end_secs, _)| started_secs <= *end_secs)
+                && !ledger.launches.contains_key(&key)
+            {
+                record.opened.assume(files);
+            }
+            (key, record)
+        });
+        ledger.containers = records.collect();
+        for read in reads {
+            let id = match &read.reader {
+                Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
+                Reader::Mount(mount) => by_mount.get(mount),
+            };
+            let key = id.map(|id| ((*id).clone(), read.volume.clone()));
+            let Some(record) = key.and_then(|key| ledger.containers.get_mut(&key)) else {
+                continue;
+            };
+            match read.reader {
+                Reader::Lineage(_) => record.opened.record(&read.file),
+                Reader::Mount(_) => record.opened.record_unidentified(&read.file),
+            }
+        }
+    }
+
+    /// Builds a container's ledger entry, which starts afresh with each run.
+    fn build_record(
+        &self,
+        container: &ContainerHolder,
+        key: &(String, String),
+        ledger: &Ledger,
+    ) -> Record {
+        let existing = ledger.containers.get(key).cloned().unwrap_or_default();
+        let record = match self.inspected.get(&container.id) {
+            Some(details) if existing.note != details.state.started_at => Record {
+                held: versions_at_start(ledger, &key.1, container, details),
+                note: details.state.started_at.clone(),
+                ..Record::default()
+            },
+            _ => existing,
+        };
+
+        let has_opted_in = has_opted_in(container) && !record.note.is_empty();
+        Record { name: container.name.clone(), has_opted_in, ..record }
+    }
+
+    /// Describes the containers. Of those that share a slot in a Swarm, the newest stands for it.
+    fn observations(&self, inner: &Inner) -> Vec<Observation> {
+        let inspected = self
+            .containers
+            .values()
+            .filter_map(|container| Some((container, self.inspected.get(&container.id)?)));
+        let mut newest_first: Vec<_> = inspected.collect();
+        newest_first
+            .sort_by_key(|(container, details)| (has_process(container), details.started_at()));
+        newest_first.reverse();
+
+        let mut keys = BTreeSet::new();
+        let mut observations = Vec::new();
+        for (container, details) in newest_first {
+            let mut seen = self.observation(container, details, inner);
+            let is_superseded = !keys.insert(seen.key.clone());
+            if is_superseded && !has_process(container) {
+                continue;
+            }
+
+            // It still holds its versions while Docker Swarm replaces it.
+            if is_superseded {
+                seen.key = format!("{} {}", seen.kind, seen.name);
+                seen.settings.on_rotation = OnRotation::Nothing;
+            }
+            observations.push(seen);
+        }
+        observations
+    }
+
+    fn observation(
+        &self,
+        container: &ContainerHolder,
+        details: &InspectedContainer,
+        inner: &Inner,
+    ) -> Observation {
+        let killed_at = self.stop_requests.get(&container.id).copied();
+        let killed_at = killed_at.filter(|time| {
+            !container.is_alive() || clock::between(*time, clock::now()) < STOP_TIME_MAX
+        });
+        let facts = details.facts(killed_at, container.belongs_to_swarm());
+
+        let network_owner = details.network_owner().and_then(|owner| {
+            self.containers
+                .values()
+                .find(|other| other.name == owner || other.id.starts_with(owner))
+        });
+        let settings = Settings {
+            image: details.image.clone(),
+            has_health_check: !facts.health.is_empty(),
+            has_restart_policy: facts.has_restart_policy(),
+            is_removed_on_exit: details.is_removed_on_exit(),
+            is_replaced: facts.belongs_to_swarm,
+            network_owner: network_owner.map(key_of),
+            ..label_settings(&container.labels)
+        };
+
+        let mounts = container
+            .volumes
+            .iter()
+            .map(|volume| (volume.clone(), self.mount(container, details, volume, inner)));
+        Observation {
+            key: key_of(container),
+            kind: HolderKind::Container,
+            name: container.name.clone(),
+            id: container.id.clone(),
+            run: details.state.started_at.clone(),
+            condition: facts.condition(),
+            restarts: details.restart_count,
+            settings,
+            mounts: mounts.collect(),
+            credentials: Vec::new(),
+            probe: details.last_probe().filter(|_| container.state == "running"),
+            has_reloaded: self.reloaded.contains(&container.id),
+        }
+    }
+
+    fn mount(
+        &self,
+        container: &ContainerHolder,
+        details: &InspectedContainer,
+        volume: &str,
+        inner: &Inner,
+    ) -> Mount {
+        let key = (container.id.clone(), volume.to_owned());
+        let launch = inner.ledger.launches.get(&key);
+        let source = inner.source(volume);
+        let index = source.and_then(Source::index_version);
+
+        // The runtime refuses to start a container whose volume no longer has variables.
+        let can_start =
+            inner.has(volume) && (launch.is_none() || index.is_some() || !container.is_alive());
+        let next = can_start.then(|| inner.visible_versions(volume));
+
+        let Some(record) = inner.ledger.containers.get(&key) else {
+            let held = versions_at_start(&inner.ledger, volume, container, details);
+            return Mount { held, next, ..Mount::default() };
+        };
+
+        let has_assumptions = record.opened.has_assumptions();
+        let files = source.filter(|_| has_assumptions).map(|source| source.file_set().track_all());
+        let openable = files.into_iter().flatten().flat_map(|file| file.versions);
+        let mut opened = BTreeSet::from_iter(record.opened.versions(&openable.collect()));
+        opened
+            .extend(launch.into_iter().flat_map(|launch| launch.opened.versions(&BTreeSet::new())));
+
+        let is_observed = self.inits.contains_key(&container.id)
+            && inner.volumes.get(volume).is_some_and(|volume| volume.is_observed == Some(true));
+        let has_variables = launch.is_some() || details.has_own_init();
+        let at_start = launch.map_or(&record.held, |launch| &launch.held);
+
+        Mount {
+            held: record.held.clone(),
+            next,
+            opened: Vec::from_iter(opened),
+            is_unobserved: has_assumptions || !is_observed,
+            lacks_variables: !has_variables
+                && index.is_some()
+                && !containers::declines_variables(&container.labels),
+            has_old_variables: has_variables
+                && index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index)),
+        }
+    }
+
+    pub(in crate::volumes) fn belongs_to_swarm(&self, id: &str) -> bool {
+        self.containers.get(id).is_some_and(ContainerHolder::belongs_to_swarm)
+    }
+
+    /// Notes that a container's next run has the files that its volumes have now, or later ones.
+    pub(in crate::volumes) fn expect_start(&self, volumes: &Volumes, key: &str, id: &str) {
+        let Some((container, details)) = self.containers.get(id).zip(self.inspected.get(id)) else {
+            return;
+        };
+
+        let shown = &mut volumes.inner.lock().ledger.shown;
+        for volume in &container.volumes {
+            if let Some(versions) = shown.get_mut(volume) {
+                versions.restarted.insert(key.to_owned(), details.state.started_at.clone());
+            }
+        }
+    }
+
+    /// Sends a container the signal that it has asked for. It then holds the present files.
+    pub(in crate::volumes) async fn signal(
+        &mut self,
+        volumes: &Volumes,
+        id: &str,
+    ) -> Result<(), String> {
+        let container = self.containers.get(id).ok_or("it is gone")?;
+        let signal =
+            containers::signal_of(&container.labels).ok_or("it has asked for no signal")?;
+
+        let mut given = Vec::new();
+        for volume in &container.volumes {
+            given.push((
+                (id.to_owned(), volume.clone()),
+                volumes.inner.lock().visible_versions(volume),
+            ));
+        }
+        containers::signal(&volumes.engine, id, signal, self.sees_processes).await?;
+
+        let records = &mut volumes.inner.lock().ledger.containers;
+        for (key, versions) in given {
+            if let Some(record) = records.get_mut(&key) {
+                record.held = versions;
+            }
+        }
+        self.reloaded.insert(id.to_owned());
+        Ok(())
+    }
+}
+
+fn versions_at_start(
+    ledger: &Ledger,
+    volume: &str,
+    container: &ContainerHolder,
+    details: &InspectedContainer,
+) -> Vec<HeldVersion> {
+    if let Some(launch) = ledger.launches.get(&(container.id.clone(), volume.to_owned())) {
+        return launch.held.clone();
+    }
+    let Some(versions) = ledger.shown.get(volume) else { return Vec::new() };
+
+    let previous_run = versions.restarted.get(&key_of(container));
+    if previous_run.is_some_and(|run| *run != details.state.started_at) {
+        return versions.now.clone();
+    }
+    versions.at(details.started_at().secs()).to_vec()
+}
