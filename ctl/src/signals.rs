@@ -1,11 +1,17 @@
 //! Handling of the termination signals: SIGINT, SIGQUIT, SIGHUP and SIGTERM.
 
+use std::sync::Mutex;
 use std::{io, process, thread};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::out;
+
 /// The exit code that shells report for Ctrl-C.
 const CODE_INTERRUPTED: i32 = 130;
+
+/// The command that shows the progress of the change that this process is waiting for.
+static WATCH_COMMAND: Mutex<Option<String>> = Mutex::new(None);
 
 /// Listeners for the termination signals. Once they are installed, those signals no longer kill the
 /// process.
@@ -53,7 +59,20 @@ impl Signals {
     }
 }
 
+/// From now on, makes Ctrl-C say that the change continues, and that `command` shows its progress.
+pub(crate) fn explain_interrupt(command: String) {
+    if WATCH_COMMAND.lock().is_ok_and(|mut stored| stored.replace(command).is_none()) {
+        // If this fails, the signal still ends the program, only without the message.
+        Signals::on_own_thread(|| exit_interrupted()).ok();
+    }
+}
+
 #[expect(clippy::exit, reason = "the main thread may be blocked on the terminal")]
 pub(crate) fn exit_interrupted() -> ! {
+    // The lock is kept, so that another handler of the same signal cannot exit first.
+    let command = WATCH_COMMAND.lock();
+    if let Ok(Some(command)) = command.as_deref() {
+        out::error_line(format_args!("\nThe change continues. To watch it, run: {command}"));
+    }
     process::exit(CODE_INTERRUPTED)
 }

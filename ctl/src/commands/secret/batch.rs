@@ -15,7 +15,7 @@ use crate::client::{Client, Labels, ReadSecret, print_notices};
 use crate::codec::Wiped;
 use crate::commands::{verdict, volume};
 use crate::exit::Failure;
-use crate::out;
+use crate::{out, signals};
 
 /// The version in an undo command that stands for a secret that did not exist.
 pub(super) const ABSENT: &str = "none";
@@ -162,6 +162,8 @@ impl Batch {
         args: ChangeWaitArgs,
     ) -> Result<(), Failure> {
         let Some(goal) = args.wait else { return Ok(()) };
+        signals::explain_interrupt("coffer volume ps".to_owned());
+
         let deadline = Instant::now() + Duration::from_nanos(args.timeout);
         for id in &notices.volumes {
             volume::wait_for_holders(client, id, goal, deadline).await?;

@@ -15,8 +15,8 @@ use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::for_each;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::out;
 use crate::progress::ProgressLine;
+use crate::{out, signals};
 
 /// An error from starting a round or waiting for it. Each variant starts with the secret's name.
 #[derive(Debug, thiserror::Error)]
@@ -106,6 +106,8 @@ async fn wait_for_round(
     before: &RotationStatus,
     timeout: Duration,
 ) -> Result<u32, Failure> {
+    signals::explain_interrupt(format!("coffer secret inspect --pretty {}", quoted(name)));
+
     let start = Instant::now();
     let mut display = ProgressLine::on_stderr();
     let mut delay = CHECK_FIRST;

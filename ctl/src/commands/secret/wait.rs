@@ -13,7 +13,7 @@ use crate::args::WaitFor;
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::verdict;
 use crate::progress::ProgressLine;
-use crate::out;
+use crate::{out, signals};
 
 pub(super) const CHECK_FIRST: Duration = Duration::from_millis(20);
 pub(super) const CHECK_MAX: Duration = Duration::from_millis(500);
@@ -87,6 +87,8 @@ pub(super) async fn until(
         if !goal.canary && goal.holders.is_none() {
             continue;
         }
+        signals::explain_interrupt(format!("coffer {class} versions {}", quoted(name)));
+
         let mut was_failing = false;
         let mut finished_at = None;
         loop {
