@@ -31,6 +31,8 @@ pub(super) mod nodes;
 mod reenrollment;
 mod renewals;
 mod reseal;
+#[cfg(debug_assertions)]
+mod restarts;
 mod root_only;
 mod roots;
 mod services;
