@@ -69,9 +69,10 @@ pub struct Engine {
     child: Child,
 }
 
-/// Returns the directory with the engine's programs.
-fn programs() -> PathBuf {
-    debian("docker", &PACKAGES)
+/// Returns the directory with the engine's programs. To try another version, unpack its packages
+/// over a copy of that directory, and name the copy in `COFFER_DOCKER`.
+pub fn programs() -> PathBuf {
+    std::env::var_os("COFFER_DOCKER").map_or_else(|| debian("docker", &PACKAGES), PathBuf::from)
 }
 
 /// Returns a command for the Docker CLI.

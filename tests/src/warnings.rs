@@ -252,6 +252,21 @@ pub const WARNINGS: &[Warning] = &[
         "wrong_values_take_down_only_one_container",
     ),
     other(
+        "are not restarted, because they would lack a volume",
+        &[],
+        "status_names_containers_that_need_attention",
+    ),
+    other(
+        "have a label or setting that Coffer ignores",
+        &[],
+        "status_names_containers_that_need_attention",
+    ),
+    other(
+        "cannot tell whether containers and units are running",
+        &[],
+        "reboot_during_a_restart_loses_no_container",
+    ),
+    other(
         "tasks that use these rotated values are failing",
         &[],
         "status_warns_about_untested_canaries_and_failing_tasks",

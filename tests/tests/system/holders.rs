@@ -1,7 +1,10 @@
 //! Tests that Coffer reports what programs really have.
 
 mod containers;
+mod records;
+mod restarts;
 mod servers;
+mod units;
 mod wrong_values;
 
 use std::time::{Duration, Instant};
