@@ -274,7 +274,7 @@ impl Volumes {
                 CredentialError::NotReady(name.to_owned())
             });
         }
-        let source = &inner.sources[name];
+        let source = &inner.files.sources[name];
         if request.id == CREDENTIAL {
             let held = source
                 .variable_versions()
@@ -312,7 +312,7 @@ impl Volumes {
 
 impl Inner {
     fn record_load(&mut self, request: &CredentialRequest, load: Record) {
-        *self.loads_counted.entry(request.unit.clone()).or_default() += 1;
+        *self.ledger.loads_counted.entry(request.unit.clone()).or_default() += 1;
         self.ledger.unit_volumes.insert(load.name.clone());
         self.ledger.loads.insert((request.unit.clone(), request.id.clone()), load);
     }

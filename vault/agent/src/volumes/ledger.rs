@@ -20,6 +20,9 @@ pub(super) struct Ledger {
     /// The most recent load of each systemd credential, keyed by unit name and credential name.
     #[serde(with = "pairs")]
     pub loads: BTreeMap<(String, String), Record>,
+    /// How many times each unit has loaded a credential from this daemon.
+    #[serde(skip)]
+    pub loads_counted: BTreeMap<String, u64>,
     /// The certificate files that each unit loaded during its latest start.
     pub starts: BTreeMap<String, UnitStart>,
     /// The running containers, keyed by container ID and volume name.
@@ -226,6 +229,7 @@ mod tests {
         let records = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record)]);
         let ledger = Ledger {
             manifests: BTreeMap::new(),
+            loads_counted: BTreeMap::new(),
             unit_volumes: ["shop".to_owned()].into(),
             shown: [(
                 "e".into(),

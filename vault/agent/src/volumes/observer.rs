@@ -18,12 +18,14 @@ use coffer_os::clock;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::Stat;
 use rustix::process::setpriority_process;
 use tokio::time::{sleep, timeout};
 
-use super::Volumes;
 use super::containers::parse_container_id;
-use crate::opens::lineage;
+use super::source::ObservedFile;
+use super::{Inner, Volumes};
+use crate::opens::{TrackedFile, lineage};
 
 /// The maximum number of distinct opens awaiting a container name lookup. Further opens are counted
 /// without process details.
@@ -38,6 +40,14 @@ const NICENESS: i32 = -20;
 const CATCH_UP_BATCHES_MAX: usize = 10;
 /// The minimum interval between container name lookups.
 const RECORD_EVERY: Duration = Duration::from_secs(1);
+
+/// The observer, and what it may have missed.
+#[derive(Default)]
+pub(super) struct OpenWatch {
+    pub observer: Option<Observer>,
+    /// The volumes whose opens may have been missed: until when, in seconds, and their files then.
+    pub gaps: BTreeMap<String, (u64, Vec<TrackedFile>)>,
+}
 
 /// A fanotify group, and a thread that reads it.
 #[derive(Clone)]
@@ -62,6 +72,64 @@ pub(super) struct PendingOpens {
     opens: BTreeMap<(Origin, OpenDetails), (Timestamp, u64)>,
     /// An open file on each mount in `opens`, which keeps the mount ID from being reused.
     pins: BTreeMap<u64, OwnedFd>,
+}
+
+impl Inner {
+    fn record_gaps(&mut self) {
+        for (name, source) in
+            self.files.sources.iter().filter(|(name, _)| self.ledger.shown.contains_key(*name))
+        {
+            let gap = self
+                .opens
+                .gaps
+                .entry(name.clone())
+                .or_insert_with(|| (0, source.file_set().track_all()));
+            gap.0 = clock::now().secs();
+        }
+    }
+}
+
+impl Volumes {
+    /// Starts recording opens.
+    pub fn observe(self: &Arc<Self>) {
+        let inner = &mut *self.inner.lock();
+        if inner.opens.observer.is_none() {
+            let result = Observer::start(Arc::downgrade(self));
+            let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
+            inner.opens.observer = result.inspect_err(warn).ok();
+            if inner.opens.observer.is_some() {
+                inner.record_gaps();
+            }
+            for name in inner.names() {
+                inner.record_files(&name, &self.opens);
+            }
+        }
+    }
+
+    /// Returns the volume and the details of an opened file. If the file cannot be identified,
+    /// records an audit gap instead.
+    fn find_open_details(&self, file: &Stat) -> Option<(String, ObservedFile)> {
+        let inner = self.inner.lock();
+        let (name, volume) =
+            inner.files.volumes.iter().find(|(_, volume)| volume.contains(file))?;
+        let details = volume.find_open_details(file).cloned();
+        if details.is_none() {
+            let reason = "a file of an earlier revision was opened through a descriptor";
+            inner.source(name)?.record_audit_gap(&self.opens, reason);
+        }
+        Some((name.clone(), details?))
+    }
+
+    fn record_lost_opens(&self) {
+        let mut inner = self.inner.lock();
+        inner.record_gaps();
+        for source in inner.ledger.shown.keys().filter_map(|name| inner.source(name)) {
+            source.record_audit_gap(
+                &self.opens,
+                "the kernel did not report all opens through volumes",
+            );
+        }
+    }
 }
 
 impl Observer {
@@ -119,7 +187,7 @@ impl Observer {
 
 /// Handles the opens that have already happened.
 pub(super) fn catch_up(volumes: &Volumes) {
-    let Some(observer) = volumes.inner.lock().observer.clone() else { return };
+    let Some(observer) = volumes.inner.lock().opens.observer.clone() else { return };
     for _ in 0..CATCH_UP_BATCHES_MAX {
         if observer.read_batch(volumes) == 0 {
             break;

@@ -5,6 +5,7 @@ mod containers;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::restarts::{Restarts, Survey};
@@ -46,12 +47,12 @@ impl Surveyor {
                 survey.shown.insert(name.clone(), inner.visible_versions(&name));
             }
             survey.mounted = inner.ledger.shown.keys().cloned().collect();
-            survey.mounted.retain(|name| inner.volumes.contains_key(name));
+            survey.mounted.retain(|name| inner.files.volumes.contains_key(name));
         }
 
         self.engine_error = self.survey_engine(volumes, restarts, &mut survey).await.err();
         let needs_driver = !volumes.serves_docker() && !self.containers.is_empty();
-        volumes.inner.lock().needs_driver = needs_driver;
+        volumes.needs_driver.store(needs_driver, Relaxed);
 
         self.systemd_error = units::survey(volumes, restarts, &mut survey).await.err();
         if self.systemd_error.is_none() {

@@ -1,5 +1,14 @@
 //! Tests for how long a volume keeps its files, and how long a mount waits for them.
 
+use std::time::Duration;
+
+use coffer_core::id::{ServiceId, TaskId};
+use tokio::time::{Instant, timeout_at};
+
+use super::driver::MOUNT_TIMEOUT;
+use super::files::UNASSIGNED_TIMEOUT;
+use super::placement::RETENTION;
+use super::survey::Surveyor;
 use super::*;
 
 pub(super) fn volumes_in(dir: &Path) -> Volumes {
@@ -41,7 +50,7 @@ async fn displaced_volume_stays_until_its_unit_has_stopped_long_enough() {
     assert_eq!(remains_after(RETENTION).await, ["unused", "web"], "nothing is assigned yet");
     volumes.assign(BTreeMap::new());
     assert_eq!(remains_after(Duration::ZERO).await, ["unused", "web"], "they may be placed soon");
-    volumes.inner.lock().displaced.extend(["unused".into(), "web".into()]);
+    volumes.inner.lock().placement.displaced.extend(["unused".into(), "web".into()]);
     assert_eq!(remains_after(Duration::ZERO).await, ["web"]);
     assert_eq!(remains_after(2 * RETENTION).await, ["web"]);
     volumes.inner.lock().ledger.loads.clear();

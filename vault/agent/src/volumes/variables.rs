@@ -11,6 +11,7 @@ use std::sync::Arc;
 use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path};
 use coffer_core::environment::{INDEX_FILE, SOCKET, parse_value};
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
+use coffer_core::restarts::docker::DRIVER;
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
 use coffer_fusefs::File;
@@ -22,7 +23,7 @@ use zeroize::Zeroizing;
 use super::containers::parse_container_id;
 use super::ledger::Record;
 use super::plugin::{ListenerGuard, accept, listen};
-use super::{DRIVER, Source, VolumeError, Volumes};
+use super::{Source, VolumeError, Volumes};
 use crate::certificates::{public_file, version_of};
 use crate::opens::Opened;
 
@@ -189,7 +190,7 @@ impl Volumes {
     /// Returns a container's variables. It holds these versions until its next start.
     fn launch_container(&self, id: &str, volume: &str) -> Option<Launch> {
         let inner = &mut *self.inner.lock();
-        let source = inner.sources.get(volume)?;
+        let source = inner.files.sources.get(volume)?;
         let launch = source.launch();
         let key = (id.to_owned(), volume.to_owned());
         if source.index().is_some() {

@@ -91,8 +91,8 @@ impl Volumes {
     /// before reporting new versions, or the old ones would look unused although a unit just
     /// loaded them.
     pub(crate) async fn wait_for_usage_report(&self, name: &str) {
-        let is_reported = |Inner { ledger, volumes, reported, .. }: &Inner, name: &str| {
-            let is_mounted = ledger.shown.contains_key(name) && volumes.contains_key(name);
+        let is_reported = |Inner { ledger, files, reported, .. }: &Inner, name: &str| {
+            let is_mounted = ledger.shown.contains_key(name) && files.volumes.contains_key(name);
             reported.contains(name)
                 || !is_mounted && ledger.loads.values().all(|load| load.name != name)
         };
@@ -185,10 +185,11 @@ impl Watcher {
         let Surveyor { engine_error, systemd_error, .. } = &self.surveyor;
         let report = VolumeReport {
             serves_docker: self.volumes.serves_docker(),
-            needs_driver: inner.needs_driver,
+            needs_driver: self.volumes.needs_driver(),
             newer_files: inner.newer_files(),
             tasks_unaudited: self.tasks_unaudited,
             volumes_unaudited: inner
+                .files
                 .volumes
                 .values()
                 .any(|volume| volume.is_observed == Some(false)),

@@ -1,6 +1,7 @@
 //! The part of a survey that concerns containers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use coffer_core::restarts::{Mount, Observation, Restarts, Settings, Survey, holder_key};
@@ -48,7 +49,7 @@ impl Surveyor {
         let reads = volumes.reads.lock().waiting();
         self.note_reloads(&volumes.inner.lock(), &reads);
 
-        let mounts = volumes.inner.lock().mounts;
+        let mounts = volumes.mounts.load(Relaxed);
         let launched: Vec<_> = volumes.inner.lock().ledger.launches.keys().cloned().collect();
         let active = restarts.holders().filter(|(_, is_active)| *is_active);
         let active: BTreeSet<_> = active.map(|(seen, _)| &seen.key).collect();
@@ -146,8 +147,8 @@ impl Surveyor {
             .filter(|_| has_unidentified)
             .flat_map(|(pid, id)| mounts_of((*pid).into()).into_iter().map(|mount| (mount, *id)))
             .collect();
-        let Inner { ledger, gaps, .. } = &mut *volumes.inner.lock();
-        let gaps = std::mem::take(gaps);
+        let Inner { ledger, opens, .. } = &mut *volumes.inner.lock();
+        let gaps = std::mem::take(&mut opens.gaps);
         let containers = self.containers.values().filter(|container| has_process(container));
         let mounts = containers
             .flat_map(|container| container.volumes.iter().map(move |volume| (container, volume)));
@@ -309,7 +310,11 @@ impl Surveyor {
             .extend(launch.into_iter().flat_map(|launch| launch.opened.versions(&BTreeSet::new())));
 
         let is_observed = self.inits.contains_key(&container.id)
-            && inner.volumes.get(volume).is_some_and(|volume| volume.is_observed == Some(true));
+            && inner
+                .files
+                .volumes
+                .get(volume)
+                .is_some_and(|volume| volume.is_observed == Some(true));
         let has_variables = launch.is_some() || details.has_own_init();
         let at_start = launch.map_or(&record.held, |launch| &launch.held);
 

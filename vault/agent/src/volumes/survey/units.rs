@@ -30,7 +30,7 @@ pub(super) async fn survey(
         return Ok(());
     }
 
-    let loads_before = volumes.inner.lock().loads_counted.clone();
+    let loads_before = volumes.inner.lock().ledger.loads_counted.clone();
     let result = units::show(Vec::from_iter(names.clone())).await;
 
     let inner = &mut *volumes.inner.lock();
@@ -49,7 +49,7 @@ pub(super) async fn survey(
 
     for (name, unit) in units {
         // The response from systemd may predate a load that happened in the meantime.
-        let is_current = inner.loads_counted.get(&name) == loads_before.get(&name);
+        let is_current = inner.ledger.loads_counted.get(&name) == loads_before.get(&name);
         let has_process = unit.condition.is_alive() && unit.condition != Condition::Cycling;
         if is_current {
             forget_earlier_runs(inner, &name, &unit);
@@ -61,7 +61,7 @@ pub(super) async fn survey(
         if is_current && !has_process {
             inner.ledger.loads.retain(|(loader, _), _| *loader != name);
             inner.ledger.starts.remove(&name);
-            inner.loads_counted.remove(&name);
+            inner.ledger.loads_counted.remove(&name);
         }
     }
     Ok(())
