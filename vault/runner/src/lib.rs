@@ -26,7 +26,8 @@ mod task;
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
     BridgeError, Container, ContainerHolder, ContainerSpec, ContainerState, Engine,
-    InspectedContainer, NODE_LABEL, NetworkPool, TASK_LABEL, health_check_command, monitor_engine,
+    InspectedContainer, NODE_LABEL, NetworkPool, StopRequest, TASK_LABEL, health_check_command,
+    monitor_engine,
 };
 pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;

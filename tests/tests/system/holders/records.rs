@@ -53,7 +53,9 @@ fn inspect(engine: &Engine, node: &Node, name: &str) -> ContainerFacts {
     let mut facts = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let details = client.inspect(name).await.unwrap();
         let requests = client.stop_requests(clock::now()).await.unwrap();
-        details.facts(requests.get(&details.id).copied(), false)
+        let request = requests.get(&details.id);
+        assert!(!request.is_some_and(|request| request.is_of_inherited_run), "{name}");
+        details.facts(request.map(|request| request.at), false)
     });
     facts.error = facts.error.replace(node.run_dir().to_str().unwrap(), "/run/coffer");
     facts

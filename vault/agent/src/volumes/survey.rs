@@ -10,20 +10,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::restarts::{Restarts, Survey};
 use coffer_core::service::volume::HolderKind;
-use coffer_core::time::Timestamp;
-use coffer_runner::{ContainerHolder, InspectedContainer};
+use coffer_runner::{ContainerHolder, InspectedContainer, StopRequest};
 use tokio::time::timeout;
 
 use super::Volumes;
 
-/// What is carried from one survey to the next.
+/// The state that is carried from one survey to the next.
 #[derive(Default)]
 pub(super) struct Surveyor {
     /// The containers with volumes, running or not, and their details, by ID.
     pub containers: BTreeMap<String, ContainerHolder>,
     inspected: BTreeMap<String, InspectedContainer>,
     /// When each container was last told to stop.
-    stop_requests: BTreeMap<String, Timestamp>,
+    stop_requests: BTreeMap<String, StopRequest>,
     /// The containers that have been signaled, or have reopened a changed file.
     reloaded: BTreeSet<String>,
     /// The init process of each running container that this daemon can see.

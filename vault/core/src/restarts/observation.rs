@@ -1,4 +1,4 @@
-//! What a node can see of its containers and units, in the same terms for every engine.
+//! A node's view of its containers and units, in the same terms for every engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,6 +50,10 @@ pub struct Observation {
     /// Whether it was signaled, or has reopened a changed file, since the last survey.
     #[serde(skip)]
     pub has_reloaded: bool,
+    /// Whether the run that was stopped may have begun under an earlier engine. If so, the request
+    /// to stop it may be the engine's own.
+    #[serde(skip)]
+    pub is_run_inherited: bool,
 }
 
 /// A holder's use of one volume.

@@ -123,7 +123,7 @@ pub(super) struct Attempts {
     next_at: Duration,
 }
 
-/// What has happened between two observations.
+/// The difference between two observations.
 struct Change {
     has_restarted_itself: bool,
     /// How long it had been running, if it was and is not in the same run and condition now.
@@ -201,7 +201,7 @@ impl Progress {
     /// Stores an observation, and begins a trial if the holder has got new values by itself.
     fn record(&mut self, mut seen: Observation, now: Duration, is_continuous: bool) -> Change {
         let is_new_run = !seen.run.is_empty() && seen.run != self.seen.run;
-        seen.condition = self.interpret(seen.condition, is_new_run, is_continuous);
+        seen.condition = self.interpret(&seen, is_new_run, is_continuous);
         let has_new_values = self.carry_over(&mut seen, is_new_run);
 
         // Becoming ready is no change, since a proof counts from the start.
@@ -241,10 +241,12 @@ impl Progress {
 
     /// Decides why a holder is down, where its engine leaves that open. A request to stop it may
     /// have been missed, so the benefit of the doubt goes to the person, unless it is on trial.
-    fn interpret(&self, condition: Condition, is_new_run: bool, is_continuous: bool) -> Condition {
+    fn interpret(&self, seen: &Observation, is_new_run: bool, is_continuous: bool) -> Condition {
         use Condition::{Crashed, Finished, Inactive, Stopped};
 
-        if ![Crashed, Finished, Inactive, Stopped].contains(&condition) {
+        let condition = seen.condition;
+        let is_certain = condition == Stopped && !seen.is_run_inherited;
+        if is_certain || ![Crashed, Finished, Inactive, Stopped].contains(&condition) {
             return condition;
         }
 

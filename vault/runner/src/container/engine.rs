@@ -49,6 +49,14 @@ impl ContainerHolder {
     }
 }
 
+/// The latest request to stop a container.
+#[derive(Clone, Copy, Debug)]
+pub struct StopRequest {
+    pub at: Timestamp,
+    /// Whether the engine remembers no start before it, as when it stops what its predecessor left.
+    pub is_of_inherited_run: bool,
+}
+
 /// A client for the Docker Engine's API.
 #[derive(Debug, Clone)]
 pub struct Engine {
@@ -197,12 +205,13 @@ impl Engine {
     pub async fn stop_requests(
         &self,
         now: Timestamp,
-    ) -> Result<BTreeMap<String, Timestamp>, LocalError> {
+    ) -> Result<BTreeMap<String, StopRequest>, LocalError> {
         /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
         const RELOADS: [&str; 3] = ["1", "10", "12"];
 
         // A `kill` comes first, but only if there is a process.
-        let filters = json!({"type": ["container"], "event": ["kill", "stop"]}).to_string();
+        let filters =
+            json!({"type": ["container"], "event": ["start", "kill", "stop"]}).to_string();
         let path = format!(
             "/events?since=1&until={}.{:09}&filters={}",
             now.secs(),
@@ -213,15 +222,17 @@ impl Engine {
         let body =
             self.local.fetch(Method::GET, &path, empty_body, ENGINE_RESPONSE_TIMEOUT).await?;
 
+        let mut started = BTreeSet::new();
         let mut requests = BTreeMap::new();
         let events = serde_json::Deserializer::from_slice(&body).into_iter();
-        for Event { actor, time_ns } in events.map_while(Result::ok) {
-            if actor
-                .attributes
-                .get("signal")
-                .is_none_or(|signal| !RELOADS.contains(&signal.as_str()))
-            {
-                requests.insert(actor.id, Timestamp::from_nanos(time_ns));
+        for Event { action, actor, time_ns } in events.map_while(Result::ok) {
+            let signal = actor.attributes.get("signal");
+            if action == "start" {
+                started.insert(actor.id);
+            } else if signal.is_none_or(|signal| !RELOADS.contains(&signal.as_str())) {
+                let at = Timestamp::from_nanos(time_ns);
+                let is_of_inherited_run = !started.contains(&actor.id);
+                requests.insert(actor.id, StopRequest { at, is_of_inherited_run });
             }
         }
         Ok(requests)

@@ -46,6 +46,7 @@ pub(super) struct VolumeList {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Event {
+    pub action: String,
     pub actor: EventActor,
     #[serde(rename = "timeNano")]
     pub time_ns: u64,

@@ -105,7 +105,8 @@ impl Surveyor {
     /// Replaces the list of containers, and forgets those that are gone.
     fn remember(&mut self, listed: Vec<ContainerHolder>, survey: &mut Survey) {
         for (id, details) in &self.inspected {
-            if details.facts(self.stop_requests.get(id).copied(), false).was_killed {
+            let killed_at = self.stop_requests.get(id).map(|request| request.at);
+            if details.facts(killed_at, false).was_killed {
                 survey.killed.insert(id.clone());
             }
         }
@@ -239,8 +240,8 @@ impl Surveyor {
         details: &InspectedContainer,
         inner: &Inner,
     ) -> Observation {
-        let killed_at = self.stop_requests.get(&container.id).copied();
-        let killed_at = killed_at.filter(|time| {
+        let request = self.stop_requests.get(&container.id);
+        let killed_at = request.map(|request| request.at).filter(|time| {
             !container.is_alive() || clock::between(*time, clock::now()) < STOP_TIME_MAX
         });
         let facts = details.facts(killed_at, container.belongs_to_swarm());
@@ -277,6 +278,7 @@ impl Surveyor {
             credentials: Vec::new(),
             probe: details.last_probe().filter(|_| container.state == "running"),
             has_reloaded: self.reloaded.contains(&container.id),
+            is_run_inherited: request.is_some_and(|request| request.is_of_inherited_run),
         }
     }
 

@@ -143,6 +143,7 @@ fn observation(
         credentials: if credentials.is_empty() { remembered.to_vec() } else { credentials },
         probe: None,
         has_reloaded: false,
+        is_run_inherited: false,
     })
 }
 

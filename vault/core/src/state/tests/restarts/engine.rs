@@ -44,6 +44,7 @@ pub(super) enum Status {
 }
 
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Container {
     pub app: App,
     pub status: Status,
@@ -58,6 +59,8 @@ pub(super) struct Container {
     /// The engine keeps this across a reboot, but does not show it.
     is_manually_stopped: bool,
     pub has_kill_event: bool,
+    /// Whether its run outlived the engine that began it, and so was stopped by the next one.
+    pub is_left_over: bool,
 }
 
 impl App {
@@ -91,6 +94,7 @@ impl Container {
             exit_code: 0,
             is_manually_stopped: false,
             has_kill_event: false,
+            is_left_over: false,
         }
     }
 
@@ -131,6 +135,7 @@ impl Container {
         self.exit_code = 0;
         self.is_manually_stopped = false;
         self.has_kill_event = false;
+        self.is_left_over = false;
         Ok(())
     }
 
@@ -186,19 +191,21 @@ impl Container {
     }
 
     pub(super) fn shut_down(&mut self, is_power_cut: bool) {
-        if self.has_process() {
+        let was_running = self.has_process();
+        if was_running {
             self.exit_code = if is_power_cut { POWER_CUT } else { self.app.stop_code };
         }
         self.status = Status::Exited;
-        self.has_kill_event = false;
+        self.has_kill_event = self.is_left_over && was_running;
     }
 
     /// Docker 26 may finish a restart while it shuts down. The container still counts as stopped by
-    /// hand.
-    pub(super) fn finish_restart_in_shutdown(&mut self, now: u64, files: &Files) {
+    /// hand. If it `is_late`, it leaves the new run for its successor to stop.
+    pub(super) fn finish_restart_in_shutdown(&mut self, now: u64, files: &Files, is_late: bool) {
         if matches!(self.status, Status::Stopping { is_restart: true, .. }) {
             self.launch(now, Some(files)).ok();
             self.is_manually_stopped = true;
+            self.is_left_over = is_late && self.has_process();
         }
     }
 

@@ -7,7 +7,7 @@ use super::engine::{App, Container, Files, Status};
 use crate::restarts::{Action, Mount, Observation, Restarts, Settings, Survey, Verb, holder_key};
 use crate::service::volume::{HolderKind, OnRotation, ReportedHolder, VolumeReport};
 
-/// What really happened to a container, for the checks to compare with Coffer's actions.
+/// The real history of a container, for the checks to compare with Coffer's actions.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct History {
@@ -92,7 +92,7 @@ impl Host {
             history.is_excused |= container.status != Status::Exited
                 && history.interrupted_run != Some(container.runs);
             if !is_power_cut && now.is_multiple_of(2) && history.interrupted_run.is_some() {
-                container.finish_restart_in_shutdown(now, &self.files);
+                container.finish_restart_in_shutdown(now, &self.files, now.is_multiple_of(4));
                 history.interrupted_run = Some(container.runs);
             }
             container.shut_down(is_power_cut);
@@ -186,6 +186,7 @@ impl Host {
             credentials: Vec::new(),
             probe: None,
             has_reloaded: false,
+            is_run_inherited: container.is_left_over,
         }
     }
 

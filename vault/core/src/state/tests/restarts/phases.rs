@@ -32,6 +32,7 @@ impl Node {
             credentials: Vec::new(),
             probe: None,
             has_reloaded: false,
+            is_run_inherited: false,
         };
         Self { restarts: Restarts::default(), seen, secs: 0, verbs: Vec::new() }
     }
@@ -129,8 +130,19 @@ fn stop_by_a_restarting_engine_does_not_end_an_intent() {
     node.restarts.step(Duration::from_secs(node.secs), Survey::default());
 
     node.begin_new_run();
+    node.seen.is_run_inherited = true;
     node.observe(Condition::Stopped, 2);
     assert_eq!(node.verbs.first(), Some(&Verb::Start));
+}
+
+#[test]
+fn manual_stop_of_an_unseen_run_ends_an_intent() {
+    let mut node = Node::restarted(HolderKind::Container, Settings::default());
+    node.restarts.step(Duration::from_secs(node.secs), Survey::default());
+
+    node.begin_new_run();
+    node.observe(Condition::Stopped, 60);
+    assert_eq!(node.verbs, []);
 }
 
 #[test]
