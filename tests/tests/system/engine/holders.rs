@@ -288,6 +288,16 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
 fn containers_restart_after_reboot_once_their_volume_is_ready() {
+    reboot_with_autolock(true);
+}
+
+#[test]
+#[ignore = "takes minutes: run .ci/long docker-states"]
+fn only_stranded_containers_start_if_docker_boots_first() {
+    reboot_with_autolock(false);
+}
+
+fn reboot_with_autolock(is_daemon_first: bool) {
     let mut engine = Engine::for_test();
     let node = node_for_engine(&engine);
     let daemon = node.start_cluster();
@@ -307,11 +317,13 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     engine.shut_down();
     daemon.stop_with(Signal::TERM);
     remove_run_dir(&node);
-    let daemon = node.start();
+    let early_daemon = is_daemon_first.then(|| node.start());
     engine.boot(&link_driver(&node));
     assert_eq!(state(&engine, "web", "Status"), "exited");
-    assert!(state(&engine, "web", "Error").contains("the node is locked"));
+    let error = state(&engine, "web", "Error");
+    assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
 
+    let daemon = early_daemon.unwrap_or_else(|| node.start());
     node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok();
     wait_until("the container is started", || reads(&engine, "web") == "one two two");
     let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));

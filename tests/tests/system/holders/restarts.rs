@@ -9,7 +9,7 @@ use std::time::Duration;
 use coffer_tests::engine::Engine;
 use coffer_tests::processes::find_by_argument;
 use coffer_tests::wait::assert_holds_for;
-use coffer_tests::{Daemon, Node, wait_until};
+use coffer_tests::{Daemon, Node, cluster, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{rotate, run_container, wait_for_change, wait_for_output};
@@ -28,6 +28,15 @@ fn start_with_volume(node: &Node) -> Daemon<'_> {
     node.create_secret("pw", b"one");
     as_root(node, "volume create shop --secret pw");
     daemon
+}
+
+/// Makes `node` the second manager of a cluster, so that it forwards its commands to the leader.
+fn start_as_follower<'a>(node: &'a Node, leader: &'a Node) -> [Daemon<'a>; 2] {
+    let daemons = [leader.start_cluster(), node.start()];
+    cluster::join(node, leader, &cluster::token(leader, "manager")).assert_success();
+    node.create_secret("pw", b"one");
+    as_root(node, "volume create shop --secret pw --node self");
+    daemons
 }
 
 /// Returns the lines that a container has printed in all of its runs, separated by spaces.
@@ -150,7 +159,7 @@ fn on_failure_container_returns_if_docker_boots_first() {
     // The change is not done while the container has yet to start with it.
     engine.signal(Signal::STOP);
     let _daemon = node.start();
-    coffer_tests::cluster::wait_for_write(node);
+    cluster::wait_for_write(node);
     assert_refused(rotate(node, "--wait --timeout 7s", "two"), "container web on");
 
     engine.signal(Signal::CONT);
@@ -163,8 +172,9 @@ fn on_failure_container_returns_if_docker_boots_first() {
 #[ignore = "needs Docker: run .ci/run"]
 fn server_restarts_before_the_client_that_depends_on_it() {
     let engine = Engine::for_test();
-    let node = &node_for_engine(&engine);
-    let _daemon = start_with_volume(node);
+    let node = &node_for_engine(&engine).with_address();
+    let [leader] = &cluster::nodes();
+    let _daemons = start_as_follower(node, leader);
     let shared = node.scratch().path("shared");
     fs::create_dir(&shared).unwrap();
     let flags = |name: &str| {
@@ -197,9 +207,10 @@ fn server_restarts_before_the_client_that_depends_on_it() {
 #[ignore = "needs Docker: run .ci/run"]
 fn status_names_containers_that_need_attention() {
     let engine = Engine::for_test();
-    let node = &node_for_engine(&engine);
-    let _daemon = start_with_volume(node);
-    as_root(node, "volume create bank --secret pw");
+    let node = &node_for_engine(&engine).with_address();
+    let [leader] = &cluster::nodes();
+    let _daemons = start_as_follower(node, leader);
+    as_root(node, "volume create bank --secret pw --node self");
     run_container(&engine, "--name=typo --label=coffer.on-rotation=restrat", APP);
     wait_for_output(node, "status", "(coffer.on-rotation=restrat)");
 
