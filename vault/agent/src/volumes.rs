@@ -149,6 +149,7 @@ impl Volumes {
             tracing::warn!(%error, "cannot load the list of secret versions that containers and units use");
             Ledger::default()
         });
+
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
         for (name, root) in mount_points::list_volumes(&dir)? {
             match RamFiles::resume(root).and_then(Volume::new) {
@@ -156,6 +157,8 @@ impl Volumes {
                 Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
             }
         }
+
+        // Until the managers answer, the files themselves are the source of the values.
         for (name, volume) in &mut inner.files.volumes {
             volume.is_shared = ledger.shown.contains_key(name)
                 || directories.state.join(VOLUMES_DIR).join(name).exists();
@@ -174,6 +177,7 @@ impl Volumes {
             inner.files.sources.insert(name.clone(), source);
             inner.files.inherited.insert(name.clone());
         }
+
         let shared: Vec<_> = ledger.shown.keys().cloned().collect();
         let volumes = Self {
             released: Notify::new(),
@@ -196,6 +200,7 @@ impl Volumes {
             opened: Notify::new(),
             ledger_file: Mutex::new((ledger_path, ledger)),
         };
+
         // The state directory may have been lost, while the engine still has these volumes.
         for name in shared.iter().filter(|name| volumes.path(name).is_err()) {
             volumes.create(name).map_err(io::Error::other)?;

@@ -25,8 +25,8 @@ use progress::{Phase, Progress};
 /// The maximum number of versions per volume that are remembered as safe to roll back to.
 const PROVEN_MAX: usize = 1_000;
 
-/// What a node knows about its holders. The serialized part must survive a reboot. It has no values,
-/// and no times, so every wait begins anew with a new daemon. Later versions must be able to read it.
+/// The state of a node's holders. The serialized part must survive a reboot, and later versions
+/// must be able to read it. It has no values and no times, so a new daemon begins every wait anew.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Restarts {
     /// By [`holder_key`].

@@ -1,4 +1,4 @@
-//! What the volume driver does for the engine. `plugin` has its protocol.
+//! The operations that the volume driver offers the engine. `plugin` has its protocol.
 
 use std::fs;
 use std::os::fd::OwnedFd;

@@ -12,7 +12,7 @@ const NAME: &str = "restarts.json";
 
 pub(super) struct RestartsFile {
     dir: PathBuf,
-    /// What the file holds, or would hold if it existed.
+    /// The file's contents, or those that it would have if it existed.
     saved: Vec<u8>,
 }
 

@@ -20,7 +20,7 @@ fn records() -> impl Iterator<Item = (String, &'static str, i64, ContainerFacts)
         let [situation, policy, code] = name.split('.').collect::<Vec<_>>()[..] else {
             panic!("{name}")
         };
-        let policy = POLICIES.into_iter().find(|known| *known == policy).unwrap();
+        let policy = POLICIES.into_iter().find(|name| *name == policy).unwrap();
         (situation.to_owned(), policy, code.parse().unwrap(), facts)
     })
 }
