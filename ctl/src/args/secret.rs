@@ -154,7 +154,7 @@ pub(crate) enum SharedCommand {
     },
     /// List a secret's versions and the services that use them
     #[command(
-        after_help = "HOLDERS counts tasks, containers, systemd units, and each node's copy of a volume.\n\nExample:\n  coffer secret versions db-password"
+        after_help = "HOLDERS counts tasks, containers and systemd units.\n\nExample:\n  coffer secret versions db-password"
     )]
     Versions {
         /// Only display version numbers
