@@ -97,7 +97,7 @@ impl Logs {
         while total > bytes_max
             && let Some((bytes, largest)) = ended.pop_last()
         {
-            rings.remove(&largest);
+            rings.entry(largest).and_modify(OutputRing::clear);
             total -= bytes;
         }
     }
@@ -130,7 +130,7 @@ impl Logs {
         is_in_range.then_some(((line.at_nanos, task), line.position..positions.end))
     }
 
-    /// Returns the line at `position`, or the oldest later line if that one was dropped.
+    /// Returns the line at `position`, or the marker for the gap if that one was dropped.
     fn line(&self, task: TaskId, position: u64) -> Option<(LogLine, u64)> {
         let rings = self.rings.lock();
         let line = rings.get(&task)?.since(position).next()?;
@@ -202,6 +202,8 @@ fn to_log_line(task: TaskId, line: &Line) -> LogLine {
 
 #[cfg(test)]
 mod tests {
+    use coffer_runner::output::GAP;
+
     use super::*;
 
     fn task(n: u8) -> TaskId {
@@ -256,7 +258,30 @@ mod tests {
             write(&logs, n, n.into(), text);
             logs.end(task(n), 1_000);
         }
-        assert_eq!(sent(&logs, None, 0).await, ["short", "later"]);
+        assert_eq!(sent(&logs, None, 0).await, ["short", GAP, "later"]);
+    }
+
+    #[tokio::test]
+    async fn follower_that_falls_behind_gets_a_marker() {
+        let logs = Logs::default();
+        write(&logs, 1, 1, "first");
+        let (sender, mut receiver) = mpsc::channel(1);
+        let selection = || TaskSelection { tasks: vec![task(1)], has_more: true };
+        let streaming =
+            logs.stream_lines(Range { tail: None, since: 0, follow: true }, selection, sender);
+
+        let reading = async {
+            let first = receiver.recv().await.unwrap();
+            logs.push(task(1), Stream::Stdout, "flood\n".repeat(RING_BYTES).as_bytes());
+            let next = [receiver.recv().await.unwrap(), receiver.recv().await.unwrap()];
+            drop(receiver);
+            [first.bytes, next[0].bytes.clone(), next[1].bytes.clone()]
+        };
+        let ((), lines) = tokio::join!(streaming, reading);
+        assert_eq!(
+            lines.map(|line| String::from_utf8(line.into()).unwrap()),
+            ["first", GAP, "flood"]
+        );
     }
 
     // Covers case 50 in docs/attacks.md.

@@ -3,6 +3,9 @@
 
 use std::collections::VecDeque;
 
+/// The line that stands for those that are gone.
+pub const GAP: &str = "[coffer: lines were dropped here]";
+
 /// One of a task's two output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
@@ -37,6 +40,8 @@ pub struct Line {
 #[derive(Debug)]
 pub struct OutputRing {
     limits: RingLimits,
+    /// The marker that takes the position, the time and the stream of the last dropped line.
+    gap: Option<Line>,
     lines: VecDeque<Line>,
     kept_bytes: usize,
     next_position: u64,
@@ -60,6 +65,7 @@ impl OutputRing {
         let line_bytes_max = limits.line_bytes_max.min(limits.bytes_max).max(1);
         Self {
             limits: RingLimits { line_bytes_max, ..limits },
+            gap: None,
             lines: VecDeque::new(),
             kept_bytes: 0,
             next_position: 0,
@@ -91,16 +97,25 @@ impl OutputRing {
         }
     }
 
-    /// Returns the last `count` lines, oldest first.
+    /// Returns the last `count` lines, oldest first, as `since` does.
     pub fn tail(&self, count: usize) -> impl Iterator<Item = &Line> {
-        self.lines.iter().skip(self.lines.len().saturating_sub(count))
+        self.since(self.next_position.saturating_sub(count.try_into().unwrap_or(u64::MAX)))
     }
 
-    /// Returns the lines from `position` onward, skipping any that have been dropped.
+    /// Returns the lines from `position` onward, with one marker for those that have been dropped.
     pub fn since(&self, position: u64) -> impl Iterator<Item = &Line> {
         let first = self.next_position.saturating_sub(self.lines.len().try_into().unwrap_or(0));
         let skipped = usize::try_from(position.saturating_sub(first)).unwrap_or(usize::MAX);
-        self.lines.iter().skip(skipped)
+        let gap = self.gap.as_ref().filter(|gap| gap.position >= position);
+        gap.into_iter().chain(self.lines.iter().skip(skipped))
+    }
+
+    /// Drops all lines.
+    pub fn clear(&mut self) {
+        while !self.lines.is_empty() {
+            self.drop_oldest();
+        }
+        self.lines.shrink_to_fit();
     }
 
     /// Returns the position of the next line, from which a reader can follow the output.
@@ -152,13 +167,20 @@ impl OutputRing {
     fn shrink(&mut self) {
         // Always keep the newest line, even if it exceeds the limit by itself.
         while self.kept_bytes > self.limits.bytes_max && self.lines.len() > 1 {
-            let Some(oldest) = self.lines.pop_front() else { return };
-            self.kept_bytes = self.kept_bytes.saturating_sub(cost(&oldest.bytes));
-            #[cfg(test)]
-            {
-                self.dropped_bytes += oldest.bytes.len();
-            }
+            self.drop_oldest();
         }
+    }
+
+    fn drop_oldest(&mut self) {
+        let Some(oldest) = self.lines.pop_front() else { return };
+        self.kept_bytes = self.kept_bytes.saturating_sub(cost(&oldest.bytes));
+        #[cfg(test)]
+        {
+            self.dropped_bytes += oldest.bytes.len();
+        }
+
+        let bytes = self.gap.take().map_or_else(|| GAP.as_bytes().into(), |gap| gap.bytes);
+        self.gap = Some(Line { bytes, is_partial: false, ..oldest });
     }
 }
 

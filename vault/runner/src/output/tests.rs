@@ -49,12 +49,13 @@ fn long_line_is_split() {
 }
 
 #[test]
-fn oldest_lines_are_dropped_and_counted() {
+fn dropped_lines_leave_a_marker() {
     let mut ring = ring(3, 4);
     for text in ["aaaa\n", "bbbb\n", "cccc\n", "dddd\n", "eeee\n"] {
         ring.push(Stream::Stdout, 1, text.as_bytes());
     }
-    assert_eq!(texts(ring.tail(9)), ["cccc", "dddd", "eeee"]);
+    assert_eq!(texts(ring.tail(9)), [GAP, "cccc", "dddd", "eeee"]);
+    assert_eq!(texts(ring.tail(3)), ["cccc", "dddd", "eeee"]);
     assert_eq!(texts(ring.tail(1)), ["eeee"]);
     assert_eq!(texts(ring.tail(0)), Vec::<String>::new());
     assert_eq!((ring.dropped_bytes, ring.next_position()), (8, 5));
@@ -70,7 +71,8 @@ fn reader_resumes_from_its_position() {
     assert_eq!(texts(ring.since(position)), ["c"]);
     assert_eq!(texts(ring.since(0)), ["a", "b", "c"]);
     ring.push(Stream::Stdout, 1, b"d\ne\nf\n");
-    assert_eq!(texts(ring.since(position)), ["d", "e", "f"]);
+    assert_eq!(texts(ring.since(position)), [GAP, "d", "e", "f"]);
+    assert_eq!(texts(ring.since(position + 1)), ["d", "e", "f"]);
     assert_eq!(texts(ring.since(u64::MAX)), Vec::<String>::new());
 }
 
@@ -83,10 +85,10 @@ fn output_floods_stay_within_the_limit() {
         for _ in 0..100 {
             ring.push(Stream::Stderr, 1, &flood);
         }
-        let kept_bytes: usize = ring.tail(usize::MAX).map(|line| cost(&line.bytes)).sum();
+        let kept_bytes: usize = ring.lines.iter().map(|line| cost(&line.bytes)).sum();
         let pending_bytes = ring.stderr.bytes.len();
         assert!(kept_bytes <= bytes_max && pending_bytes <= 100);
-        let line_bytes: usize = ring.tail(usize::MAX).map(|line| line.bytes.len()).sum();
+        let line_bytes: usize = ring.lines.iter().map(|line| line.bytes.len()).sum();
         let total = line_bytes + pending_bytes + ring.dropped_bytes;
         assert_eq!(total, 100 * text_bytes);
     }
@@ -96,6 +98,6 @@ fn output_floods_stay_within_the_limit() {
 fn zero_limit_still_keeps_the_last_piece() {
     let mut ring = OutputRing::new(RingLimits { bytes_max: 0, line_bytes_max: 0 });
     ring.push(Stream::Stdout, 1, b"abc\n");
-    assert_eq!(texts(ring.tail(9)), ["c"]);
+    assert_eq!(texts(ring.tail(9)), [GAP, "c"]);
     assert_eq!(ring.dropped_bytes, 2);
 }
