@@ -205,6 +205,8 @@ pub struct LaunchSpec {
     pub has_seccomp: bool,
     #[prost(message, repeated, tag = "12")]
     pub groups: ::prost::alloc::vec::Vec<ControlGroup>,
+    #[prost(bool, tag = "13")]
+    pub is_attached: bool,
     #[prost(oneof = "launch_spec::User", tags = "4, 5, 6")]
     pub user: ::core::option::Option<launch_spec::User>,
 }

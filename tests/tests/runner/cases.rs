@@ -26,6 +26,7 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
     exec_failures_are_reported,
     missing_directory_is_reported,
     large_output_is_delivered,
+    attached_task_waits_for_a_slow_reader,
     large_environment_is_passed,
 ];
 
@@ -175,6 +176,18 @@ async fn large_output_is_delivered() {
     let mut task = start(&spec(DYNAMIC, &["yes"])).await.unwrap();
     drop(task.take_output());
     assert_eq!(task.wait().await, TaskExit::Signalled(13), "the task should be killed by SIGPIPE");
+}
+
+async fn attached_task_waits_for_a_slow_reader() {
+    // This much fits into the task's pipe and the daemon's together, so the command exits at once.
+    let spec = shell(DYNAMIC, "head -c 120000 /dev/zero");
+    let mut task = start(&LaunchSpec { is_attached: true, ..spec }).await.unwrap();
+    let mut output = task.take_output().unwrap();
+
+    let exit = tokio::time::timeout(Duration::from_secs(7), task.wait()).await;
+    assert!(exit.is_err(), "the helper should outlast its usual timeout");
+    let length = tokio::io::copy(&mut output.stdout, &mut tokio::io::sink()).await.unwrap();
+    assert_eq!((length, task.wait().await), (120_000, TaskExit::Exited(0)));
 }
 
 async fn large_environment_is_passed() {

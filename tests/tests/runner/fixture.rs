@@ -97,6 +97,7 @@ pub(crate) fn spec(user: TaskUser, command: &[&str]) -> LaunchSpec {
         test: Vec::new(),
         variables: Vec::new(),
         confinement: coffer_runner::Confinement::default(),
+        is_attached: false,
     }
 }
 

@@ -225,6 +225,7 @@ impl Job {
             hide: self.setup.hide.clone(),
             test: self.health_check_command(),
             variables: self.variables(),
+            is_attached: false,
             confinement: self.setup.confiner.with_reserved_ports(&self.api_ports).confine(
                 &self.task.to_string(),
                 *limits,

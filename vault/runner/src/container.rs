@@ -80,7 +80,7 @@ impl Container {
     ) -> Result<Self, LaunchError> {
         let plan = Plan::from_spec(engine, spec, mounts.configs.is_some())?;
         let plan = plan.encode(&registry.unwrap_or_default());
-        let started = driver::start(Some(CONTAINER), &plan, mounts);
+        let started = driver::start(Some(CONTAINER), &plan, mounts, None);
         let mut helper = started.map_err(LaunchError::Helper)?;
         match next_report(&mut helper, IMAGE_PULL_MAX).await? {
             Report::Created { container, warnings, check } => {

@@ -47,6 +47,7 @@ pub(super) fn start(
     role: Option<&str>,
     description: &[u8],
     mounts: TaskMounts,
+    input: Option<OwnedFd>,
 ) -> Result<Helper, Errno> {
     let description = description_memfd(description)?;
     let (socket, helper_socket) = channel::pair()?;
@@ -55,8 +56,10 @@ pub(super) fn start(
     let TaskMounts { secrets, configs } = &mounts;
     let mut descriptors = vec![description.as_fd(), secrets.as_fd()];
     descriptors.extend(configs.iter().map(AsFd::as_fd));
+    descriptors.extend(input.iter().map(AsFd::as_fd));
     channel::send(&socket, &begin, &descriptors, Wait::No)?;
-    drop((description, mounts));
+    drop((description, mounts, input));
+
     let socket_copy = socket.try_clone().map_err(IntoErrno::into_errno)?;
     let socket = AsyncChannel::from_fd(socket)?;
     let mut child = spawn(role, helper_socket).map_err(IntoErrno::into_errno)?;

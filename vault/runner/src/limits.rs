@@ -18,7 +18,7 @@ pub(super) const CHECK_BYTES_MAX: usize = 3 * 1024;
 
 /// The maximum number of descriptors in a message. The message that saves a task with the
 /// supervisor has the most, including two for the task's file system. The message that starts a
-/// helper has three.
+/// helper has up to four.
 pub(super) const DESCRIPTORS_MAX: usize = 8;
 
 /// The timeout for setting up a task. This normally takes milliseconds, so a timeout means that the

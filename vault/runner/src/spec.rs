@@ -36,6 +36,9 @@ pub struct LaunchSpec {
     /// Secrets that are also passed in the command's environment, but not in the health check's.
     pub variables: Vec<SecretVariable>,
     pub confinement: Confinement,
+    /// Whether the task stands in for a command in someone's shell. It then has a standard input,
+    /// and its end waits until all of its output has been read.
+    pub is_attached: bool,
 }
 
 /// A reference to a secret to put in a command's environment. It does not contain the value.
@@ -158,6 +161,10 @@ impl CheckedSpec {
         &self.0.hide
     }
 
+    pub(super) fn is_attached(&self) -> bool {
+        self.0.is_attached
+    }
+
     pub(super) fn confinement(&self) -> &Confinement {
         &self.0.confinement
     }
@@ -231,6 +238,7 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         test: spec.test.clone(),
         hostname: spec.hostname.clone(),
         variables: spec.variables.iter().map(variable).collect(),
+        is_attached: spec.is_attached,
         has_seccomp: spec.confinement.has_seccomp,
         groups: spec.confinement.groups.iter().cloned().map(encode_group).collect(),
     })
@@ -281,6 +289,7 @@ fn decode(bytes: &[u8]) -> Result<LaunchSpec, DecodeError> {
         hide: message.hide.iter().map(|bytes| path(bytes)).collect(),
         test: message.test,
         hostname: message.hostname,
+        is_attached: message.is_attached,
         variables: message.variables.into_iter().map(variable).collect(),
         confinement: Confinement {
             has_seccomp: message.has_seccomp,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use thiserror::Error;
+use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, watch};
 
@@ -55,18 +56,30 @@ pub async fn launch(
     mounts: impl Into<TaskMounts>,
 ) -> Result<PreparedTask, LaunchError> {
     let spec = CheckedSpec::parse(spec.clone())?;
-    let started = driver::start(None, &spec.encode(), mounts.into());
+    let ends = spec.is_attached().then(input_socket).transpose();
+    let (reader, input) = ends.map_err(|error| LaunchError::Helper(error.into_errno()))?.unzip();
+
+    let started = driver::start(None, &spec.encode(), mounts.into(), reader);
     let mut helper = started.map_err(LaunchError::Helper)?;
     match next_report(&mut helper, HANDSHAKE_MAX).await? {
-        Report::Ready { init_pid } => Ok(PreparedTask { helper, init_pid }),
+        Report::Ready { init_pid } => Ok(PreparedTask { helper, init_pid, input }),
         other => Err(unexpected(other)),
     }
+}
+
+/// Returns the helper's end and the daemon's. Unlike a pipe, a socket shows whether it was shut
+/// down on purpose or closed.
+fn input_socket() -> io::Result<(OwnedFd, UnixStream)> {
+    let (helper_end, daemon_end) = std::os::unix::net::UnixStream::pair()?;
+    daemon_end.set_nonblocking(true)?;
+    Ok((helper_end.into(), UnixStream::from_std(daemon_end)?))
 }
 
 /// A task whose command is ready to start. Dropping it tears the task down.
 pub struct PreparedTask {
     helper: Helper,
     init_pid: u32,
+    input: Option<UnixStream>,
 }
 
 impl PreparedTask {
@@ -78,10 +91,12 @@ impl PreparedTask {
 
     /// Starts the command.
     pub async fn start(self) -> Result<RunningTask, LaunchError> {
-        let Self { mut helper, init_pid } = self;
+        let Self { mut helper, init_pid, input } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
         match next_report(&mut helper, HANDSHAKE_MAX).await? {
-            Report::Started => RunningTask::from_helper(helper, init_pid),
+            Report::Started => {
+                Ok(RunningTask { input, ..RunningTask::from_helper(helper, init_pid)? })
+            }
             other => Err(unexpected(other)),
         }
     }
@@ -125,6 +140,7 @@ pub struct RunningTask {
     exit: watch::Receiver<Option<TaskExit>>,
     outcomes: watch::Receiver<Outcomes>,
     init_pid: u32,
+    input: Option<UnixStream>,
     output: Option<TaskOutput>,
     socket: Option<OwnedFd>,
 }
@@ -155,7 +171,7 @@ impl RunningTask {
         let output = output.map_err(|error| LaunchError::Helper(error.into_errno()))?;
         let output = Some(output);
         let socket = Some(socket);
-        Ok(Self { requests, exit, outcomes, init_pid, output, socket })
+        Ok(Self { requests, exit, outcomes, init_pid, input: None, output, socket })
     }
 
     /// Adopts a task that another process started.
@@ -164,7 +180,15 @@ impl RunningTask {
             open_task_output(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
         let HelperChannels { requests, exit, outcomes } =
             driver::adopt(descriptors.socket.try_clone()?)?;
-        Ok(Self { requests, exit, outcomes, init_pid, output: Some(output), socket: None })
+        Ok(Self {
+            requests,
+            exit,
+            outcomes,
+            init_pid,
+            input: None,
+            output: Some(output),
+            socket: None,
+        })
     }
 
     /// Returns the descriptors that another process needs to adopt this task. Call it only once,
@@ -198,16 +222,24 @@ impl RunningTask {
         Prober { requests: self.requests.downgrade(), outcomes: self.outcomes.clone(), number }
     }
 
+    /// Takes the standard input of an attached task. The task sees its end only if it is shut down,
+    /// and still open when the task gets there. Dropping it leaves the task waiting.
+    pub fn take_input(&mut self) -> Option<UnixStream> {
+        self.input.take()
+    }
+
     /// Takes the task's output. Later calls return `None`.
     pub fn take_output(&mut self) -> Option<TaskOutput> {
         self.output.take()
     }
 
     /// Waits until the task and its helper processes have all exited. May be called repeatedly.
-    pub async fn wait(&mut self) -> TaskExit {
-        let exit = self.exit.wait_for(Option::is_some).await;
-        let status = exit.ok().and_then(|exit| exit.clone());
-        status.unwrap_or_else(|| TaskExit::Lost("daemon is shutting down".to_owned()))
+    pub fn wait(&mut self) -> impl Future<Output = TaskExit> + use<> {
+        let mut exit = self.exit.clone();
+        async move {
+            let status = exit.wait_for(Option::is_some).await.ok().and_then(|exit| exit.clone());
+            status.unwrap_or_else(|| TaskExit::Lost("daemon is shutting down".to_owned()))
+        }
     }
 
     /// Returns an independent handle for stopping the task. It does not keep the task alive.

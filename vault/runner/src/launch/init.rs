@@ -46,7 +46,7 @@ pub(super) fn run() -> ExitCode {
 
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     reset_inherited_state()?;
-    let Some((spec, secrets, configs)) = receive_spec()? else { return Ok(None) };
+    let Some(Begin { spec, secrets, configs, input }) = receive_spec()? else { return Ok(None) };
     spec.confinement().groups.iter().try_for_each(Group::join)?;
     if let Some(name) = spec.hostname() {
         sys::unshare_host_name().at(LaunchStep::HostName, "unshare")?;
@@ -67,7 +67,7 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
     match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {
-        Some(Request::Go) => start(&spec).map(|command| Some((spec, command))),
+        Some(Request::Go) => start(&spec, input).map(|command| Some((spec, command))),
         Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
         None => Ok(None),
     }
@@ -88,8 +88,15 @@ fn reset_inherited_state() -> Result<(), Failure> {
     rustix::process::setrlimit(Resource::Core, zero).at(LaunchStep::Session, "setrlimit")
 }
 
-/// Receives the task spec, the secrets mount, and the configs mount if there is one.
-fn receive_spec() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
+/// The contents of the helper's first message.
+struct Begin {
+    spec: CheckedSpec,
+    secrets: OwnedFd,
+    configs: Option<OwnedFd>,
+    input: Option<OwnedFd>,
+}
+
+fn receive_spec() -> Result<Option<Begin>, Failure> {
     let to_failure = |subject, errno| Failure::new(LaunchStep::Message, subject, errno);
     let Some(message) = receive_next(parent_socket(), Wait::Yes)? else { return Ok(None) };
     let is_begin = decode_request(&message)? == Request::Begin;
@@ -100,7 +107,8 @@ fn receive_spec() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Fai
     };
     let spec =
         CheckedSpec::read(spec.into()).ok_or_else(|| to_failure("description", Errno::BADMSG))?;
-    Ok(Some((spec, secrets, descriptors.next())))
+    let input = if spec.is_attached() { descriptors.next_back() } else { None };
+    Ok(Some(Begin { spec, secrets, configs: descriptors.next(), input }))
 }
 
 /// Enters a user namespace if the task's user needs one. Returns `false` if the helper is gone.
@@ -134,9 +142,13 @@ fn tie_to_helper() -> Result<(), Failure> {
         .at(LaunchStep::Session, "dumpable")
 }
 
-fn start(spec: &CheckedSpec) -> Result<Pid, Failure> {
+fn start(spec: &CheckedSpec, input: Option<OwnedFd>) -> Result<Pid, Failure> {
     let mut command = command(spec, spec.program());
     variables::add(&mut command, spec.secret_variables())?;
+    if let Some(input) = input {
+        command.stdin(input).process_group(0);
+    }
+
     let child = command.args(spec.arguments()).spawn().at(LaunchStep::Command, spec.program())?;
     // The command holds copies of the secrets, which are wiped when they are freed.
     drop(command);
@@ -212,6 +224,10 @@ impl<'a> Reaper<'a> {
             }
         };
         report(&Report::Ended(end), &[]).ok();
+        if self.spec.is_attached() {
+            wait_for_other_writers().ok();
+        }
+
         let code = match end {
             TaskEnd::Exited(code) => code,
             TaskEnd::Signalled(signal) => signal.saturating_add(128),
@@ -244,6 +260,11 @@ impl<'a> Reaper<'a> {
             Ok(Request::EndProbe) => self.check.kill(),
             Ok(Request::Notify { number, notification }) => self.notify(number, notification),
             Ok(Request::EndNotify) => self.notification.kill(),
+            Ok(Request::Signal { signal }) => {
+                if let Some(signal) = Signal::from_named_raw(signal) {
+                    rustix::process::kill_process_group(self.command, signal).ok();
+                }
+            }
             Ok(_) | Err(_) => {}
         }
         true
@@ -304,6 +325,17 @@ impl SideCommand<'_> {
             self.start(number, argv);
         }
     }
+}
+
+/// Keeps the namespace alive for a process that is still writing, such as the `tee` in
+/// `exec > >(tee log)`. The helper kills this process once nothing has the output open.
+fn wait_for_other_writers() -> std::io::Result<()> {
+    let null = std::fs::File::open("/dev/null")?;
+    rustix::stdio::dup2_stdout(&null)?;
+    rustix::stdio::dup2_stderr(&null)?;
+
+    while matches!(rustix::process::wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
+    Ok(())
 }
 
 fn to_task_end(status: WaitStatus) -> TaskEnd {

@@ -15,7 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal};
 
-use super::relay::Relay;
+use super::relay::{self, Relay};
 use super::{INIT, LAUNCH, NAME, SELF, decode_request, parent_socket, receive_next, report};
 use crate::channel::{self, Message, Wait};
 use crate::confinement::Group;
@@ -23,16 +23,29 @@ use crate::control::{Report, Request, TaskEnd};
 use crate::error::{AtStep, Failure, LaunchStep};
 use crate::spec::CheckedSpec;
 
+/// How often to check whether the output has ended, once the command has exited.
+const RELAY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Runs the helper. The daemon relies on its reports and ignores its exit code.
 pub(super) fn run() -> ExitCode {
-    let end = receive_begin().and_then(|(begin, groups)| {
+    let end = receive_begin().and_then(|(mut begin, spec)| {
+        let is_attached = spec.is_attached();
+        let groups = spec.confinement().groups.clone();
+        drop(spec);
+
         let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
+        if is_attached && let Some(input) = begin.descriptors.pop() {
+            begin.descriptors.push(relay::start_input(input).at(LaunchStep::Init, "input")?);
+        }
+
         let created = groups.iter().try_for_each(Group::create).map_err(Failure::from);
-        let end = created.and_then(|()| Helper::begin(begin, output)?.watch());
+        let end = created.and_then(|()| Helper::begin(begin, output, is_attached)?.watch(&relay));
+
         let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
         let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
         groups.iter().for_each(Group::remove);
-        relay.finish();
+        relay.finish(is_attached);
+
         match end? {
             Some(end) if end.is_killed() && is_out_of_memory => {
                 report(&Report::Ended(TaskEnd::OutOfMemory { is_at_own_limit }), &[])
@@ -50,8 +63,8 @@ pub(super) fn run() -> ExitCode {
 }
 
 /// Resets the state inherited from the daemon, and waits for the `Begin` message. Returns the
-/// message and the control groups that it specifies.
-fn receive_begin() -> Result<(Message, Vec<Group>), Failure> {
+/// message and the spec in it.
+fn receive_begin() -> Result<(Message, CheckedSpec), Failure> {
     sys::close_on_exec_from(3).at(LaunchStep::Descriptors, "close_range")?;
     std::env::set_current_dir("/").at(LaunchStep::Session, "/")?;
     oom::unprotect().at(LaunchStep::Session, "oom_score_adj")?;
@@ -61,7 +74,7 @@ fn receive_begin() -> Result<(Message, Vec<Group>), Failure> {
     let spec = file.and_then(|file| CheckedSpec::read(file.into()));
     let spec =
         spec.ok_or_else(|| Failure::new(LaunchStep::Message, "description", Errno::BADMSG))?;
-    Ok((begin, spec.confinement().groups.clone()))
+    Ok((begin, spec))
 }
 
 struct Helper {
@@ -77,10 +90,15 @@ struct Helper {
     /// The command's exit status, if the init process reported it.
     end: Option<TaskEnd>,
     has_failed: bool,
+    is_attached: bool,
 }
 
 impl Helper {
-    fn begin(begin: Message, [stdout, stderr]: [PipeWriter; 2]) -> Result<Self, Failure> {
+    fn begin(
+        begin: Message,
+        [stdout, stderr]: [PipeWriter; 2],
+        is_attached: bool,
+    ) -> Result<Self, Failure> {
         sys::unshare_pids_and_ipc().at(LaunchStep::Namespaces, "unshare")?;
         let (socket, child_socket) = channel::pair().at(LaunchStep::Init, "socketpair")?;
         let init = Command::new(SELF)
@@ -92,7 +110,7 @@ impl Helper {
             .stderr(stderr)
             .spawn()
             .at(LaunchStep::Init, "exec")?;
-        let mut helper = Self::from_child(init, socket)?;
+        let mut helper = Self { is_attached, ..Self::from_child(init, socket)? };
         helper.forward_to_init(&begin)?;
         Ok(helper)
     }
@@ -110,12 +128,13 @@ impl Helper {
             deadline: None,
             end: None,
             has_failed: false,
+            is_attached: false,
         })
     }
 
     /// Relays messages until the init process, and with it the whole namespace, has exited. Returns
     /// the command's exit status, unless a failure was reported.
-    fn watch(mut self) -> Result<Option<TaskEnd>, Failure> {
+    fn watch(mut self, relay: &Relay) -> Result<Option<TaskEnd>, Failure> {
         let mut is_daemon_alive = true;
         loop {
             let ready = self.wait(is_daemon_alive)?;
@@ -133,6 +152,12 @@ impl Helper {
                 self.deadline = None;
                 self.kill();
             }
+
+            // The processes that a command leaves behind may go on while they can still write
+            // output.
+            if self.end.is_some() && (relay.is_done() || self.deadline.is_some()) {
+                self.kill();
+            }
         }
     }
 
@@ -142,6 +167,7 @@ impl Helper {
         // Round up, because waking early would only cause another wait.
         let remaining =
             remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
+        let remaining = if self.end.is_some() { Some(RELAY_CHECK_INTERVAL) } else { remaining };
         let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
         let upstream = parent_socket();
         let no_events = PollFlags::empty();
@@ -207,6 +233,11 @@ impl Helper {
             | Request::EndNotify => self.forward_to_init(&message)?,
             Request::Signal { signal } => self.signal(signal),
             Request::Stop { signal, grace_ms } => {
+                // The command's own status would hide that its leftover processes are cut off.
+                if self.is_attached && self.end.is_some() {
+                    self.end = Some(TaskEnd::Signalled(signal));
+                }
+
                 self.signal(signal);
                 let kill_at = Instant::now().checked_add(Duration::from_millis(grace_ms));
                 self.deadline = self.deadline.into_iter().chain(kill_at).min();
@@ -251,9 +282,16 @@ impl Helper {
         report(&Report::Failed(failure), &[])
     }
 
-    /// Signals the command. Does nothing if it has exited or the signal number is invalid.
+    /// Signals the command. Does nothing if it has exited or the signal number is invalid. As on a
+    /// terminal, Ctrl-C goes to an attached command's whole process group, which only init can
+    /// name.
     fn signal(&self, signal: i32) {
-        if let Some(command) = &self.command {
+        let is_from_keyboard = [Signal::INT, Signal::QUIT].map(Signal::as_raw).contains(&signal);
+        if let Some(socket) =
+            self.init_socket.as_ref().filter(|_| self.is_attached && is_from_keyboard)
+        {
+            channel::send(socket, &Request::Signal { signal }.encode(), &[], Wait::No).ok();
+        } else if let Some(command) = &self.command {
             sys::signal_process(command.as_fd(), signal).ok();
         }
     }

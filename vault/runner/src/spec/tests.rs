@@ -13,6 +13,7 @@ fn minimal_spec() -> LaunchSpec {
         test: vec!["true".into()],
         variables: vec![secret("DB", "pw")],
         confinement: Confinement::default(),
+        is_attached: false,
     }
 }
 
