@@ -12,6 +12,7 @@ use protox::prost_reflect::prost_types::FileDescriptorSet;
 const FILES: &[&str] = &[
     "coffer/v1/access.proto",
     "coffer/v1/acme.proto",
+    "coffer/v1/attach.proto",
     "coffer/v1/audit.proto",
     "coffer/v1/catalog.proto",
     "coffer/v1/kv.proto",

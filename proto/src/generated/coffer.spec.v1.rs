@@ -79,6 +79,9 @@ pub struct ServiceSpec {
     pub certificates: ::prost::alloc::vec::Vec<CertificateGrant>,
     #[prost(message, optional, tag = "31")]
     pub environment: ::core::option::Option<Environment>,
+    /// Set for `coffer run`: the SHA-256 digest of the key with which its client attaches.
+    #[prost(bytes = "vec", tag = "32")]
+    pub client_digest: ::prost::alloc::vec::Vec<u8>,
     /// The remaining fields are for stored volumes. The `Services` API rejects them.
     #[prost(bool, tag = "28")]
     pub is_volume: bool,

@@ -1096,6 +1096,136 @@ pub mod sessions_server {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttachInput {
+    #[prost(oneof = "attach_input::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<attach_input::Kind>,
+}
+/// Nested message and enum types in `AttachInput`.
+pub mod attach_input {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// The first message. The command starts when it reaches the node.
+        #[prost(message, tag = "1")]
+        Open(super::AttachRequest),
+        /// An empty chunk ends the input.
+        #[prost(bytes, tag = "2")]
+        Stdin(::prost::alloc::vec::Vec<u8>),
+        /// Says that no one reads descriptor 1 or 2 any more.
+        #[prost(uint32, tag = "3")]
+        Closed(u32),
+        /// In Linux's numbers.
+        #[prost(int32, tag = "4")]
+        Signal(i32),
+        /// Answers a chunk of output. The client's manager sends this, not the client.
+        #[prost(bool, tag = "5")]
+        Taken(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttachRequest {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    /// The bytes whose digest is in the service's spec. Only the client's manager gets them.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttachOutput {
+    #[prost(oneof = "attach_output::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<attach_output::Kind>,
+}
+/// Nested message and enum types in `AttachOutput`.
+pub mod attach_output {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// The first message of an offer.
+        #[prost(string, tag = "1")]
+        TaskId(::prost::alloc::string::String),
+        #[prost(bytes, tag = "2")]
+        Stdout(::prost::alloc::vec::Vec<u8>),
+        #[prost(bytes, tag = "3")]
+        Stderr(::prost::alloc::vec::Vec<u8>),
+        /// Answers a chunk of input.
+        #[prost(bool, tag = "4")]
+        Taken(bool),
+        /// The last message. Without it, some output may be missing.
+        #[prost(message, tag = "5")]
+        Exit(super::AttachExit),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttachExit {
+    /// 128 plus the signal's number, if one killed the command.
+    #[prost(int32, tag = "1")]
+    pub code: i32,
+    /// Set if the code does not explain the exit, as when memory ran out.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+pub mod task_relay_client {
+    use tonic::codegen::http::uri::PathAndQuery;
+    use crate::Reply;
+    use crate::client::{self, Transport};
+    /// Workers do not listen on a port, so they offer a task's streams to the leader.
+    #[derive(Debug, Clone)]
+    pub struct TaskRelayClient<T>(tonic::client::Grpc<T>);
+    impl<T: Transport> TaskRelayClient<T> {
+        pub fn new(transport: T) -> Self {
+            Self(tonic::client::Grpc::new(transport))
+        }
+        /// Limits the size of a response. The default is 4 MiB.
+        #[must_use]
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_decoding_message_size(bytes))
+        }
+        /// Limits the size of a request. By default, there is no limit.
+        #[must_use]
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self(self.0.max_encoding_message_size(bytes))
+        }
+        pub async fn offer(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AttachOutput>,
+        ) -> Reply<tonic::Streaming<super::AttachInput>> {
+            let path = PathAndQuery::from_static("/coffer.v1.TaskRelay/Offer");
+            client::streaming(&mut self.0, path, request.into_streaming_request()).await
+        }
+    }
+}
+pub mod task_relay_server {
+    use std::sync::Arc;
+    use crate::Reply;
+    use crate::server::{self, Call, ResponseFuture, Routes, Server};
+    pub const SERVICE_NAME: &str = "coffer.v1.TaskRelay";
+    /// Workers do not listen on a port, so they offer a task's streams to the leader.
+    pub trait TaskRelay: Send + Sync + 'static {
+        type OfferStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::AttachInput, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        fn offer(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AttachOutput>>,
+        ) -> impl Future<Output = Reply<Self::OfferStream>> + Send;
+    }
+    pub type TaskRelayServer<T> = Server<T, TaskRelayRoutes>;
+    pub struct TaskRelayRoutes;
+    impl<T: TaskRelay> Routes<T> for TaskRelayRoutes {
+        const NAME: &'static str = SERVICE_NAME;
+        fn route(handler: Arc<T>, call: Call) -> ResponseFuture {
+            match call.path() {
+                "/coffer.v1.TaskRelay/Offer" => {
+                    call.streaming(|request| async move {
+                        server::erase_stream(T::offer(&handler, request).await)
+                    })
+                }
+                _ => call.unimplemented(),
+            }
+        }
+    }
+}
 /// A secret's rotation schedule and the progress of its round. Times are 0 if there is none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotationStatus {
@@ -5272,6 +5402,15 @@ pub mod services_client {
             let path = PathAndQuery::from_static("/coffer.v1.Services/Logs");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
+        /// Connects to the standard streams of a task whose spec has a `client_digest`. The task stops
+        /// when this call ends.
+        pub async fn attach(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AttachInput>,
+        ) -> Reply<tonic::Streaming<super::AttachOutput>> {
+            let path = PathAndQuery::from_static("/coffer.v1.Services/Attach");
+            client::streaming(&mut self.0, path, request.into_streaming_request()).await
+        }
     }
 }
 pub mod services_server {
@@ -5337,6 +5476,17 @@ pub mod services_server {
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> impl Future<Output = Reply<Self::LogsStream>> + Send;
+        type AttachStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::AttachOutput, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Connects to the standard streams of a task whose spec has a `client_digest`. The task stops
+        /// when this call ends.
+        fn attach(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AttachInput>>,
+        ) -> impl Future<Output = Reply<Self::AttachStream>> + Send;
     }
     pub type ServicesServer<T> = Server<T, ServicesRoutes>;
     pub struct ServicesRoutes;
@@ -5394,6 +5544,11 @@ pub mod services_server {
                 "/coffer.v1.Services/Logs" => {
                     call.server_streaming(|request| async move {
                         server::erase_stream(T::logs(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Services/Attach" => {
+                    call.streaming(|request| async move {
+                        server::erase_stream(T::attach(&handler, request).await)
                     })
                 }
                 _ => call.unimplemented(),
@@ -8863,6 +9018,14 @@ pub mod managers_client {
             let path = PathAndQuery::from_static("/coffer.v1.Managers/Logs");
             client::server_streaming(&mut self.0, path, request.into_request()).await
         }
+        /// Connects to a task on this manager's node, or on a worker that has offered it here.
+        pub async fn attach(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AttachInput>,
+        ) -> Reply<tonic::Streaming<super::AttachOutput>> {
+            let path = PathAndQuery::from_static("/coffer.v1.Managers/Attach");
+            client::streaming(&mut self.0, path, request.into_streaming_request()).await
+        }
         /// Reads audit records from this manager or from a worker connected to it.
         pub async fn read_audit(
             &mut self,
@@ -8949,6 +9112,16 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> impl Future<Output = Reply<Self::LogsStream>> + Send;
+        type AttachStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::AttachOutput, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Connects to a task on this manager's node, or on a worker that has offered it here.
+        fn attach(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AttachInput>>,
+        ) -> impl Future<Output = Reply<Self::AttachStream>> + Send;
         /// Reads audit records from this manager or from a worker connected to it.
         fn read_audit(
             &self,
@@ -9010,6 +9183,11 @@ pub mod managers_server {
                 "/coffer.v1.Managers/Logs" => {
                     call.server_streaming(|request| async move {
                         server::erase_stream(T::logs(&handler, request).await)
+                    })
+                }
+                "/coffer.v1.Managers/Attach" => {
+                    call.streaming(|request| async move {
+                        server::erase_stream(T::attach(&handler, request).await)
                     })
                 }
                 "/coffer.v1.Managers/ReadAudit" => {

@@ -17,6 +17,7 @@ const EDGES: &[&str] = &[
     "tests/tests/system/console/rollout/",
     "vault/acme/",
     "vault/agent/src/assignments.rs",
+    "vault/agent/src/attach.rs",
     "vault/agent/src/certificates/wire.rs",
     "vault/agent/src/handed_over_task.rs",
     "vault/agent/src/log_output.rs",

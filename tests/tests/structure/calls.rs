@@ -28,9 +28,10 @@ fn paths(text: &str) -> BTreeSet<String> {
     paths
 }
 
-const PROTO_FILES: [&str; 20] = [
+const PROTO_FILES: [&str; 21] = [
     "proto/proto/coffer/v1/access.proto",
     "proto/proto/coffer/v1/acme.proto",
+    "proto/proto/coffer/v1/attach.proto",
     "proto/proto/coffer/v1/kv.proto",
     "proto/proto/coffer/v1/consul_kv.proto",
     "proto/proto/coffer/v1/audit.proto",

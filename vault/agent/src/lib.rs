@@ -2,6 +2,7 @@
 //! configs, reports their status, and stops them.
 
 pub mod assignments;
+pub mod attach;
 mod budget;
 pub mod certificates;
 mod container_settings;
@@ -64,6 +65,7 @@ pub use work::{Value, ValueReader, Values, Work};
 pub struct AgentSetup {
     pub delivery: Arc<Delivery>,
     pub logs: Logs,
+    pub offers: Arc<attach::Offers>,
     pub budget: Budget,
     /// Whether this node starts tasks. It is `false` if the daemon was run with `--no-tasks`.
     pub starts_tasks: bool,

@@ -8,15 +8,18 @@ use coffer_core::id::TaskId;
 use coffer_core::service::assignment::{Assignment, TaskMetadata};
 use coffer_core::service::task::{ContainerStatus, TaskState};
 use coffer_core::service::{Health, Stop, TaskSpec};
-use coffer_runner::output::Stream;
+use coffer_runner::output::{GAP, Stream};
 use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{RunningTask, StopHandle, TaskDescriptors, TaskExit};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::AgentSetup;
+use super::attach::Client;
 use super::budget::Charge;
 use super::certificates::{CertificateClient, Notifier, Renewer, RenewerHandle};
 use super::containers::Containers;
@@ -41,6 +44,9 @@ const END_GRACE_MAX_NS: u64 = 30_000_000_000;
 /// How long a task keeps its files after its service or one of its secrets is removed, so that it
 /// can shut down cleanly.
 const REVOKE_AFTER: Duration = Duration::from_secs(20);
+/// How long the client of a task that the cluster has stopped may take to read the remaining
+/// output.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// An instruction from the agent to a task. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,6 +155,8 @@ pub(super) struct StartedTask {
     pub image_health: Option<Health>,
     /// The container's status, if the task is a container that was just started.
     pub container: Option<ContainerStatus>,
+    /// The client of `coffer run`, which gets the output instead of the log.
+    pub client: Option<Client>,
 }
 
 impl Job {
@@ -183,7 +191,7 @@ impl Job {
 
     async fn supervise(
         self,
-        StartedTask { delivered, mut running, task_fds, .. }: StartedTask,
+        StartedTask { delivered, mut running, task_fds, client, .. }: StartedTask,
         mut versions: TaskVersions,
         mut renewals: RenewerHandle,
         mut works: watch::Receiver<Arc<Work>>,
@@ -197,7 +205,7 @@ impl Job {
         let mut health = self.watch_health(&running, &mut versions);
         self.save_state(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
-        let outputs = capture_output(&self.setup.logs, id, &mut running);
+        let outputs = self.copy_streams(&mut running, client, commands.clone());
         let stop = running.stop_handle();
         let mut last_command = TaskCommand::Run;
         let mut revoke_at = None;
@@ -267,6 +275,34 @@ impl Job {
             task_fds.is_some(),
         )
         .await;
+    }
+
+    /// Starts copying the task's output to its client or its log, and returns a future for the end.
+    fn copy_streams(
+        &self,
+        running: &mut RunningTask,
+        client: Option<Client>,
+        mut commands: watch::Receiver<TaskCommand>,
+    ) -> BoxFuture<'static, ()> {
+        let Some(client) = client else {
+            return capture_output(&self.setup.logs, self.task, running).boxed();
+        };
+
+        // A client that does not read must not keep the cluster from stopping the task.
+        let stop = self.spec.stop;
+        let cutoff = async move {
+            let mut order = next_order(&mut commands, TaskCommand::Run).await;
+            loop {
+                let delay = Duration::from_nanos(order.grace_ns(stop)).saturating_add(DRAIN_MAX);
+                tokio::select! {
+                    () = sleep(delay) => return,
+                    next = next_order(&mut commands, order) => order = next,
+                }
+            }
+        };
+
+        let grace = Duration::from_nanos(stop.grace_ns);
+        tokio::spawn(client.serve(running, grace, cutoff)).map(drop).boxed()
     }
 
     /// Reports how the task exited. `is_saved` is set if the supervisor has a record of it.
@@ -350,6 +386,17 @@ impl Job {
         works: &watch::Receiver<Arc<Work>>,
         commands: &mut watch::Receiver<TaskCommand>,
     ) -> Option<Result<StartedTask, RunError>> {
+        let mut client = None;
+        if self.spec.client_digest.is_some() {
+            client = tokio::select! {
+                client = self.setup.offers.wait_for_client(self.task) => client,
+                _ = next_order(commands, TaskCommand::Run) => return None,
+            };
+            if client.is_none() {
+                return Some(Err(RunError::NoClient));
+            }
+        }
+
         let preparing = async {
             let work = match self.fetch_certificates(work, versions, renewer, works.clone()).await {
                 Ok(work) => work,
@@ -361,9 +408,12 @@ impl Job {
         let (permit, prepared) = tokio::select! {
             biased;
             _ = next_order(commands, TaskCommand::Run) => return None,
+            Some(()) = OptionFuture::from(client.as_ref().map(Client::gone)) => return None,
             prepared = preparing => prepared,
         };
-        let starting = async { self.start(prepared?, versions, works).await };
+
+        let starting =
+            async { Ok(StartedTask { client, ..self.start(prepared?, versions, works).await? }) };
         if self.spec.image.is_none() {
             return Some(starting.await);
         }
@@ -453,6 +503,8 @@ impl Job {
             versions,
             "cofferd was killed or reloaded, and lost its latest records",
         );
+        // The previous daemon's log was in its memory.
+        self.setup.logs.push(self.task, Stream::Stdout, format!("{GAP}\n").as_bytes());
         tracing::info!(task = %self.task, "adopted a running task from the previous daemon");
         Ok(StartedTask {
             delivered,
@@ -460,6 +512,7 @@ impl Job {
             task_fds: Some(task_fds),
             image_health: None,
             container: None,
+            client: None,
         })
     }
 
@@ -576,7 +629,7 @@ async fn copy(logs: Logs, id: TaskId, stream: Stream, mut source: impl AsyncRead
 }
 
 /// Converts a task's exit into Swarm's state, error message and exit code.
-fn final_status(exit: &TaskExit, is_stopping: bool) -> (TaskState, String, Option<i32>) {
+pub(super) fn final_status(exit: &TaskExit, is_stopping: bool) -> (TaskState, String, Option<i32>) {
     let (failure, code) = match exit {
         TaskExit::Exited(0) => (None, Some(0)),
         TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),

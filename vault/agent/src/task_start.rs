@@ -40,6 +40,8 @@ pub(super) enum RunError {
         "this node's daemon is rootless and runs all tasks as one user: remove the user from the service"
     )]
     OneUser,
+    #[error("the 'coffer run' that asked for this task did not connect to it")]
+    NoClient,
     #[error(transparent)]
     Budget(#[from] OverBudget),
     #[error(transparent)]
@@ -199,13 +201,23 @@ impl Job {
                 running
             }
         };
-        let task_fds =
-            self.setup.supervisor.is_connected().then(|| running.descriptors()).transpose();
+
+        // The client of `coffer run` cannot follow its task to the next daemon.
+        let outlives_daemon =
+            self.setup.supervisor.is_connected() && self.spec.client_digest.is_none();
+        let task_fds = outlives_daemon.then(|| running.descriptors()).transpose();
         let task_fds = task_fds.unwrap_or_else(|error| {
             tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
             None
         });
-        Ok(StartedTask { delivered, running, task_fds, image_health, container: container_status })
+        Ok(StartedTask {
+            delivered,
+            running,
+            task_fds,
+            image_health,
+            container: container_status,
+            client: None,
+        })
     }
 
     async fn start_command(
@@ -225,7 +237,7 @@ impl Job {
             hide: self.setup.hide.clone(),
             test: self.health_check_command(),
             variables: self.variables(),
-            is_attached: false,
+            is_attached: self.spec.client_digest.is_some(),
             confinement: self.setup.confiner.with_reserved_ports(&self.api_ports).confine(
                 &self.task.to_string(),
                 *limits,

@@ -445,6 +445,17 @@ pub const CALLER_QUOTA_KIB: usize = 64 * 1024;
 /// The minimum amount of memory quota that a call uses until its response is sent. It accounts for
 /// headers and queued data.
 pub const CALL_KIB: usize = 64;
+
+/// The largest chunk of input or output of `coffer run`, and the largest message that has one.
+pub const ATTACH_CHUNK_BYTES: usize = 32 << 10;
+pub const ATTACH_FRAME_BYTES_MAX: usize = ATTACH_CHUNK_BYTES + 16;
+/// How many chunks may be unanswered in each direction.
+pub const ATTACH_WINDOW: usize = 8;
+/// The capacity of each hop's queues: a window of chunks, one of answers, and room for signals.
+/// A hop ends the call when its queue is full, because waiting would block a shared connection.
+pub const ATTACH_QUEUE_MAX: usize = 4 * ATTACH_WINDOW;
+/// How long a task and its client wait for each other.
+pub const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 /// The timeout for receiving a complete message from a caller that has a quota.
 pub const MESSAGE_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many milliseconds a manager can be unresponsive before it is considered down.

@@ -4,6 +4,7 @@
 
 mod acme;
 mod admission;
+mod attach;
 mod authorize;
 mod authorize_node;
 mod blocking;

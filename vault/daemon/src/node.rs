@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use coffer_agent::attach::Offers;
 use coffer_agent::log_broker::Broker;
 use coffer_agent::volumes::Volumes;
 use coffer_agent::worker::{Worker, WorkerControl};
@@ -201,6 +202,8 @@ pub struct Daemon {
     config: Config,
     delivery: Arc<Delivery>,
     logs: Logs,
+    /// The tasks of `coffer run` that are waiting for their clients, here or on a worker.
+    pub(crate) offers: Arc<Offers>,
     manager: RwLock<Option<Arc<Manager>>>,
     worker: RwLock<Option<Arc<Worker>>>,
     locked: locked::LockedNode,
@@ -288,6 +291,7 @@ impl Daemon {
             config,
             delivery: Arc::new(delivery),
             logs: Logs::default(),
+            offers: Arc::default(),
             manager: RwLock::new(None),
             worker: RwLock::new(None),
             worker_task: Mutex::new(None),

@@ -133,6 +133,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
         delivery: delivery.number(),
         forced: *forced,
         has_roots: task.has_roots,
+        client_digest: task.client_digest.map(Vec::from).unwrap_or_default(),
         environment: encode_environment(&task.environment),
         limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
             nano_cpus,
@@ -150,6 +151,9 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
     let grants = spec.grants.into_iter().map(decode_grant);
     let certificates = spec.certificates.into_iter().map(certificate::from_message);
     let spec::Limits { nano_cpus, memory_bytes, pids } = spec.limits.unwrap_or_default();
+    let digest = Some(spec.client_digest).filter(|digest| !digest.is_empty());
+    let digest = digest.map(<[u8; 32]>::try_from).transpose();
+
     Ok(TaskSpec {
         command: spec.command,
         env: spec.env,
@@ -164,6 +168,7 @@ pub fn decode_task(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         delivery: decode_keyword("the secret delivery mode", spec.delivery)?,
         forced: spec.forced,
         has_roots: spec.has_roots,
+        client_digest: digest.map_err(|_| MessageError::Range { field: "client_digest" })?,
         environment: decode_environment(&spec.environment.unwrap_or_default())?,
         limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| decode_image(*image)).transpose()?,

@@ -87,6 +87,15 @@ impl Services for FakeService {
         respond(Box::pin(first.chain(stream::pending())))
     }
 
+    type AttachStream = stream::Empty<Result<v1::AttachOutput, Status>>;
+
+    async fn attach(
+        &self,
+        _: Request<tonic::Streaming<v1::AttachInput>>,
+    ) -> RpcResult<Self::AttachStream> {
+        Err(Status::unimplemented("the fake runs no commands"))
+    }
+
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,

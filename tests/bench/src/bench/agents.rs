@@ -165,6 +165,7 @@ impl Node {
             description,
             opens: PathBuf::from("/nonexistent"),
             logs: Logs::default(),
+            offers: Arc::default(),
             engine_silent_since: watch::channel(None).1,
         };
         let (_control_tx, mut control) = watch::channel(WorkerControl::Continue);

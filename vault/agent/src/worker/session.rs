@@ -24,6 +24,7 @@ use super::assigned::ReceivedAssignments;
 use super::{SessionStatus, Worker, WorkerError};
 use crate::Logs;
 use crate::assignments::Reporter;
+use crate::attach::Offers;
 use crate::session::{self, Session, SessionUpdate, SessionUpdates};
 
 /// The TLS server name of the leader. Other managers forward such connections to the leader.
@@ -92,6 +93,7 @@ pub struct WorkerInfo {
     pub opens: PathBuf,
     /// The output of this node's tasks.
     pub logs: Logs,
+    pub offers: Arc<Offers>,
     /// The time at which the Docker Engine stopped responding.
     pub engine_silent_since: watch::Receiver<Option<Timestamp>>,
 }
@@ -454,6 +456,7 @@ async fn serve_output(worker: &Worker, addr: &str, info: &WorkerInfo) -> Result<
     let works = worker.assigned.works();
     Ok(tokio::select! {
         result = crate::log_output::serve(channel.clone(), &info.logs, &works) => result,
+        result = info.offers.relay(channel.clone()) => result,
         result = coffer_manager::client::audit::serve(channel, info.opens.clone()) => result,
     }?)
 }

@@ -230,6 +230,7 @@ calls! {
     ServicesWatch = 272, "/coffer.v1.Services/Watch", CallRule::Right(See, Service);
     ServicesRemove = 64, "/coffer.v1.Services/Remove", CallRule::Right(Remove, Service);
     ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Right(Read, Service);
+    ServicesAttach = 890, "/coffer.v1.Services/Attach", CallRule::Right(Read, Service);
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
     VolumesCreate = 800, "/coffer.v1.Volumes/CreateVolume", CallRule::Right(Write, Service);
@@ -296,12 +297,14 @@ calls! {
     ManagersHello = 213, "/coffer.v1.Managers/Hello", CallRule::Managers;
     ManagersList = 215, "/coffer.v1.Managers/List", CallRule::Certified;
     ManagersLogs = 214, "/coffer.v1.Managers/Logs", CallRule::Managers;
+    ManagersAttach = 891, "/coffer.v1.Managers/Attach", CallRule::Managers;
     ManagersReport = 260, "/coffer.v1.Managers/Report", CallRule::Managers;
     ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", CallRule::Managers;
     ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", CallRule::Managers;
     ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", CallRule::Managers;
     ManagersRestartTtl = 734, "/coffer.v1.Managers/RestartTtl", CallRule::Managers;
     AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", CallRule::Nodes;
+    TaskRelay = 892, "/coffer.v1.TaskRelay/Offer", CallRule::Nodes;
     CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", CallRule::AnyPeer;
     CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", CallRule::AnyPeer;
     CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", CallRule::AnyPeer;

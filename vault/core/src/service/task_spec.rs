@@ -198,6 +198,9 @@ pub struct TaskSpec {
     /// The number of forced updates. Incrementing it replaces the tasks even if nothing else has
     /// changed.
     pub forced: u64,
+    /// Set for `coffer run`: the SHA-256 digest of its client's key. The task starts when that
+    /// client attaches, has no log, and ends with the connection.
+    pub client_digest: Option<[u8; 32]>,
 }
 
 /// The effect on a task when a secret or config that it reads gets a new version.

@@ -13,7 +13,8 @@ use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::kv;
 use coffer_core::limits::{
-    AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, READ_VALUES_MAX, REQUEST_BYTES_MAX,
+    ATTACH_FRAME_BYTES_MAX, AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, READ_VALUES_MAX,
+    REQUEST_BYTES_MAX,
 };
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::secret::Class;
@@ -35,7 +36,7 @@ use super::listener::{Peer, Proof};
 use super::operator::logs;
 use super::quota::{self, CallLimits, Quotas, Reservation};
 use super::read_groups::ReadGroups;
-use super::{errors, read_consistency};
+use super::{attach, errors, read_consistency};
 use crate::node::Daemon;
 
 /// The maximum size of a login request, which is the size of the longest JWT plus overhead. SSH
@@ -55,6 +56,7 @@ fn limits_for(call: Call) -> CallLimits {
     }
     let min_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
+        Call::ServicesAttach => attach::QUEUES_KIB,
         Call::AuditQuery => AUDIT_CALL_KIB,
         Call::MountsList
         | Call::ConfigsList
@@ -65,6 +67,7 @@ fn limits_for(call: Call) -> CallLimits {
     };
     let max_bytes = match call {
         Call::AcmeSubmit => ACME_BYTES_MAX,
+        Call::ServicesAttach => ATTACH_FRAME_BYTES_MAX,
         _ if call.rule() == CallRule::Login => LOGIN_BYTES_MAX,
         _ => REQUEST_BYTES_MAX,
     };

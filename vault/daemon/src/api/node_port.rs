@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::limits::{
-    MANAGER_HANDSHAKES_MAX, NODE_HANDSHAKES_MAX, PEER_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
-    STRANGER_HANDSHAKES_MAX, STRANGER_MESSAGE_BYTES_MAX,
+    ATTACH_FRAME_BYTES_MAX, MANAGER_HANDSHAKES_MAX, NODE_HANDSHAKES_MAX, PEER_MESSAGE_BYTES_MAX,
+    REQUEST_BYTES_MAX, STRANGER_HANDSHAKES_MAX, STRANGER_MESSAGE_BYTES_MAX,
 };
 use coffer_core::node::addresses::{Rank, Route};
 use coffer_manager::Manager;
@@ -20,6 +20,7 @@ use coffer_proto::v1::audit_relay_server::AuditRelayServer;
 use coffer_proto::v1::managers_server::ManagersServer;
 use coffer_proto::v1::peers_server::PeersServer;
 use coffer_proto::v1::raft_server::RaftServer;
+use coffer_proto::v1::task_relay_server::TaskRelayServer;
 use coffer_raft::RpcHandler;
 use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
@@ -96,6 +97,7 @@ async fn serve(
                 .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
+                .add_service(service!(TaskRelayServer, Arc::clone(&daemon), ATTACH_FRAME_BYTES_MAX))
                 .add_service(service!(NodeCaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
                 .serve_with_incoming_shutdown(ReceiverStream::new($connections), $stop)
         };

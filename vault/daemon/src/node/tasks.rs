@@ -30,6 +30,7 @@ impl Daemon {
         AgentSetup {
             delivery: Arc::clone(&self.delivery),
             logs: self.logs.clone(),
+            offers: Arc::clone(&self.offers),
             budget: Budget::new(self.config.task_data_bytes),
             starts_tasks: self.config.starts_tasks,
             private_images: self.config.state_dir.join("private-images"),

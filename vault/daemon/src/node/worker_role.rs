@@ -157,6 +157,7 @@ async fn run_worker(
     let info = daemon.upgrade().map(|daemon| WorkerInfo {
         opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
         logs: daemon.logs.clone(),
+        offers: Arc::clone(&daemon.offers),
         description: daemon.worker_description(&worker.addresses().local_addr),
         engine_silent_since: daemon.engine_silent_since.clone(),
     });

@@ -219,6 +219,16 @@ pub async fn logs(
     Ok(ManagersClient::new(channel).logs(request).await?.into_inner())
 }
 
+/// Connects to the streams of a task that another manager can reach.
+pub async fn attach(
+    dialer: &Dialer,
+    node_id: &str,
+    input: impl tonic::IntoStreamingRequest<Message = v1::AttachInput>,
+) -> Result<Streaming<v1::AttachOutput>, Status> {
+    let channel = dialer.channel(node_id, Lane::Output);
+    Ok(ManagersClient::new(channel).attach(input).await?.into_inner())
+}
+
 /// Forwards an update of a TTL check to the leader.
 pub(crate) async fn restart_ttl(
     dialer: &Dialer,

@@ -17,10 +17,12 @@ use coffer_proto::v1;
 use coffer_proto::v1::managers_server::Managers;
 use coffer_raft::{View, encode_data_keys};
 use coffer_storage::rollovers;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::{claim_of, manager_record, member};
 use super::{audit, ca, reports};
+use crate::api::admission::ResponseStream;
+use crate::api::attach;
 use crate::api::operator::logs;
 use crate::node::Daemon;
 
@@ -161,6 +163,15 @@ impl Managers for Daemon {
         // logs for any tenant.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
         Ok(Response::new(lines))
+    }
+
+    type AttachStream = ResponseStream<v1::AttachOutput>;
+
+    async fn attach(
+        &self,
+        request: Request<Streaming<v1::AttachInput>>,
+    ) -> Result<Response<Self::AttachStream>, Status> {
+        attach::serve_manager(self, request.into_inner()).await
     }
 
     async fn hello(

@@ -9,18 +9,18 @@ use coffer_core::state::State;
 use coffer_manager::{CallError, Changed};
 use coffer_proto::v1::services_server::Services;
 use coffer_proto::v1::{
-    ChangeResponse, CreateServiceRequest, CreateServiceResponse, InspectServiceRequest,
-    InspectServiceResponse, KillTasksRequest, KillTasksResponse, ListServicesRequest,
-    ListServicesResponse, ListTasksRequest, ListTasksResponse, LogsChunk, LogsRequest,
-    RemoveServiceRequest, RemoveServiceResponse, RollbackServiceRequest, ServiceAndTasks,
-    UpdateServiceRequest,
+    AttachInput, AttachOutput, ChangeResponse, CreateServiceRequest, CreateServiceResponse,
+    InspectServiceRequest, InspectServiceResponse, KillTasksRequest, KillTasksResponse,
+    ListServicesRequest, ListServicesResponse, ListTasksRequest, ListTasksResponse, LogsChunk,
+    LogsRequest, RemoveServiceRequest, RemoveServiceResponse, RollbackServiceRequest,
+    ServiceAndTasks, UpdateServiceRequest,
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::{holders, logs, nodes, specs};
 use crate::api::admission::{Reader, ResponseStream};
-use crate::api::convert;
 use crate::api::errors::OrStatus as _;
+use crate::api::{attach, convert};
 use crate::node::Daemon;
 
 pub(super) fn change_response(
@@ -51,6 +51,7 @@ fn task_messages<'a>(
 impl Services for Daemon {
     type WatchStream = ResponseStream<ServiceAndTasks>;
     type LogsStream = ResponseStream<LogsChunk>;
+    type AttachStream = ResponseStream<AttachOutput>;
 
     async fn create_service(
         &self,
@@ -217,5 +218,12 @@ impl Services for Daemon {
             service.id.object(),
             service.spec.name.as_str(),
         ))
+    }
+
+    async fn attach(
+        &self,
+        request: Request<Streaming<AttachInput>>,
+    ) -> Result<Response<Self::AttachStream>, Status> {
+        attach::serve_client(self, request).await
     }
 }
