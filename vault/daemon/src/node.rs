@@ -33,6 +33,7 @@ use coffer_core::node::election::ElectionReason;
 use coffer_core::node::{Availability, Role};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Relay;
+use coffer_manager::controllers::abandoned_runs::AbandonedRuns;
 use coffer_manager::controllers::audit_heads::AuditHeads;
 use coffer_manager::controllers::backup_schedule::BackupSchedule;
 use coffer_manager::controllers::cases::Cases;
@@ -348,6 +349,7 @@ impl Daemon {
         let listen = self.config.advertise.is_none().then_some(self.config.listen);
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
         tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
+        tokio::spawn(controllers::run(AbandonedRuns::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
         tokio::spawn(data_key_rotation::sync_data_keys(Arc::clone(&manager)));
         tokio::spawn(controllers::run(SecretRollout::default(), Arc::clone(&manager)));

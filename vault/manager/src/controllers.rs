@@ -2,6 +2,7 @@
 //! and this module contains the driver that they share. The driver waits for the watched state to
 //! change, runs a step, records the result and retries after a failure.
 
+pub mod abandoned_runs;
 pub mod audit_heads;
 pub mod backup_schedule;
 pub mod cases;

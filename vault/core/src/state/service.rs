@@ -19,7 +19,7 @@ use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
 use crate::secret::{Class, Meta, Secret, VersionRef};
-use crate::service::task::Task;
+use crate::service::task::{Task, TaskState};
 use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
@@ -329,6 +329,15 @@ impl State {
     /// since.
     pub fn task_spec(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
         self.services.get(task.service.object())?.task_spec(task.spec_index)
+    }
+
+    /// Returns the services of `coffer run` that have no task to run.
+    pub fn idle_runs(&self) -> impl Iterator<Item = ServiceId> {
+        let runs = self.services.iter().filter(|service| service.spec.task.client_digest.is_some());
+        runs.map(|service| service.id).filter(|id| {
+            let mut tasks = self.tasks().of_service(*id);
+            tasks.all(|task| task.desired != TaskState::Running || task.status.state.has_ended())
+        })
     }
 
     /// Starts or ends a rolling update. A decision about a different update is ignored.
