@@ -146,7 +146,7 @@ pub(crate) enum Command {
     Volume(VolumeCommand),
     /// Run a one-off command on a cluster node, with secrets as files
     #[command(
-        after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to, not on your machine. To run a local command with secrets as variables, use 'coffer exec'.\nExits with the command's exit code, or with 125 if it could not be started.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
+        after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to, not on your machine.\n\nInput, output and signals pass through unchanged, and are not logged. The command gets pipes, and nothing that you type: run interactive programs with 'coffer exec'. A pipe or file is read ahead, so add </dev/null inside a loop that reads its own input.\n\nExits with the command's exit code, or with 125 if Coffer could not start it or lost some of its output.\n\nExamples:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'\n  coffer run --secret source=db-password,env=PGPASSWORD -- pg_dump -h db shop | gzip >shop.gz"
     )]
     Run(Box<RunArgs>),
     /// Stream events from the cluster

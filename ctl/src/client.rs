@@ -75,7 +75,7 @@ pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 pub(crate) use reading::ReadSecret;
 pub(crate) use roots::RootRotationOptions;
 pub(crate) use secrets::{Content, CreateOptions, MetadataChange, Rotation, print_notices};
-pub(crate) use services::{LogLines, TaskExt};
+pub(crate) use services::TaskExt;
 pub(crate) use streams::ResponseStream;
 pub(crate) use trust::{AccessToken, AddedLogin, ListedIssuer, NewLogin, NewLoginMethod};
 

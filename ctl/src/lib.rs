@@ -57,8 +57,13 @@ pub fn main() -> ExitCode {
         Err(error) => return exit::handle_clap_error(error),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    exit::report(match runtime {
-        Ok(runtime) => runtime.block_on(commands::run(command, &choice)),
-        Err(error) => Err(Failure::startup(error)),
-    })
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => return exit::report(Err(Failure::startup(error))),
+    };
+
+    let result = runtime.block_on(commands::run(command, &choice));
+    // A thread may still be blocked on a standard stream.
+    runtime.shutdown_background();
+    exit::report(result)
 }

@@ -229,7 +229,7 @@ pub(crate) struct RunArgs {
     /// User and group ID to run as [default: a dedicated user]
     #[arg(short, long, value_name = "UID[:GID]")]
     pub(crate) user: Option<String>,
-    /// Time to wait after Ctrl-C before killing the command [default: 10s]
+    /// Time to wait after Ctrl-C or SIGTERM before killing the command [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) stop_grace_period: Option<u64>,
     /// Command to run

@@ -100,6 +100,15 @@ impl Client {
         }))
     }
 
+    /// Connects to a task's streams. The first message of `input` must name the task.
+    pub(crate) async fn attach(
+        &self,
+        input: impl tonic::IntoStreamingRequest<Message = v1::AttachInput>,
+    ) -> Result<ResponseStream<v1::AttachOutput, v1::AttachOutput>, CallError> {
+        let stream = self.request(self.services().attach(input)).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, Ok))
+    }
+
     /// Lists a service's tasks, including finished ones that are still retained.
     pub(crate) async fn tasks(&self, service: &str) -> Result<Vec<Task>, CallError> {
         self.fetch_tasks(service.to_owned(), String::new()).await

@@ -1,52 +1,83 @@
-//! `coffer run`: runs a single-task service in the foreground, forwarding its output and exit code.
+//! `coffer run`: runs a single-task service in the foreground, connected to its standard streams.
 
 mod name;
+mod streams;
 
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::name::ServiceName;
 use coffer_core::service::task::TaskState;
 use coffer_core::service::{Follow, Placement, RestartCondition, ServiceSpec, TaskSpec};
-use coffer_proto::v1::{LogStream, Task};
+use coffer_proto::v1::attach_input::Kind as Input;
+use coffer_proto::v1::{self, AttachRequest, Task};
+use coffer_service_spec::Service;
+use futures_util::StreamExt as _;
+use ring::digest::{SHA256, digest};
 use tokio::time::timeout;
 
+use self::streams::{Connection, Signals};
 use crate::args::{RunArgs, SettingArgs};
-use crate::client::{Client, LogLines, TaskExt as _};
+use crate::client::{Client, ResponseStream, TaskExt as _};
 use crate::commands::service;
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::limits::POLL_EVERY;
-use crate::signals::Signals;
+use crate::human::os_error;
 use crate::{out, random};
 
-/// How long to wait for remaining output after the command exits.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The exit code for a failure of Coffer's, as opposed to one of the command's.
+const CODE_NOT_RUN: u8 = 125;
+const CODE_INTERRUPTED: u8 = 130;
+const SIGINT: i32 = 2;
+/// How long to wait for the cluster to record the task's end, or to remove its service.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_NODE_ADVICE: &str = "A node that is drained or paused runs no commands: see \
+    'coffer node ls'. To choose another node, use --constraint.";
+
+type Changes = ResponseStream<v1::ServiceAndTasks, (Service, Vec<Task>)>;
 
 /// An unsuccessful outcome of the command.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum RunError {
+#[derive(Debug)]
+enum RunError {
     /// The command exited with this code and has printed its own error.
     Ended(u8),
     NotStarted(String, u8),
-    /// The command's service was removed.
-    ServiceRemoved,
+    /// The streams ended before the command's exit code arrived, for this reason.
+    Lost(String),
+    /// This process could not do this with one of its own streams.
+    Stream(&'static str, io::Error),
 }
 
 impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
-        match error {
-            RunError::Ended(code) => Self::silent(code),
+        let problem = match error {
+            RunError::Ended(code) => return Self::silent(code),
             RunError::NotStarted(reason, code) => {
-                Self::new(format_args!("the command was not started: {reason}")).with_code(code)
+                let text = format!("the command was not started: {reason}");
+                return Self::new(text).with_code(code);
             }
-            RunError::ServiceRemoved => Self::new("the command's service was removed"),
-        }
+            RunError::Lost(reason) => format!("the command's output is incomplete: {reason}"),
+            RunError::Stream(action, error) => format!("cannot {action}: {}", os_error(&error)),
+        };
+        let advice =
+            "The command is being stopped. Check what it has done before you run it again.";
+        Self::new(problem).with_note(advice).with_code(CODE_NOT_RUN)
     }
 }
 
-/// Runs a command until it exits or the user presses Ctrl-C.
+/// Runs a command, and returns its exit code.
 pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
+    // Any other code could be mistaken for the command's own.
+    let outcome = Box::pin(run_in_service(host, args)).await;
+    Ok(outcome.map_err(|failure| failure.with_code(CODE_NOT_RUN))??)
+}
+
+/// Creates a service for the command, and removes it afterward. Fails if it could not be created.
+async fn run_in_service(host: &Host, args: RunArgs) -> Result<Result<(), RunError>, Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
     let env = args.env.resolve()?;
     let client = Client::connect(host).await?;
@@ -58,12 +89,63 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
             ),
         );
     }
+
+    // Only the client that has this key can attach to the task.
+    let key = random::bytes::<32>();
+    let is_named = args.name.is_some();
+    let spec = Box::pin(build_spec(&client, args, env, &key)).await?;
+    let patience = Duration::from_nanos(spec.task.stop.grace_ns).saturating_add(END_TIMEOUT);
+
+    let mut was_interrupted = false;
+    let signals = streams::catch_signals().map_err(Failure::startup)?;
+    let mut signals = signals.inspect(|number| was_interrupted |= *number == SIGINT).boxed();
+
+    let id = if is_named {
+        client.create_service(&spec).await?
+    } else {
+        Box::pin(name::create_service(host, &client, spec)).await?
+    };
+    let result = Box::pin(supervise(&client, &id, &key, &mut signals, patience)).await;
+
+    // If this fails, the cluster removes the service by itself.
+    timeout(END_TIMEOUT, client.remove_service(&id)).await.ok();
+    drop(signals);
+
+    // A shell ends its script or loop only if the command has died of Ctrl-C. `exec` removes our
+    // handler for it.
+    if was_interrupted && matches!(result, Err(RunError::Ended(CODE_INTERRUPTED))) {
+        drop(Command::new("/bin/sh").args(["-c", "kill -INT $$"]).exec());
+    }
+    Ok(result)
+}
+
+async fn build_spec(
+    client: &Client,
+    args: RunArgs,
+    env: Vec<String>,
+    key: &[u8],
+) -> Result<ServiceSpec, Failure> {
     let mut constraints = args.constraints;
     if constraints.is_empty() {
-        constraints.push(format!("node.id=={}", client.status().await?.node_id));
+        let status = client.status().await?;
+        if status.locked {
+            return Err(Failure::new("this manager is locked: run 'coffer cluster unlock'"));
+        }
+        constraints.push(format!("node.id=={}", status.node_id));
     }
-    let is_named = args.name.is_some();
     let name = args.name.unwrap_or_else(|| format!("run-{}", random::hex::<4>()));
+    let task = TaskSpec {
+        command: args.command,
+        env,
+        certificates: args.certificates.grants(),
+        client_digest: digest(&SHA256, key).as_ref().try_into().ok(),
+        ..TaskSpec::default()
+    };
+    let mut spec = ServiceSpec {
+        placement: Placement::parse(&constraints, &[])?,
+        ..ServiceSpec::of(ServiceName::parse(&name)?, task)
+    };
+
     let settings = SettingArgs {
         workdir: args.workdir,
         user: args.user,
@@ -71,173 +153,97 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
         restart_condition: Some(RestartCondition::Never),
         ..SettingArgs::default()
     };
-    let certificates = args.certificates.grants();
-    let task = TaskSpec { command: args.command, env, certificates, ..TaskSpec::default() };
-    let mut spec = ServiceSpec {
-        placement: Placement::parse(&constraints, &[])?,
-        ..ServiceSpec::of(ServiceName::parse(&name)?, task)
-    };
     settings.apply(&mut spec)?;
+
     let task = Arc::make_mut(&mut spec.task);
-    service::grant_files(&client, task, [args.secrets, args.configs]).await?;
+    service::grant_files(client, task, [args.secrets, args.configs]).await?;
     // A secret passed in an environment variable cannot be updated without a restart. Pin its
     // version, so that a rotation never restarts the command.
     task.set_default_follow(Follow::Pinned);
-    let mut signals = Signals::listen().map_err(Failure::startup)?;
-    let id = if is_named {
-        client.create_service(&spec).await?
-    } else {
-        Box::pin(name::create_service(host, &client, spec)).await?
-    };
-    let exit_code = Box::pin(supervise(&client, &id, &mut signals)).await;
-    // Remove the service regardless of the outcome.
-    let removed = client.remove_service(&id).await;
-    match exit_code? {
-        0 => Ok(removed?),
-        code => Err(RunError::Ended(code).into()),
-    }
+    Ok(spec)
 }
 
-/// Forwards the command's output, and stops the command when this process receives a signal.
-async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
-    let mut lines = client.logs(id, true, None, 0).await?;
-    let mut changes = client.watch_service(id).await?;
-    let mut printed_lines = 0;
-    let mut blocker = String::new();
-    let mut is_stopped = false;
-    loop {
-        tokio::select! {
-            // Handle output before status changes, because the daemon may discard the task and its
-            // log once the task exits.
-            biased;
-            line = lines.next() => {
-                let line = line?.ok_or(RunError::ServiceRemoved)?;
-                out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
-                printed_lines += 1;
-            }
-            () = signals.next() => {
-                if is_stopped {
-                    return Err(RunError::ServiceRemoved.into());
-                }
-                is_stopped = true;
-                let service = client.inspect_service(id).await?;
-                let scaled_down = ServiceSpec { replicas: 0, ..service.spec.clone() };
-                client.update_service(&service, &scaled_down).await?;
-            }
-            changed = changes.changed() => {
-                let (service, tasks) = changed?;
-                if let Some(code) = command_exit_code(&tasks, is_stopped)? {
-                    drain_output(client, id, &mut lines, printed_lines, is_stopped).await?;
-                    return Ok(code);
-                }
-                if tasks.is_empty() {
-                    report_blocker(service.blocker, &mut blocker);
-                }
-            }
-        }
-    }
-}
-
-/// Prints the reason that the task is pending, whenever it changes.
-fn report_blocker(reason: String, reported: &mut String) {
-    if reason != *reported {
-        *reported = reason;
-        if !reported.is_empty() {
-            out::error_line(format_args!("waiting: {reported}"));
-        }
-    }
-}
-
-/// Returns the exit code of a finished task.
-fn task_exit_code(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
-    let code = code.map(|code| u8::try_from(code).unwrap_or(u8::MAX));
-    match code {
-        Some(code) if state != TaskState::Rejected => Ok(code),
-        code => Err(RunError::NotStarted(error.to_owned(), code.unwrap_or(125))),
-    }
-}
-
-/// Returns the command's exit code, or `None` while it is running.
-fn command_exit_code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
-    let Some(task) = tasks.iter().max_by_key(|task| task.status_at) else {
-        // The service has no task. If we scaled it to zero after a signal, the daemon has already
-        // discarded the task, so return the exit code for SIGINT.
-        return Ok(is_stopped.then_some(130));
-    };
-    if !task.current().has_ended() {
-        return Ok(None);
-    }
-    task_exit_code(task.current(), task.exit_code, &task.error).map(Some)
-}
-
-/// Prints the output that has not been forwarded yet. The task has exited and its log is complete,
-/// so this fetches the log again to find out how many lines to wait for.
-async fn drain_output(
+/// Connects to the service's task, and copies its streams until it has exited.
+async fn supervise(
     client: &Client,
     id: &str,
-    lines: &mut LogLines,
-    mut printed_lines: usize,
-    is_stopped: bool,
-) -> Result<(), Failure> {
-    let mut full_log = client.logs(id, false, None, 0).await?;
-    let mut count = 0;
-    while full_log.next().await?.is_some() {
-        count += 1;
+    key: &[u8],
+    signals: &mut Signals<'_>,
+    patience: Duration,
+) -> Result<(), RunError> {
+    let connection = tokio::select! {
+        connection = connect(client, id, key) => connection?,
+        Some(number) = signals.next() => return Err(RunError::Ended(to_code(number + 128))),
+    };
+    let result = connection.copy(signals, patience).await;
+
+    // The cluster knows why a task did not start. And once it has recorded the end, the next
+    // command no longer finds the task among the holders of a secret.
+    let ended = async { wait_for_end(&mut client.watch_service(id).await.ok()?).await };
+    let task = timeout(END_TIMEOUT, ended).await.ok().flatten();
+    let exit = result.map_err(|error| task.as_ref().and_then(rejection).unwrap_or(error))?;
+
+    if !exit.reason.is_empty() {
+        out::error_line(exit.reason);
     }
-    loop {
-        // If we stopped the task, the daemon may have discarded its log, which makes `count` too
-        // low. In that case, wait briefly for more lines anyway.
-        let time_limit = match printed_lines < count {
-            true => DRAIN_TIMEOUT,
-            false if is_stopped => POLL_EVERY,
-            false => break,
-        };
-        let Ok(line) = timeout(time_limit, lines.next()).await else { break };
-        let Some(line) = line? else { break };
-        out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
-        printed_lines += 1;
-    }
-    Ok(())
+    if exit.code == 0 { Ok(()) } else { Err(RunError::Ended(to_code(exit.code))) }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+async fn connect(client: &Client, id: &str, key: &[u8]) -> Result<Connection, RunError> {
+    let mut changes = client.watch_service(id).await.map_err(not_started)?;
+    let task_id = wait_for_task(&mut changes).await?;
 
-    #[test]
-    fn exit_code_follows_task_state() {
-        let task = |state: TaskState, exit_code, error: &str| Task {
-            id: "t".to_owned(),
-            service_name: "run".to_owned(),
-            slot: 1,
-            node_id: String::new(),
-            node_hostname: String::new(),
-            state: state.number(),
-            desired_state: TaskState::Running.number(),
-            status_at: 0,
-            error: error.to_owned(),
-            exit_code,
-            command: String::new(),
-            is_outdated: false,
-            ..Task::default()
+    let (input, request) = streams::request();
+    input.try_send(Input::Open(AttachRequest { task_id, key: key.to_vec() })).ok();
+    let rejected = async { rejection(&wait_for_end(&mut changes).await?) };
+    tokio::select! {
+        biased;
+        output = client.attach(request) => {
+            Ok(Connection { input, output: output.map_err(not_started)? })
+        }
+        Some(error) = rejected => Err(error),
+    }
+}
+
+/// Returns the ID of the service's task. The cluster removes a service that gets none.
+async fn wait_for_task(changes: &mut Changes) -> Result<String, RunError> {
+    let mut blocker = String::new();
+    loop {
+        let (service, tasks) = match changes.changed().await {
+            Ok(change) => change,
+            Err(error) if blocker.is_empty() => return Err(not_started(error)),
+            Err(_) => return Err(not_started(format!("{blocker}\n{NO_NODE_ADVICE}"))),
         };
-        let not_started = |reason: &str, code| Err(RunError::NotStarted(reason.to_owned(), code));
-        for (tasks, is_stopped, expected) in [
-            (vec![], false, Ok(None)),
-            (vec![], true, Ok(Some(130))),
-            (vec![task(TaskState::Running, None, "")], false, Ok(None)),
-            (vec![task(TaskState::Complete, Some(0), "")], false, Ok(Some(0))),
-            (vec![task(TaskState::Failed, Some(3), "non-zero")], false, Ok(Some(3))),
-            (vec![task(TaskState::Shutdown, Some(143), "")], true, Ok(Some(143))),
-            (
-                vec![task(TaskState::Rejected, Some(127), "no file")],
-                false,
-                not_started("no file", 127),
-            ),
-            (vec![task(TaskState::Rejected, None, "no key")], false, not_started("no key", 125)),
-        ] {
-            let states: Vec<_> = tasks.iter().map(|task| task.current().display_name()).collect();
-            assert_eq!(command_exit_code(&tasks, is_stopped), expected, "{states:?}");
+        if let Some(task) = tasks.into_iter().next() {
+            return Ok(task.id);
+        }
+
+        if service.blocker != blocker && !service.blocker.is_empty() {
+            out::error_line(format_args!("waiting: {}", service.blocker));
+        }
+        blocker = service.blocker;
+    }
+}
+
+async fn wait_for_end(changes: &mut Changes) -> Option<Task> {
+    loop {
+        let (_, tasks) = changes.changed().await.ok()?;
+        if let Some(task) = tasks.into_iter().find(|task| task.current().has_ended()) {
+            return Some(task);
         }
     }
+}
+
+/// Returns why a task's command never ran, if it did not.
+fn rejection(task: &Task) -> Option<RunError> {
+    let code = task.exit_code.map_or(CODE_NOT_RUN, to_code);
+    (task.current() == TaskState::Rejected).then(|| RunError::NotStarted(task.error.clone(), code))
+}
+
+fn not_started(reason: impl std::fmt::Display) -> RunError {
+    RunError::NotStarted(reason.to_string(), CODE_NOT_RUN)
+}
+
+fn to_code(code: i32) -> u8 {
+    u8::try_from(code).unwrap_or(u8::MAX)
 }

@@ -16,6 +16,7 @@ mod postgres;
 mod readers;
 mod reference;
 mod release;
+mod run;
 pub(crate) mod screens;
 mod stacks;
 mod starts;

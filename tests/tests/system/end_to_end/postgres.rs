@@ -1,4 +1,4 @@
-//! Tests secret rollbacks with tasks that log in to a real PostgreSQL server.
+//! Tests secret rollbacks and `coffer run` with tasks that log in to a real PostgreSQL server.
 
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -37,6 +37,11 @@ while :; do
     sleep 0.3
 done
 "#;
+
+/// A script that runs PostgreSQL's program `$1` from the root file system `$0`.
+const TOOL: &str = r#"libraries=$(echo "$0"/lib/*-linux-gnu):$(echo "$0"/usr/lib/*-linux-gnu)
+program=$(echo "$0"/usr/lib/postgresql/*/bin/$1); shift
+exec "$0"/lib/*-linux-gnu/ld-linux-*.so.? --library-path "$libraries" "$program" "$@""#;
 
 struct Server(Child);
 
@@ -79,5 +84,20 @@ fn rollback_during_a_canary_restores_the_working_password() {
     wait_until("the canary logs in again", || count("accepted two") == 4);
     assert_eq!(rollback().code, Some(1), "a repeated command does not go back further");
     assert_eq!((count(" one"), count("refused three")), (0, 1));
+
+    load_and_dump(&node, &address);
     daemon.stop();
+}
+
+/// Sends a table through `psql <file`, and gets it back through `pg_dump | gzip`.
+fn load_and_dump(node: &Node, address: &str) {
+    let script = format!(
+        r#"set -eo pipefail
+        pg() {{ coffer run --secret source=db,env=PGPASSWORD -- sh -c '{TOOL}' {MOUNT_POINT} "$@" postgresql://app@{address}/postgres; }}
+        {{ echo 'create table t (n int); copy t from stdin;'; seq 200000; echo '\.'; }} >load.sql
+        pg psql -q <load.sql
+        pg pg_dump | gzip >dump.gz
+        zcat dump.gz | grep -x '[0-9][0-9]*' | cmp - <(seq 200000)"#
+    );
+    super::run::shell(node, &script).assert_ok();
 }

@@ -1,13 +1,11 @@
 //! Tests services and their tasks: replicas, logs, stopping, restarting, rejected tasks and access
 //! to secrets.
 
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Stdio;
 
 use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
 use coffer_tests::{Daemon, Node, needs, wait_for, wait_until};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 #[test]
 fn two_replicas_run_and_each_reads_the_secret() {
@@ -298,34 +296,17 @@ fn unsupervised_task_dies_and_restarts_with_the_daemon() {
 }
 
 #[test]
-fn run_forwards_output_and_exit_code() {
+fn logs_mark_where_lines_were_dropped() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
-    node.create_secret("pw", b"value");
-    let script = "cat /run/secrets/pw; echo; seq 2000; echo aside >&2; exit 3";
-    let run = node.coffer(&["run", "--secret", "pw", "--", "sh", "-c", script]);
-    let lines = run.stdout.lines().count();
-    let last = run.stdout.lines().last();
-    assert_eq!((run.code, lines, last), (Some(3), 2_001, Some("2000")), "{}", run.stderr);
-    assert!(run.stdout.starts_with("value\n1\n"));
-    assert_eq!(run.stderr, "aside\n");
-    let missing = node.coffer(&["run", "--", "/no/such/program"]);
-    assert_eq!(missing.code, Some(127), "{missing:?}");
-    assert!(missing.stderr.contains("not started"), "{missing:?}");
-    // Interrupting `coffer run` stops the command.
-    let script = "trap 'echo ends; exit 7' TERM; echo begun; while :; do sleep 0.05; done";
-    let mut command = node.coffer_command(&["run", "--name", "long", "--", "sh", "-c", script]);
-    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
-    let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
-    assert_eq!(output.next().unwrap().unwrap(), "begun");
-    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
-    assert_eq!(output.next().unwrap().unwrap(), "ends");
-    let code = child.wait().unwrap().code();
-    assert!([Some(7), Some(130)].contains(&code), "{code:?}");
-    assert_eq!(
-        node.coffer(&["service", "ls", "-q"]).stdout,
-        "",
-        "the temporary service should be removed"
+    node.create_service("web", &[], "seq 20000; exec sleep 1000");
+    node.wait_for_logs("web", "| 20000");
+
+    let logs = node.coffer(&["service", "logs", "web"]).assert_ok();
+    assert!(logs.lines().next().unwrap().ends_with("| [coffer: lines were dropped here]"));
+    assert_eq!(logs.matches("dropped").count(), 1);
+    assert!(
+        !node.coffer(&["service", "logs", "--tail", "10", "web"]).assert_ok().contains("dropped")
     );
 }
 
