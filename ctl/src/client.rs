@@ -107,7 +107,7 @@ pub(crate) enum CallError {
     TimedOut { host: Host, time_limit: Duration },
     #[error("{0}")]
     LoggedOut(#[source] LoginRequired),
-    #[error("Error response from daemon: {message}")]
+    #[error("{message}")]
     Refused { message: String, refusal: RejectionKind },
     #[error(
         "the request is {bytes} bytes, but the limit is {REQUEST_BYTES_MAX} (4 MiB); nothing was sent. Split the values across several commands"

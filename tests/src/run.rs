@@ -60,12 +60,6 @@ impl Run {
         let expected = Self { code: Some(1), stdout: String::new(), stderr: format!("{text}\n") };
         assert_eq!(self, expected);
     }
-
-    /// Asserts that the daemon rejected the request with this message.
-    #[track_caller]
-    pub fn assert_refused_by_daemon(self, text: &str) {
-        self.assert_refused(&format!("Error response from daemon: {text}"));
-    }
 }
 
 fn strip_wait_notices(stderr: &str) -> String {

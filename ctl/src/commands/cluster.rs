@@ -46,8 +46,8 @@ pub(crate) enum ClusterError {
     #[error("invalid availability {0}: expected active, pause or drain")]
     Availability(String),
     #[error(
-        "Timeout was reached before node joined. The attempt to join the swarm will continue in the \
-         background. Use the \"coffer status\" command to see the current swarm status of your node."
+        "Timeout was reached before node joined. The attempt to join the cluster will continue in the \
+         background. Use the \"coffer status\" command to see the current cluster status of your node."
     )]
     StillJoining,
     #[error("{0}")]

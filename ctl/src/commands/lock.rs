@@ -26,12 +26,12 @@ const WAS_PENDING: &str = "This key was pending because an earlier command did n
 const MAY_BE_PENDING: &str = "The new unlock key may not be active. Keep it and any previous key \
                               until 'coffer cluster unlock-key' succeeds.";
 
-/// An error from an autolock command. Messages match Docker Swarm's where possible.
+/// An error from an autolock command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LockError {
-    #[error("Error: This node is not part of a swarm")]
+    #[error("This node is not part of a cluster")]
     NotInACluster,
-    #[error("Error: swarm is not locked")]
+    #[error("cluster is not locked")]
     NotLocked,
     #[error("no unlock key is set")]
     NoKey,

@@ -144,9 +144,9 @@ async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Resu
         let change = UpdateNodeRequest { role: Some(role.into()), ..UpdateNodeRequest::default() };
         role_progress::show(host, &node.id, client.update_node(&node.id, change)).await?;
         if role == NodeRole::Manager {
-            out::progress(format_args!("Node {reference} promoted to a manager in the swarm."))?;
+            out::progress(format_args!("Node {reference} promoted to a manager in the cluster."))?;
         } else {
-            out::progress(format_args!("Manager {reference} demoted in the swarm."))?;
+            out::progress(format_args!("Manager {reference} demoted in the cluster."))?;
         }
     }
     Ok(())

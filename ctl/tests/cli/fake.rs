@@ -36,7 +36,7 @@ use values::StoredValue;
 
 pub(crate) const ROOT: &str = "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n";
 pub(crate) const UNLOCK_KEY: &str = "SWMKEY-1-k";
-const NOT_A_MANAGER: &str = "This node is not a swarm manager.";
+const NOT_A_MANAGER: &str = "this node is not in a cluster";
 pub(crate) const NODE: &str = "nnnnnnnnnnnnnnnnnnnnnnnnn";
 pub(crate) const TASK: &str = "tttttttttttttttttttttttttt";
 
@@ -173,7 +173,7 @@ impl Swarm for FakeService {
     async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         let was_initialized = std::mem::replace(&mut self.state().initialized, true);
         if was_initialized {
-            return Err(Status::unavailable("This node is already part of a swarm."));
+            return Err(Status::unavailable("This node is already part of a cluster."));
         }
         respond(v1::InitResponse {
             node_id: NODE.to_owned(),
@@ -215,7 +215,7 @@ impl Swarm for FakeService {
     }
 
     async fn unlock(&self, _: Request<v1::UnlockRequest>) -> RpcResult<v1::UnlockResponse> {
-        Err(Status::failed_precondition("swarm is not locked"))
+        Err(Status::failed_precondition("cluster is not locked"))
     }
 
     async fn api_port(&self, _: Request<v1::ApiPortRequest>) -> RpcResult<v1::ApiPortResponse> {

@@ -11,7 +11,7 @@ fn join_reads_token_from_flag_or_stdin() {
     let join = |token, addr| ["swarm", "join", "--token", token, addr];
     assert_eq!(fake.run(&join("SWMTKN-1-m", "10.0.0.1:2377"), b""), joined);
     assert_eq!(fake.run(&join("-", "10.0.0.1:2377"), b"SWMTKN-1-m\n"), joined);
-    let refused = failed_run("", "Error response from daemon: invalid join token\n");
+    let refused = failed_run("", "invalid join token\n");
     assert_eq!(fake.run(&join("other", "10.0.0.1:2377"), b""), refused);
     let timed_out = fake.run(&join("SWMTKN-1-m", "10.0.0.1:1"), b"");
     assert_eq!(timed_out.code, Some(1));
@@ -40,7 +40,7 @@ fn leave_requires_force() {
         fake.run(&["swarm", "leave", "--force"], b""),
         successful_run("Node left the swarm.\n")
     );
-    let text = "Error response from daemon: Use `--force` to ignore this message.\n";
+    let text = "Use `--force` to ignore this message.\n";
     assert_eq!(fake.run(&["swarm", "leave"], b""), failed_run("", text));
 }
 
@@ -97,9 +97,9 @@ fn nodes_filter_by_engine_and_node_labels() {
 fn promote_and_demote_report_changes_and_no_ops() {
     let fake = Fake::start();
     for (args, text) in [
-        (["node", "promote", "hand"], "Node hand promoted to a manager in the swarm.\n"),
+        (["node", "promote", "hand"], "Node hand promoted to a manager in the cluster.\n"),
         (["node", "promote", "host"], "Node host is already a manager.\n"),
-        (["node", "demote", "host"], "Manager host demoted in the swarm.\n"),
+        (["node", "demote", "host"], "Manager host demoted in the cluster.\n"),
         (["node", "demote", "hand"], "Node hand is already a worker.\n"),
     ] {
         assert_eq!(fake.run(&args, b""), successful_run(text), "{args:?}");
@@ -136,8 +136,7 @@ fn update_and_rm_resolve_self() {
     let update = ["node", "update", "--label-add", "a=b", "self"];
     assert_eq!(fake.run(&update, b""), successful_run("self\n"));
     assert_eq!(fake.state().node_updates[0].reference, NODE);
-    let text =
-        format!("Error response from daemon: node {NODE} is not down and can't be removed\n");
+    let text = format!("node {NODE} is not down and can't be removed\n");
     assert_eq!(fake.run(&["node", "rm", "self"], b""), failed_run("", &text));
 }
 
@@ -148,7 +147,7 @@ fn node_rm_reports_each_result() {
     assert_eq!((forced.code, forced.stdout.as_str()), (Some(0), "a\nb\n"));
     // The fake daemon has no reports, which must not fail the removal.
     assert!(forced.stderr.ends_with("run: coffer exposure node:b\n"), "{forced:?}");
-    let text = "Error response from daemon: node a is not down and can't be removed\n";
+    let text = "node a is not down and can't be removed\n";
     assert_eq!(fake.run(&["node", "rm", "a"], b""), failed_run("", text));
 }
 
@@ -161,7 +160,7 @@ fn node_inspect_matches_docker_format() {
     );
     assert_eq!(run, successful_run("host manager\n"));
     let run = fake.run(&["node", "inspect", "nobody"], b"");
-    assert_eq!(run, failed_run("[]\n", "Error response from daemon: node nobody not found\n"));
+    assert_eq!(run, failed_run("[]\n", "node nobody not found\n"));
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
     let (manager, worker) =
         run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
@@ -170,7 +169,7 @@ fn node_inspect_matches_docker_format() {
         "{manager}"
     );
     assert!(worker.contains("Hostname:           hand\n") && worker.contains("worker"), "{worker}");
-    assert_eq!(run.stderr, "Error response from daemon: node nobody not found\n");
+    assert_eq!(run.stderr, "node nobody not found\n");
 }
 
 #[test]

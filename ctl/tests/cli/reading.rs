@@ -92,7 +92,7 @@ fn conflicting_secret_edit_is_discarded() {
     let rotate_command =
         format!("printf other | '{coffer}' -H 'unix://{}' secret rotate a -", socket.display());
     let run = edit(&fake, &format!("{rotate_command} >/dev/null && printf mine >\"$1\" && echo"));
-    assert_eq!(run.stderr, "Error response from daemon: update out of sequence\n");
+    assert_eq!(run.stderr, "update out of sequence\n");
     let file = Path::new(run.stdout.trim());
     assert!(file.ends_with("a") && !file.parent().unwrap().exists(), "{}", run.stdout);
     assert_eq!(fake.state().secrets["a"].values.len(), 2);

@@ -123,7 +123,7 @@ fn discarded_events_error_explains_how_to_resume() {
     let fake = fake_with_events(&some_events(), true);
     for follow in [&["--no-follow"][..], &[]] {
         let run = fake.run(&[&["events", "--since", "3"], follow].concat(), b"");
-        let text = "Error response from daemon: index 3 is no longer remembered\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events.\n";
+        let text = "index 3 is no longer remembered\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events.\n";
         assert_eq!(run, failed_run("", text));
     }
 }

@@ -55,7 +55,7 @@ fn root_certificate_is_printed_verbatim() {
 fn revoke_continues_after_error() {
     let fake = Fake::start();
     let run = fake.run(&["cluster", "join-token", "revoke", "other", "tok1"], b"");
-    assert_eq!(run, failed_run("tok1\n", "Error response from daemon: token other not found\n"));
+    assert_eq!(run, failed_run("tok1\n", "token other not found\n"));
 }
 
 #[test]

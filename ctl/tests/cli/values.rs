@@ -46,7 +46,7 @@ fn config_inspect_includes_value() {
     );
     let list = fake.stdout_of(&["config", "ls"], b"");
     assert!(list.starts_with("ID                          NAME      CREATED"), "{list}");
-    let not_found = "Error response from daemon: config none not found\n";
+    let not_found = "config none not found\n";
     assert_eq!(fake.run(&["config", "rm", "none", "web"], b""), failed_run("web\n", not_found));
     assert!(fake.state().configs.is_empty());
 }
@@ -66,7 +66,7 @@ fn daemon_rejects_unknown_filter() {
     let fake = Fake::start();
     for (class, key) in [("secret", "bogus"), ("config", "bogus"), ("config", "names")] {
         let run = fake.run(&[class, "ls", "-f", &format!("{key}=x")], b"");
-        let text = format!("Error response from daemon: invalid filter '{key}'\n");
+        let text = format!("invalid filter '{key}'\n");
         assert_eq!(run, failed_run("", &text), "{class}");
     }
 }
@@ -105,7 +105,7 @@ fn from_dir_is_atomic() {
     scratch.file("b", b"v");
     let dir = scratch.path("").display().to_string();
     let run = fake.run(&["secret", "create", "--from-dir", &dir], b"");
-    assert_eq!(run, failed_run("", "Error response from daemon: secret b already exists\n"));
+    assert_eq!(run, failed_run("", "secret b already exists\n"));
     assert_eq!(fake.state().secrets.len(), 1);
 }
 
@@ -229,7 +229,7 @@ fn conflicting_config_edit_is_kept() {
     );
     let run = edit(&fake, &editor);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), "web version 2\n"));
-    let prefix = "Error response from daemon: update out of sequence\nyour edits are saved";
+    let prefix = "update out of sequence\nyour edits are saved";
     assert!(run.stderr.starts_with(prefix), "{}", run.stderr);
     let path = Path::new(run.stderr.split_whitespace().last().unwrap());
     assert_eq!(fs::read(path).unwrap(), b"port = 8080\nhost = a\n");
@@ -250,7 +250,7 @@ fn several_objects_are_rotated_in_one_request() {
         let [arg_a, arg_b] = [format!("a={file}"), "b=-".to_owned()];
         let stdout = fake.stdout_of(&[class, "rotate", &arg_a, &arg_b], b"from standard input");
         assert_eq!(stdout, "a version 2\nb version 3\n");
-        let not_found = format!("Error response from daemon: {class} none not found\n");
+        let not_found = format!("{class} none not found\n");
         let run = fake.run(&[class, "rotate", &arg_a, "none=-"], b"x");
         assert_eq!(run, failed_run("", &not_found));
     }
@@ -348,7 +348,7 @@ fn stale_if_version_is_rejected() {
     fake.stdout_of(&["secret", "create", "a", "-"], b"one");
     let rotate_args = ["secret", "rotate", "--if-version", "11", "a", "-"];
     assert_eq!(fake.stdout_of(&rotate_args, b"two"), "a version 2\n");
-    let stale = "Error response from daemon: update out of sequence\n";
+    let stale = "update out of sequence\n";
     assert_eq!(fake.run(&rotate_args, b"three"), failed_run("", stale));
     assert_eq!(fake.state().secrets["a"].values.len(), 2);
 }
@@ -367,7 +367,7 @@ fn pending_version_requires_activation() {
         assert_eq!(fake.stdout_of(&[class, "activate", "a@previous"], b""), "a@previous\n");
         assert_eq!(fake.stdout_of(&[class, "rollback", "a"], b""), "a: v2 -> v1\n");
         assert_eq!(fake.versions(class, "a"), "2 previous\n1 current\n");
-        let text = format!("Error response from daemon: {class} a has no version pending\n");
+        let text = format!("{class} a has no version pending\n");
         assert_eq!(fake.run(&[class, "activate", "a"], b""), failed_run("", &text));
     }
 }
@@ -388,7 +388,7 @@ fn versions_render_as_table_numbers_or_json() {
         json.contains("\"Labels\":\"current\",\"Size\":\"7B\",\"States\":\"\",\"Tasks\":\"0\",\"Version\":\"2\""),
         "{json}"
     );
-    let not_found = "Error response from daemon: secret none not found\n";
+    let not_found = "secret none not found\n";
     assert_eq!(fake.run(&["secret", "versions", "none"], b""), failed_run("", not_found));
 }
 
@@ -418,14 +418,14 @@ fn destroying_version_in_use_requires_force() {
         fake.mark_in_use(class, "a", 1);
         for flag in ["-y", "--yes"] {
             let run = fake.run(&[class, "destroy", flag, "--version", "1", "a"], b"");
-            assert_eq!(run, failed_run("", "Error response from daemon: it is held\n"), "{flag}");
+            assert_eq!(run, failed_run("", "it is held\n"), "{flag}");
         }
         assert_eq!(
             fake.stdout_of(&[class, "destroy", "--force", "--version", "1", "a"], b""),
             "a\n"
         );
         assert_eq!(fake.stdout_of(&[class, "versions", "-q", "a"], b""), "2\n");
-        let not_found = "Error response from daemon: no version 1\n";
+        let not_found = "no version 1\n";
         let run = fake.run(&[class, "destroy", "-f", "--version", "1", "a"], b"");
         assert_eq!(run, failed_run("", not_found));
     }

@@ -23,7 +23,7 @@ fn init_and_join_token_output_matches_docker() {
         "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n\nWithout autolock, a stolen disk is readable. See: coffer doctor --production\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), successful_run(&init_output));
-    let already_joined = "Error response from daemon: This node is already part of a swarm.\n";
+    let already_joined = "This node is already part of a cluster.\n";
     assert_eq!(fake.run(&["swarm", "init"], b""), failed_run("", already_joined));
     assert_eq!(fake.run(&["swarm", "join-token", "worker"], b""), successful_run(worker_hint));
     assert_eq!(
@@ -92,7 +92,7 @@ fn autolock_output_matches_docker() {
     let rotated =
         format!("Successfully rotated manager unlock key.\n\n{}", unlock_hint("SWMKEY-1-new"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "--rotate"], b""), successful_run(&rotated));
-    let not_locked = failed_run("", "Error: swarm is not locked\n");
+    let not_locked = failed_run("", "cluster is not locked\n");
     assert_eq!(fake.run(&["swarm", "unlock"], b"SWMKEY-1-k\n"), not_locked);
 }
 
@@ -101,7 +101,7 @@ fn duplicate_name_error_matches_docker() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let run = fake.run(&["secret", "create", "a", "-"], b"v");
-    assert_eq!(run, failed_run("", "Error response from daemon: secret a already exists\n"));
+    assert_eq!(run, failed_run("", "secret a already exists\n"));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn inspect_prints_found_objects_despite_errors() {
          \"Versions\": [\n            {{\n                \"Number\": 1,\n                \"Labels\": [\n                    \
          \"current\"\n                ],\n                \"HeldBy\": []\n            }}\n        ]\n    }}\n]\n"
     );
-    let not_found = "Error response from daemon: secret none not found\n";
+    let not_found = "secret none not found\n";
     assert_eq!(fake.run(&["secret", "inspect", "a"], b""), successful_run(&json));
     assert_eq!(fake.run(&["secret", "inspect", "none", "a"], b""), failed_run(&json, not_found));
     assert_eq!(fake.run(&["secret", "inspect", "none"], b""), failed_run("[]\n", not_found));
@@ -149,7 +149,7 @@ fn inspect_prints_found_objects_despite_errors() {
 fn secret_rm_continues_after_error() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
-    let not_found = |name| format!("Error response from daemon: secret {name} not found\n");
+    let not_found = |name| format!("secret {name} not found\n");
     let run = fake.run(&["secret", "remove", "x", "a", "y"], b"");
     assert_eq!(run, failed_run("a\n", &[not_found("x"), not_found("y")].concat()));
     assert!(fake.state().secrets.is_empty());
@@ -308,7 +308,7 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
     );
     let run = fake.run(&["service", "inspect", "-f", "{{.Spec.Mode}}", "web"], b"");
     assert_eq!(run, successful_run("map[Replicated:map[Replicas:2]]\n"));
-    let not_found = "Error response from daemon: service none not found\n";
+    let not_found = "service none not found\n";
     assert_eq!(fake.run(&["service", "ps", "none"], b""), failed_run("", not_found));
     assert_eq!(fake.run(&["service", "rm", "none", "web"], b""), failed_run("web\n", not_found));
 }

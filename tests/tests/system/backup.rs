@@ -116,7 +116,7 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     assert_ne!(new_token, token, "tokens are new");
     assert_eq!(new_token.split('-').nth(2), token.split('-').nth(2), "the root is the same");
     new.coffer(&["backup", "restore", "-i", &key, &backup])
-        .assert_refused_by_daemon("This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.");
+        .assert_refused("This node is already part of a cluster. Use \"coffer cluster leave\" to leave this cluster and join another one.");
 
     let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).assert_ok();
     wait_until("the audit log records the save", || calls(&old).contains("Backup/Save"));
@@ -184,11 +184,11 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     assert!(output.contains("wrong identity or passphrase"), "{output}");
     assert_eq!(dir_contents(&new.state_dir()), before, "nothing was touched");
     let info = new.coffer(&["node", "ls"]);
-    assert!(info.stderr.contains("not a swarm manager"), "{info:?}");
+    assert!(info.stderr.contains("not in a cluster"), "{info:?}");
 
     // Restoring into an existing cluster also fails. The empty node still accepts a valid backup.
     let output = run_expecting_error(&old, "restore", &key, &text(&backup));
-    assert!(output.contains("already part of a swarm"), "{output}");
+    assert!(output.contains("already part of a cluster"), "{output}");
     assert_eq!(old.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
     new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).assert_ok();
     assert_eq!(new.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
@@ -315,7 +315,7 @@ fn invalid_save_request_writes_no_file() {
     let empty = Node::for_test();
     let daemon = empty.start();
     let run = empty.coffer(&["backup", "save", "-r", RECIPIENT, &path.replace(".age", ".2")]);
-    assert!(run.stderr.contains("not a swarm manager"), "{run:?}");
+    assert!(run.stderr.contains("not in a cluster"), "{run:?}");
     daemon.stop();
 }
 

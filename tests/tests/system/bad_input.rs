@@ -35,10 +35,10 @@ fn secret_names_follow_swarm_rules() {
     let too_long = "n".repeat(65);
     for name in ["a\\b", "a b", "-a", "a-", ".a", "_", "a\n", "\u{e9}", "a:b", too_long.as_str()] {
         let run = node.coffer_with_input(&["secret", "create", "--", name, "-"], b"value");
-        run.assert_refused_by_daemon(BAD_NAME);
+        run.assert_refused(BAD_NAME);
     }
     let run = node.coffer_with_input(&["secret", "create", "", "-"], b"value");
-    run.assert_refused_by_daemon("name must be provided");
+    run.assert_refused("name must be provided");
     assert_eq!(contents(&node), before);
     for name in ["a", "A.b_c-D9", &"n".repeat(64)] {
         node.create_secret(name, b"value");
@@ -55,7 +55,7 @@ fn name_conflicts_are_case_insensitive() {
     let before = contents(&node);
     for name in ["db", "DB", "Db"] {
         let run = node.coffer_with_input(&["secret", "create", name, "-"], b"other");
-        run.assert_refused_by_daemon(&format!("secret {name} already exists"));
+        run.assert_refused(&format!("secret {name} already exists"));
     }
     assert_eq!(contents(&node), before);
     daemon.stop();
@@ -124,11 +124,11 @@ fn not_found_errors_match_swarm() {
         [&["secret", "rm"][..], &["service", "rm"], &["service", "ps"], &["service", "logs"]]
     {
         let run = node.coffer(&[verb, &["missing"]].concat());
-        run.assert_refused_by_daemon(&format!("{} missing not found", verb[0]));
+        run.assert_refused(&format!("{} missing not found", verb[0]));
     }
     for kind in ["secret", "service"] {
         let run = node.coffer(&[kind, "inspect", "missing"]);
-        let text = format!("Error response from daemon: {kind} missing not found\n");
+        let text = format!("{kind} missing not found\n");
         let expected = Run { code: Some(1), stdout: "[]\n".to_owned(), stderr: text };
         assert_eq!(run, expected);
     }
@@ -194,9 +194,8 @@ fn commands_before_init_explain_what_to_do() {
         &["cluster", "join-token", "worker"],
     ] {
         let run = node.coffer(args);
-        let expected = "Error response from daemon: This node is not a swarm manager. Use \
-                        \"coffer cluster init\" or \"coffer cluster join\" to connect this node to swarm \
-                        and try again.\n";
+        let expected = "this node is not in a cluster: create one with 'coffer cluster init', or join one \
+                        with 'coffer cluster join'\n";
         assert_eq!((run.code, run.stderr.as_str()), (Some(1), expected), "{args:?}: {run:?}");
         assert!(matches!(run.stdout.as_str(), "" | "[]\n"), "{args:?}: {run:?}");
     }
@@ -217,8 +216,8 @@ fn second_init_is_rejected_with_swarms_error() {
     node.create_secret("pw", b"value");
     let before = contents(&node);
     for args in [&["cluster", "init"][..], &["cluster", "init", "--advertise-addr", "192.0.2.1"]] {
-        node.coffer(args).assert_refused_by_daemon(
-            "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and \
+        node.coffer(args).assert_refused(
+            "This node is already part of a cluster. Use \"coffer cluster leave\" to leave this cluster and \
              join another one.",
         );
     }
@@ -237,8 +236,7 @@ fn init_with_invalid_address_creates_no_cluster() {
         ),
         ("0.0.0.0", "advertise address must be reachable by other nodes, not \"0.0.0.0\""),
     ] {
-        node.coffer(&["cluster", "init", "--advertise-addr", address])
-            .assert_refused_by_daemon(text);
+        node.coffer(&["cluster", "init", "--advertise-addr", address]).assert_refused(text);
     }
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["cluster", "init"]).assert_ok();

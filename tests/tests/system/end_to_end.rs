@@ -112,14 +112,14 @@ fn read_secrets_in_task(node: &Node) {
 fn assert_used_secrets_cannot_be_removed(node: &Node) {
     for name in ["by-file", "by-stdin"] {
         let text = format!("secret '{name}' is in use by the following service: web");
-        node.coffer(&["secret", "rm", name]).assert_refused_by_daemon(&text);
+        node.coffer(&["secret", "rm", name]).assert_refused(&text);
     }
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 2);
 }
 
 fn remove_service_and_secrets(node: &Node) {
     assert_eq!(node.coffer(&["service", "rm", "web"]).assert_ok_trimmed(), "web");
-    node.coffer(&["service", "ps", "web"]).assert_refused_by_daemon("service web not found");
+    node.coffer(&["service", "ps", "web"]).assert_refused("service web not found");
     let name = node.scratch().name();
     let task_pids =
         || coffer_tests::processes::find_by_argument(&format!("exec sleep 1000; : {name}"));
@@ -202,9 +202,7 @@ fn group_created_after_startup_gets_socket_access() {
     };
     assert!(status_error().contains("permission denied"), "{}", status_error());
     std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{UNPRIVILEGED_UID}:\n")).unwrap();
-    wait_until("the group's members can connect", || {
-        status_error().contains("not a swarm manager")
-    });
+    wait_until("the group's members can connect", || status_error().contains("not in a cluster"));
     daemon.stop();
 }
 

@@ -15,8 +15,8 @@ use coffer_storage::disk_key::{self, DiskKey};
 use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, wait_until};
 
-const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. \
-                      Please use \"coffer cluster unlock\" to unlock it.";
+const LOCKED: &str =
+    "this manager is locked: give it the cluster's unlock key with 'coffer cluster unlock'";
 
 /// Extracts the unlock key from a command's output.
 #[track_caller]

@@ -124,17 +124,15 @@ pub struct Inheritance {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error(
-        "This node is not a swarm manager. Use \"coffer cluster init\" or \"coffer cluster join\" to connect this node to swarm and try again."
+        "this node is not in a cluster: create one with 'coffer cluster init', or join one with 'coffer cluster join'"
     )]
     NotInACluster,
-    /// Matches Swarm's error message.
     #[error(
-        "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"coffer cluster unlock\" to unlock it."
+        "this manager is locked: give it the cluster's unlock key with 'coffer cluster unlock'"
     )]
     Locked,
-    /// Matches Swarm's error message.
     #[error(
-        "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager."
+        "this node is a worker, which cannot view or change the cluster: run the command on a manager, or use 'coffer login'"
     )]
     Worker,
     #[error(transparent)]

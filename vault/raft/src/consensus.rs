@@ -89,7 +89,7 @@ impl ConsensusOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
+        "The cluster does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
     /// The request timed out, but this is the cluster's only manager, so the cause is not a lost

@@ -405,7 +405,7 @@ pub enum DiskKeyError {
     #[error("{NAME}: the key is not locked")]
     NotLocked,
     /// Matches Swarm's error message.
-    #[error("swarm could not be unlocked: invalid key provided")]
+    #[error("cluster could not be unlocked: invalid key provided")]
     WrongKey,
     #[error("cannot allocate memory for the disk key")]
     Memory(#[from] GuardError),

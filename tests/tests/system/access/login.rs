@@ -31,9 +31,8 @@ fn invitation_is_single_use_and_bound_to_its_cluster() {
     alice.coffer(&format!("login {line}")).assert_ok();
     assert_eq!(alice.coffer(WHO).assert_ok_trimmed(), "alice");
     let (without_code, code) = line.rsplit_once('/').unwrap();
-    for line in [&line, without_code] {
-        let output =
-            assert_refused(mallory.coffer(&format!("login {line}")), "Error response from daemon");
+    for (line, reason) in [(&*line, "was already used"), (without_code, "is not registered")] {
+        let output = assert_refused(mallory.coffer(&format!("login {line}")), reason);
         assert!(!output.contains(code), "{output}");
     }
 }

@@ -14,7 +14,8 @@ use crate::access::people::{
 };
 
 const NAMES: &str = "secret ls --format {{.Name}}";
-const BY_DAEMON: &str = "Error response from daemon: ";
+/// Every refusal for lack of a right has one of these phrases.
+const DENIALS: [&str; 3] = [" may ", "only root", "not visible to"];
 
 /// The people in the scenario. Dana calls the leader, and everyone else calls the follower.
 struct Team<'a> {
@@ -74,7 +75,8 @@ fn team_members_can_do_only_what_their_roles_allow() {
 fn assert_all_refused(lines: &[&str], run: impl Fn(&str) -> Run) {
     for line in lines {
         let run = run(line);
-        assert!(run.code == Some(1) && run.stderr.contains(BY_DAEMON), "{line}: {run:?}");
+        let is_denied = DENIALS.iter().any(|phrase| run.stderr.contains(phrase));
+        assert!(run.code == Some(1) && is_denied, "{line}: {run:?}");
     }
 }
 
@@ -233,14 +235,14 @@ impl Team<'_> {
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
-        assert_refused(leaver.coffer("login"), BY_DAEMON);
+        assert_refused(leaver.coffer("login"), "is suspended");
         wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
         assert!(!fs::read_to_string(&events_file).unwrap().contains("prod-db"));
         // A new user with the same name inherits nothing from the old one.
         as_root(self.leader, "access rm leo");
         let namesake = Person::new("leo").invited(self.leader, "");
         assert_refused(namesake.coffer("secret read shop-db"), "may not read any secret");
-        assert_refused(leaver.coffer("login"), BY_DAEMON);
+        assert_refused(leaver.coffer("login"), "is not registered");
     }
 
     fn revocation_applies_on_every_manager(&self) {

@@ -56,7 +56,7 @@ fn audit_covers_removed_secrets_and_reports_unreachable_nodes() {
         run.code == Some(1) && run.stderr.contains("are missing") && run.stdout.contains("Read"),
         "{run:?}"
     );
-    coffer(follower, "audit reads never").assert_refused_by_daemon(
+    coffer(follower, "audit reads never").assert_refused(
         "no current or removed secret, config, service or node is named never: try its full ID",
     );
 }

@@ -58,7 +58,7 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     task.signal(Signal::KILL).unwrap();
     daemon.stop();
     let _daemon = node.start();
-    node.coffer(&["cluster", "leave"]).assert_refused_by_daemon("This node is not part of a swarm");
+    node.coffer(&["cluster", "leave"]).assert_refused("This node is not part of a cluster");
 }
 
 /// The handler takes two steps: it looks up the service, and then removes it.

@@ -24,14 +24,14 @@ fn three_nodes_become_voting_managers() {
         });
         assert_eq!(node.coffer(&["status"]).code, Some(0));
     }
-    let text = "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one.";
+    let text = "This node is already part of a cluster. Use \"coffer cluster leave\" to leave this cluster and join another one.";
     let root = nodes[0].coffer(&["cluster", "ca"]).assert_ok();
     let token = token(&nodes[0], "manager");
     let digest = JoinToken::parse(&token).expect("the token is valid").root;
     assert!(RootDigest::of(&root) == digest, "the root CA should match the token's digest: {root}");
     assert_eq!(nodes[2].coffer(&["cluster", "ca"]).assert_ok(), root);
-    join(&nodes[1], &nodes[0], &token).assert_refused_by_daemon(text);
-    nodes[1].coffer(&["cluster", "init"]).assert_refused_by_daemon(text);
+    join(&nodes[1], &nodes[0], &token).assert_refused(text);
+    nodes[1].coffer(&["cluster", "init"]).assert_refused(text);
     for daemon in daemons {
         daemon.stop();
     }
@@ -48,7 +48,7 @@ fn join_with_wrong_token_is_rejected() {
         let run = join(new, first, token);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{run:?}");
         assert!(run.stderr.contains(text), "expected {text:?}: {run:?}");
-        assert!(new.coffer(&["node", "ls"]).stderr.contains("not a swarm manager"));
+        assert!(new.coffer(&["node", "ls"]).stderr.contains("not in a cluster"));
         assert!(!new.state_dir().join("cluster").exists());
     };
     let valid_token = token(first, "manager");

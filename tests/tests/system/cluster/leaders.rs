@@ -21,7 +21,7 @@ const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long a leader can be silent before managers stop reporting it as the leader.
 const SILENCE: Duration = Duration::from_millis(LEADER_SILENT_MS);
 
-const NO_LEADER: &str = "The swarm does not have a leader.";
+const NO_LEADER: &str = "The cluster does not have a leader.";
 
 fn signal(daemon: &Daemon, signal: Signal) {
     let pid = Pid::from_raw(i32::try_from(daemon.pid()).unwrap()).unwrap();

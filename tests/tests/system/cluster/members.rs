@@ -33,7 +33,7 @@ fn check_demotion(is_leader: bool, is_self_demotion: bool) {
     let requester = if is_self_demotion { demoted } else { remaining[0] };
     let start = Instant::now();
     let output = requester.coffer(&["node", "demote", &demoted_id]).assert_ok_trimmed();
-    assert_eq!(output, format!("Manager {demoted_id} demoted in the swarm."));
+    assert_eq!(output, format!("Manager {demoted_id} demoted in the cluster."));
     remaining[1].create_secret("right-after", b"value");
     println!("the demotion and the next write took {:?}", start.elapsed());
     for node in remaining {
@@ -107,7 +107,7 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     );
     println!("left after {:?}", start.elapsed());
     assert!(!leaving.state_dir().join("cluster").exists());
-    assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not a swarm manager"));
+    assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not in a cluster"));
     for node in remaining {
         wait_until("two voters remain", || voters(node) == 2);
     }
@@ -156,12 +156,12 @@ fn changes_that_would_lose_quorum_are_rejected() {
     assert!(start.elapsed() < Duration::from_secs(25), "{:?}", start.elapsed());
     manager.create_secret("yes", b"value");
     let output = manager.coffer(&["node", "demote", &ids[other]]).assert_ok_trimmed();
-    assert_eq!(output, format!("Manager {} demoted in the swarm.", ids[other]));
+    assert_eq!(output, format!("Manager {} demoted in the cluster.", ids[other]));
     wait_until("one voter remains", || voters(manager) == 1);
     manager.create_secret("alone", b"value");
     manager
         .coffer(&["node", "demote", &ids[leader_index]])
-        .assert_refused_by_daemon("attempting to demote the last manager of the swarm");
+        .assert_refused("attempting to demote the last manager of the cluster");
 }
 
 /// The leader dies right after the demotion, so its successor must rotate the tokens and the data

@@ -86,7 +86,7 @@ fn join_times_out_once_data_stops_arriving() {
 #[ignore = "needs root: run .ci/run"]
 fn leaving_cancels_a_slow_join() {
     let run = slow_join(Transfer::Snapshot, SECRETS, join, leave);
-    run.assert_refused_by_daemon(CANCELED);
+    run.assert_refused(CANCELED);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use coffer_tests::cluster::{
 };
 use coffer_tests::{Daemon, Node, wait_until};
 
-const NO_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used";
+const NO_MANAGER: &str = "this node is a worker";
 
 /// Returns the manager that a worker is connected to, or an empty string if it has no session.
 fn session_manager(worker: &Node) -> String {
@@ -36,7 +36,7 @@ fn worker_joins_restarts_and_leaves() {
     }
     assert_eq!(worker.coffer(&["status"]).code, Some(0));
     let init = worker.coffer(&["cluster", "init"]);
-    assert!(init.stderr.contains("already part of a swarm"), "{init:?}");
+    assert!(init.stderr.contains("already part of a cluster"), "{init:?}");
     let record = first.coffer(&["node", "inspect", &worker_id]).assert_ok();
     for part in ["\"OS\": \"linux\"", "\"Role\": \"worker\"", "\"IsDockerEngine\": false"] {
         assert!(record.contains(part), "{part}: {record}");
@@ -84,7 +84,7 @@ fn promoted_worker_becomes_a_voter() {
     let worker_id = join_as_worker(worker, first);
     first.create_secret("kept", b"value");
     let output = first.coffer(&["node", "promote", &worker_id]).assert_ok_trimmed();
-    assert_eq!(output, format!("Node {worker_id} promoted to a manager in the swarm."));
+    assert_eq!(output, format!("Node {worker_id} promoted to a manager in the cluster."));
     let mut report = String::new();
     wait_until("the node responds as a manager", || {
         report = worker.coffer(&["status"]).stdout;

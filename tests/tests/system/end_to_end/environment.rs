@@ -88,7 +88,7 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
     ] {
         let create_args =
             ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
-        node.coffer(&[&create_args[..], extra_args].concat()).assert_refused_by_daemon(expected);
+        node.coffer(&[&create_args[..], extra_args].concat()).assert_refused(expected);
     }
     let run =
         |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", PRINT_DIGEST]);

@@ -58,7 +58,7 @@ fn output_fits_the_terminal_and_respects_no_color() {
         assert!(!run_piped(&node, args).stdout.contains('\u{1b}'), "{args}");
     }
     assert!(run_in_terminal(&node, "NO_COLOR=", "node ls").contains("\u{1b}[32mReady"));
-    assert!(run_in_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31mError"));
+    assert!(run_in_terminal(&node, "", "secret rm nosuch").contains("\u{1b}[31msecret nosuch"));
 }
 
 #[test]
@@ -196,14 +196,6 @@ fn only_the_swarm_alias_prints_dockers_words() {
         assert!(output.contains(&format!("coffer {command} join --token")), "{output}");
         let output = run_piped(&node, &format!("{command} leave --force")).assert_ok();
         assert_eq!(output, format!("Node left the {command}.\n"));
-    }
-}
-
-#[test]
-fn get_subcommand_suggests_read_or_inspect() {
-    for (group, expected) in [("secret", "'read'"), ("config", "'inspect'")] {
-        let run = Run::execute(clean_command(&binaries::coffer()).args([group, "get", "db"]), b"");
-        assert!(run.stderr.contains(expected) && !run.stderr.contains("edit"), "{run:?}");
     }
 }
 

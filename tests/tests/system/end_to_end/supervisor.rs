@@ -187,7 +187,7 @@ fn task_keeps_running_until_its_locked_manager_leaves() {
     let before = find_task();
     wait_for_daemon(&node).signal(Signal::KILL).unwrap();
     wait_until("the manager is locked", || {
-        node.coffer(&["service", "ls"]).stderr.contains("needs to be unlocked")
+        node.coffer(&["service", "ls"]).stderr.contains("this manager is locked")
     });
     let after = find_task();
     let listing = || {

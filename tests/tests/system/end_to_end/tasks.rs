@@ -67,7 +67,7 @@ fn task_runs_with_its_service_settings() {
         "{out}"
     );
     let message = "config 'app' is in use by the following service: web";
-    node.coffer(&["config", "rm", "app"]).assert_refused_by_daemon(message);
+    node.coffer(&["config", "rm", "app"]).assert_refused(message);
     node.coffer(&["service", "rm", "web"]).assert_ok();
     let retry_flags = ["--name", "tries", "--restart-max-attempts", "1", "--restart-delay", "10ms"];
     let create_args = [&["service", "create", "-d"][..], &retry_flags, &["--", "false"]].concat();

@@ -41,12 +41,12 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
 
     let message = "line 1 of a template: there is no such function";
     let rotation = node.coffer_with_input(&["config", "rotate", "app", "-"], b"{{hunter2}}");
-    rotation.assert_refused_by_daemon(message);
+    rotation.assert_refused(message);
     let create_args = ["secret", "create", "--template-driver", "golang", "other", "-"];
-    node.coffer_with_input(&create_args, b"{{hunter2}}").assert_refused_by_daemon(message);
+    node.coffer_with_input(&create_args, b"{{hunter2}}").assert_refused(message);
     let create_args = ["secret", "create", "--template-driver", "bogus", "other", "-"];
     let refused = node.coffer_with_input(&create_args, b"x");
-    refused.assert_refused_by_daemon("unknown template driver: only golang is supported");
+    refused.assert_refused("unknown template driver: only golang is supported");
 
     // A rendering error reveals its location, but none of the template's contents.
     let create_args = ["secret", "create", "--template-driver", "golang", "lost", "-"];

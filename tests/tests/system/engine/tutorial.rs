@@ -112,7 +112,16 @@ impl Shell<'_> {
 
     /// Returns a command's expected output. Docker's client calls the cluster a swarm.
     fn expected_output(&self, command: &TutorialCommand) -> Vec<String> {
-        if !(self.is_docker && command.line.starts_with("coffer cluster ")) {
+        if self.is_docker && command.expected == ["this manager is locked: ..."] {
+            return vec![
+                "...Swarm is encrypted and needs to be unlocked before it can be used...".into(),
+            ];
+        }
+
+        let is_reworded = ["coffer cluster ", "coffer node promote "]
+            .iter()
+            .any(|start| command.line.starts_with(start));
+        if !(self.is_docker && is_reworded) {
             return command.expected.clone();
         }
         let reword = |line: &String| line.replace("cluster", "swarm").replace("Cluster", "Swarm");

@@ -40,7 +40,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         &["events", "--since", "0"],
     ] {
         let run = node.coffer(command);
-        let expected = format!("Error response from daemon: {LOCKED}\n");
+        let expected = format!("{LOCKED}\n");
         assert_eq!((run.code, run.stderr), (Some(1), expected), "{command:?}");
         let is_silent = !run.stdout.contains("kept") && !run.stdout.contains("updated");
         assert!(is_silent, "{command:?}: {}", run.stdout);
@@ -49,13 +49,13 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(status.code, Some(2));
     assert!(status.stdout.contains("this manager is locked"), "{}", status.stdout);
     assert!(!status.stdout.contains("kept"), "{}", status.stdout);
-    node.coffer(&["cluster", "leave"]).assert_refused_by_daemon(
-        "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.",
+    node.coffer(&["cluster", "leave"]).assert_refused(
+        "This manager is locked. Please unlock it first or use `--force` to ignore this message.",
     );
-    try_unlock(&node, "nonsense").assert_refused_by_daemon("invalid key string");
-    try_unlock(&node, "").assert_refused_by_daemon("invalid key string");
-    let wrong_key_error = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, OTHER).assert_refused_by_daemon(wrong_key_error);
+    try_unlock(&node, "nonsense").assert_refused("invalid key string");
+    try_unlock(&node, "").assert_refused("invalid key string");
+    let wrong_key_error = "cluster could not be unlocked: invalid key provided";
+    try_unlock(&node, OTHER).assert_refused(wrong_key_error);
     assert!(is_locked(&node));
     let operator = Operator::new(&node);
     let try_wrong_key =
@@ -72,7 +72,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     assert_eq!(node.coffer_with_input(&["cluster", "unlock"], key.as_bytes()).assert_ok(), "");
     let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept-after\nkept-before\n");
-    try_unlock(&node, &key).assert_refused("Error: swarm is not locked");
+    try_unlock(&node, &key).assert_refused("cluster is not locked");
     let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let attempts =
         audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
@@ -93,7 +93,7 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
     let daemon = node.start();
     let operator = Operator::new(&node);
     let submit_key = |key: &str| operator.coffer_with_input(&["cluster", "unlock"], key.as_bytes());
-    submit_key(OTHER).assert_refused_by_daemon("swarm could not be unlocked: invalid key provided");
+    submit_key(OTHER).assert_refused("cluster could not be unlocked: invalid key provided");
     assert_eq!(submit_key(&key).assert_ok(), "");
     assert!(!is_locked(&node));
     daemon.stop();
@@ -104,7 +104,7 @@ fn correct_key_is_accepted_right_after_a_wrong_one() {
 fn a_locked_manager_can_leave_by_force() {
     let node = Node::for_test();
     let daemon = node.start();
-    node.coffer(&["cluster", "unlock"]).assert_refused("Error: This node is not part of a swarm");
+    node.coffer(&["cluster", "unlock"]).assert_refused("This node is not part of a cluster");
     extract_unlock_key(&node.coffer(&["cluster", "init", "--autolock"]).assert_ok());
     daemon.kill();
     let daemon = node.start();
@@ -113,7 +113,7 @@ fn a_locked_manager_can_leave_by_force() {
     assert_eq!((leave.code, leave.stdout.as_str()), (Some(0), "Node left the cluster.\n"));
     assert!(leave.stderr.starts_with("No other manager was notified."), "{leave:?}");
     assert!(!node.state_dir().join("cluster").exists());
-    node.coffer(&["cluster", "unlock"]).assert_refused("Error: This node is not part of a swarm");
+    node.coffer(&["cluster", "unlock"]).assert_refused("This node is not part of a cluster");
     node.coffer(&["cluster", "init"]).assert_ok();
     daemon.stop();
 }
@@ -139,7 +139,7 @@ fn rotated_unlock_key_replaces_the_old_one() {
     let daemon = node.start_cluster();
     node.coffer(&["cluster", "unlock-key"]).assert_refused("no unlock key is set");
     node.coffer(&["cluster", "unlock-key", "--rotate"])
-        .assert_refused_by_daemon("cannot rotate because autolock is not turned on");
+        .assert_refused("cannot rotate because autolock is not turned on");
     let old = enable_autolock(&node);
     let output = node.coffer(&["cluster", "unlock-key", "--rotate"]).assert_ok();
     assert!(output.starts_with("Successfully rotated manager unlock key.\n\n"), "{output}");
@@ -147,8 +147,8 @@ fn rotated_unlock_key_replaces_the_old_one() {
     assert_ne!(old, new);
     daemon.kill();
     let daemon = node.start();
-    let wrong_key_error = "swarm could not be unlocked: invalid key provided";
-    try_unlock(&node, &old).assert_refused_by_daemon(wrong_key_error);
+    let wrong_key_error = "cluster could not be unlocked: invalid key provided";
+    try_unlock(&node, &old).assert_refused(wrong_key_error);
     unlock(&node, &new);
     assert_eq!(
         node.coffer(&["cluster", "update", "--autolock=false"]).assert_ok(),

@@ -100,7 +100,7 @@ fn granted_field_follows_changes_and_cannot_be_removed() {
     cluster::wait_for_write(&node);
     coffer(&node, "secret rotate --canary 1 --field password db -", "two").assert_success();
     node.wait_for_logs("web", "<two>");
-    coffer(&node, "secret rotate --field-rm password db", "").assert_refused_by_daemon(
+    coffer(&node, "secret rotate --field-rm password db", "").assert_refused(
         "cannot change secret 'db': version 3 has no field \"password\", which would break the following service: web. Change or remove the grants first",
     );
     daemon.stop();

@@ -42,7 +42,7 @@ fn creates_and_lists_are_audited_once_without_values() {
     let daemon = node.start_cluster();
     let id = node.create_secret("canary-name", b"canary-value");
     node.coffer_with_input(&["secret", "create", "canary-name", "-"], b"x")
-        .assert_refused_by_daemon("secret canary-name already exists");
+        .assert_refused("secret canary-name already exists");
     node.coffer(&["secret", "ls"]).assert_ok();
     let calls: Vec<_> = audit(&node).iter().map(|record| record.to_string()).collect();
     let creates: Vec<_> = calls.iter().filter(|call| call.contains("Secrets/Create")).collect();

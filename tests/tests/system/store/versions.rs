@@ -29,7 +29,7 @@ fn version_lifecycle_survives_a_kill() {
     node.coffer(&["secret", "rollback", "db"]).assert_ok();
     let rolled_back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), rolled_back);
-    node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).assert_refused_by_daemon(
+    node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).assert_refused(
         "version 2 of secret 'db' is the current version: activate another version first",
     );
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
@@ -117,15 +117,14 @@ fn held_version_can_only_be_destroyed_by_force() {
     assert_eq!(version_holders(&node, "db"), ["3  0", "2 two 1", "1 one 1"]);
     let listing = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).assert_ok();
     assert_eq!(listing, "2: two (1); 1: one (1)\n");
-    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_refused_by_daemon(
-        "version 1 of secret 'db' is granted to a service by number or label",
-    );
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"])
+        .assert_refused("version 1 of secret 'db' is granted to a service by number or label");
     // Stopping tasks outlive their service, and keep holding their versions.
     node.coffer(&["service", "rm", "one", "two"]).assert_ok();
     let destroy = |confirm_flag: &str, version: &str| {
         node.coffer(&["secret", "destroy", confirm_flag, "--version", version, "db"])
     };
-    destroy("-y", "1").assert_refused_by_daemon(&format!(
+    destroy("-y", "1").assert_refused(&format!(
         "version 1 of secret 'db' is held by 1 task: {} (1). Wait until the tasks switch to another version, or destroy it with --force (they keep their copy)",
         ids[0]
     ));

@@ -70,7 +70,7 @@ fn state_copied_to_another_tpm_stays_locked() {
 
     let daemon = other.start_daemon(&copy);
     wait_for_status(&copy, "key in TPM");
-    assert_fails(&copy.coffer(&["secret", "read", "password"]), "needs to be unlocked");
+    assert_fails(&copy.coffer(&["secret", "read", "password"]), "this manager is locked");
 
     // After a motherboard replacement, the operator enters the key once.
     let read_copy = || fs::read(copy.state_dir().join("cluster/unlock-key.1")).unwrap();

@@ -79,31 +79,28 @@ fn deletion_and_settings_apply_to_both_apis() {
     let deleted_error = format!(
         "version 2 of secret '{name}' is deleted. To restore it: coffer secret undelete --version 2 '{name}'"
     );
-    read().assert_refused_by_daemon(&deleted_error);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name])
-        .assert_refused_by_daemon(&deleted_error);
-    node.coffer(&["secret", "cp", "-y", name, "copy"]).assert_refused_by_daemon(&deleted_error);
+    read().assert_refused(&deleted_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).assert_refused(&deleted_error);
+    node.coffer(&["secret", "cp", "-y", name, "copy"]).assert_refused(&deleted_error);
     assert!(node.coffer(&["secret", "versions", name]).assert_ok().contains("current,(deleted)"));
     vault.post("secret/config", &json!({"cas_required": true})).expect(204);
 
     daemon.kill();
     let _daemon = node.start();
     let vault = Client::socket(&node);
-    read().assert_refused_by_daemon(&deleted_error);
+    read().assert_refused(&deleted_error);
     node.coffer(&["secret", "undelete", "--version", "2", name]).assert_ok();
     let cas_error = format!(
         "secret '{name}' requires check-and-set: pass --if-version with the Version.Index from 'coffer secret inspect'"
     );
-    node.coffer_with_input(&["secret", "rotate", name, "-"], b"{}")
-        .assert_refused_by_daemon(&cas_error);
-    node.coffer(&["secret", "rotate", "--field-rm", "user", name])
-        .assert_refused_by_daemon(&cas_error);
+    node.coffer_with_input(&["secret", "rotate", name, "-"], b"{}").assert_refused(&cas_error);
+    node.coffer(&["secret", "rotate", "--field-rm", "user", name]).assert_refused(&cas_error);
     node.coffer(&["secret", "undelete", "--version", "9", name]).assert_refused(&format!(
         "secret '{name}' has no version 9; see: coffer secret versions '{name}'"
     ));
     for path in ["secret/metadata/shop/db", "sys/mounts/secret"] {
         vault.delete(path).expect(204);
-        read().assert_refused_by_daemon("secret secret/shop/db not found");
+        read().assert_refused("secret secret/shop/db not found");
         node.coffer(&["secret", "undelete", name]).assert_ok();
         assert_eq!(vault.get(DB).data()["data"]["password"], "two");
     }

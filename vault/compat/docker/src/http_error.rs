@@ -53,8 +53,25 @@ const DESC: &str = " desc = ";
 const NODE_STATE_KEY: &str = "coffer-standing";
 const NO_CLUSTER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
+const WORKER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager.";
 
 const NO_LEADER: &str = "The swarm does not have a leader.";
+
+/// Phrases in the daemon's errors, and Swarm's for the same errors.
+const PHRASES: [(&str, &str); 12] = [
+    ("This node is not part of a cluster", "This node is not part of a swarm"),
+    ("already part of a cluster", "already part of a swarm"),
+    ("leave this cluster and", "leave this swarm and"),
+    ("leave the cluster on", "leave the swarm on"),
+    ("current state of the cluster", "current state of the swarm"),
+    ("restore a cluster that", "restore a swarm that"),
+    ("your cluster will", "your swarm will"),
+    ("This manager is locked.", "Swarm is encrypted and locked."),
+    ("cluster is not locked", "swarm is not locked"),
+    ("cluster could not be unlocked", "swarm could not be unlocked"),
+    ("The cluster does not have a leader.", NO_LEADER),
+    ("last manager of the cluster", "last manager of the swarm"),
+];
 
 impl From<RequestJsonError> for HttpError {
     fn from(error: RequestJsonError) -> Self {
@@ -72,6 +89,7 @@ impl From<Status> for HttpError {
         let text = match node_state {
             Some("none") => NO_CLUSTER,
             Some("locked") => LOCKED,
+            Some("worker") => WORKER,
             Some(_) => status.message(),
             None => return Self::from_manager_status(&status),
         };
@@ -82,9 +100,14 @@ impl From<Status> for HttpError {
 impl HttpError {
     /// Formats a manager's error as Docker does, because scripts match on the text.
     fn from_manager_status(status: &Status) -> Self {
+        let mut message = status.message().to_owned();
+        for (ours, swarms) in PHRASES {
+            message = message.replace(ours, swarms);
+        }
+
         let (name, code) = match status.code() {
             // Swarm has no specific code for this error.
-            Code::Unavailable if status.message().starts_with(NO_LEADER) => {
+            Code::Unavailable if message.starts_with(NO_LEADER) => {
                 ("Unknown", StatusCode::INTERNAL_SERVER_ERROR)
             }
             Code::Ok => ("OK", StatusCode::INTERNAL_SERVER_ERROR),
@@ -105,7 +128,7 @@ impl HttpError {
             Code::DataLoss => ("DataLoss", StatusCode::INTERNAL_SERVER_ERROR),
             Code::Unauthenticated => ("Unauthenticated", StatusCode::UNAUTHORIZED),
         };
-        Self::new(code, format!("rpc error: code = {name}{DESC}{}", status.message()))
+        Self::new(code, format!("rpc error: code = {name}{DESC}{message}"))
     }
 }
 
@@ -127,7 +150,7 @@ mod tests {
                 "rpc error: code = Unknown desc = update out of sequence",
             ),
             (
-                Status::unavailable("The swarm does not have a leader. Look"),
+                Status::unavailable("The cluster does not have a leader. Look"),
                 500,
                 "rpc error: code = Unknown desc = The swarm does not have a leader. Look",
             ),

@@ -25,21 +25,21 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// An error from leaving a cluster. The messages match Swarm's where it has one.
+/// An error from leaving a cluster. Docker's API turns some messages into Swarm's.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaveError {
-    #[error("This node is not part of a swarm")]
+    #[error("This node is not part of a cluster")]
     NotInACluster,
     #[error(
-        "You are attempting to leave the swarm on a node that is participating as a manager. Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message."
+        "You are attempting to leave the cluster on a node that is participating as a manager. Removing the last manager erases all current state of the cluster. Use `--force` to ignore this message."
     )]
     LastManager,
     #[error(
-        "You are attempting to leave the swarm on a node that is participating as a manager. {consequence}The only way to restore a swarm that has lost consensus is to reinitialize it with `--force-new-cluster`. Use `--force` to suppress this message."
+        "You are attempting to leave the cluster on a node that is participating as a manager. {consequence}The only way to restore a cluster that has lost consensus is to reinitialize it with `--force-new-cluster`. Use `--force` to suppress this message."
     )]
     Manager { consequence: String },
     #[error(
-        "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message."
+        "This manager is locked. Please unlock it first or use `--force` to ignore this message."
     )]
     Locked,
     #[error(
@@ -127,7 +127,7 @@ async fn explain_leave_refusal(manager: &Manager) -> LeaveError {
         String::new()
     } else {
         format!(
-            "Removing this node leaves {reachable} managers out of {managers}. Without a Raft quorum your swarm will be inaccessible. "
+            "Removing this node leaves {reachable} managers out of {managers}. Without a Raft quorum your cluster will be inaccessible. "
         )
     };
     LeaveError::Manager { consequence }

@@ -16,16 +16,16 @@ use zeroize::Zeroizing;
 
 use super::{CallError, Daemon};
 
-/// An error from unlocking a manager. The messages match Swarm's where it has one.
+/// An error from unlocking a manager. Docker's API turns some messages into Swarm's.
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
-    #[error("This node is not part of a swarm")]
+    #[error("This node is not part of a cluster")]
     NotInACluster,
-    #[error("swarm is not locked")]
+    #[error("cluster is not locked")]
     NotLocked,
     #[error(transparent)]
     Text(#[from] KeyTextError),
-    #[error("swarm could not be unlocked: invalid key provided")]
+    #[error("cluster could not be unlocked: invalid key provided")]
     WrongKey,
     #[error(
         "another unlock key was tried a moment ago: wait {} s and try again",

@@ -50,7 +50,7 @@ fn locked_file_opens_only_with_its_unlock_key() {
     assert_eq!(DiskKey::lock_version(&file).unwrap(), Some(5));
     assert!(matches!(DiskKey::parse(&file), Err(DiskKeyError::Locked)));
     let error = DiskKey::parse_locked(&file, &unlock_key(2)).err().unwrap();
-    assert_eq!(error.to_string(), "swarm could not be unlocked: invalid key provided");
+    assert_eq!(error.to_string(), "cluster could not be unlocked: invalid key provided");
     let plaintext = DiskKey::generate(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
     let refused = DiskKey::parse_locked(&plaintext, &unlock_key(1));
     assert!(matches!(refused, Err(DiskKeyError::NotLocked)));

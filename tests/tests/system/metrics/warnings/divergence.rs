@@ -107,7 +107,7 @@ fn manager_stops_when_a_restored_disk_loses_its_writes() {
             &["cluster", "rotate-keys"],
             &["cert", "roots", "--crl"],
         ] {
-            witness.node.coffer(args).assert_refused_by_daemon("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
+            witness.node.coffer(args).assert_refused("this manager has stopped serving because its data conflicts with the leader's: use another manager, and run coffer status here");
         }
     }
     // The witness neither votes nor acknowledges, so the third manager alone has no majority.

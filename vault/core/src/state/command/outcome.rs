@@ -49,7 +49,7 @@ pub struct RolledBack {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "This node is already part of a swarm. Use \"coffer cluster leave\" to leave this swarm and join another one."
+        "This node is already part of a cluster. Use \"coffer cluster leave\" to leave this cluster and join another one."
     )]
     ClusterExists,
     #[error("there is no cluster yet")]
@@ -114,7 +114,7 @@ pub enum Refusal {
     TooManyLabels { kind: ObjectKind, name: SecretName },
     #[error("{kind} '{name}' appears more than once in the request")]
     NamedTwice { kind: ObjectKind, name: SecretName },
-    #[error("attempting to demote the last manager of the swarm")]
+    #[error("attempting to demote the last manager of the cluster")]
     LastManager,
     #[error("can't remove member from the raft: this would result in a loss of quorum")]
     QuorumLoss,
