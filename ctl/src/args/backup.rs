@@ -66,6 +66,9 @@ pub(crate) enum BackupCommand {
         /// only one]
         #[arg(long, value_name = "NODE", conflicts_with = "only")]
         replace: Option<String>,
+        /// Serve secret volumes to this node's Docker Engine, even if the replaced node did not
+        #[arg(long, conflicts_with = "only")]
+        volumes: bool,
         /// Backup file, or '-' for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,

@@ -146,11 +146,9 @@ impl Client {
     pub(crate) async fn restore_backup(
         &self,
         key: BackupKey,
-        advertise_addr: String,
-        replaces: String,
+        options: v1::BackupPiece,
         file: File,
     ) -> Result<RestoreResult, SendError> {
-        let options = v1::BackupPiece { advertise_addr, replaces, ..Default::default() };
         let response: v1::RestoreBackupResponse =
             self.send_file("Restore", key, options, Box::new(file)).await?;
         let v1::RestoreBackupResponse { header: wire_header, node_id, recovery_epoch, pending_key } =

@@ -11,6 +11,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use coffer_backup::Key;
+use coffer_proto::v1::BackupPiece;
 use serde_json::json;
 
 use crate::args::{BackupCommand, BackupKeyArgs, JsonArgs, SaveBackupArgs};
@@ -66,8 +67,10 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
         BackupCommand::Restore { key, only, file, .. } if !only.is_empty() => {
             restore_secrets(host, &key, only, &file).await
         }
-        BackupCommand::Restore { key, advertise_addr, replace, file, .. } => {
-            restore(host, &key, advertise_addr, replace.unwrap_or_default(), &file).await
+        BackupCommand::Restore { key, advertise_addr, replace, volumes, file, .. } => {
+            let replaces = replace.unwrap_or_default();
+            let options = BackupPiece { advertise_addr, replaces, volumes, ..Default::default() };
+            restore(host, &key, options, &file).await
         }
         BackupCommand::Confirm { yes } => finish::confirm(host, yes).await,
         BackupCommand::Accept { yes } => finish::accept(host, yes).await,
@@ -132,15 +135,14 @@ fn verify(key: &BackupKeyArgs, format: JsonArgs, path: &Path) -> Result<(), Fail
 async fn restore(
     host: &Host,
     key: &BackupKeyArgs,
-    advertise_addr: String,
-    replaces: String,
+    options: BackupPiece,
     path: &Path,
 ) -> Result<(), Failure> {
     let key = key::decryption_key(key, path)?;
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
-    let result = client.restore_backup(key, advertise_addr, replaces, file).await;
+    let result = client.restore_backup(key, options, file).await;
     let restored = result.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {

@@ -3139,6 +3139,9 @@ pub struct BackupPiece {
     /// For Restore, the former manager whose labels and volumes this node takes over.
     #[prost(string, tag = "5")]
     pub replaces: ::prost::alloc::string::String,
+    /// For Restore, whether to serve volumes to this node's Docker Engine.
+    #[prost(bool, tag = "6")]
+    pub volumes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RestoreSecretsResponse {

@@ -46,6 +46,7 @@ struct RestoreOptions {
     advertise_addr: String,
     only: Vec<String>,
     replaces: String,
+    volumes: bool,
 }
 
 fn acquire_permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
@@ -93,13 +94,18 @@ impl Backup for Daemon {
         if self.manager().is_ok() {
             return Err(errors::init_status(&InitError::Exists));
         }
+        let is_owner = convert::is_owner(&request);
         let (contents, options) = read_upload(request, |file, key| {
             backup::open(file, key).map_err(|error| errors::backup_status(&error))
         })
         .await?;
+
+        let volumes = self.volumes_to_enable(options.volumes, is_owner)?;
         let restored =
             Box::pin(self.restore(contents, &options.advertise_addr, &options.replaces)).await;
         let restored = restored.map_err(|error| errors::init_status(&error))?;
+        super::swarm::enable(volumes);
+
         Ok(Response::new(v1::RestoreBackupResponse {
             header: Some(restored.header.into()),
             node_id: restored.node_id.to_string(),
@@ -195,7 +201,8 @@ async fn read_upload<T: Send + 'static>(
     let mut chunks = request.into_inner();
     let first = read_next_chunk(&mut chunks).await?;
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
-    let v1::BackupPiece { identity, passphrase, advertise_addr, only, replaces, data } = first;
+    let v1::BackupPiece { identity, passphrase, advertise_addr, only, replaces, volumes, data } =
+        first;
     let identity = Zeroizing::new(identity);
     let passphrase = Zeroizing::new(passphrase);
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
@@ -231,7 +238,7 @@ async fn read_upload<T: Send + 'static>(
     let result = task.await.map_err(|error| Status::internal(error.to_string()))?;
     match upload_error {
         Some(status) => Err(status),
-        None => Ok((result?, RestoreOptions { advertise_addr, only, replaces })),
+        None => Ok((result?, RestoreOptions { advertise_addr, only, replaces, volumes })),
     }
 }
 

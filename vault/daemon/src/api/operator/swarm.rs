@@ -42,7 +42,7 @@ const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the cluster's settings: 
 
 impl Daemon {
     /// Validates a request to enable the volume driver, before any change is made.
-    fn volumes_to_enable(
+    pub(super) fn volumes_to_enable(
         &self,
         is_requested: bool,
         is_owner: bool,
@@ -60,7 +60,7 @@ impl Daemon {
 
 /// Enables the volume driver. The node has already joined, so a failure is logged rather than
 /// returned. `coffer volume ls` lists the nodes without the driver.
-fn enable(volumes: Option<&Arc<Volumes>>) {
+pub(super) fn enable(volumes: Option<&Arc<Volumes>>) {
     if let Some(Err(error)) = volumes.map(Volumes::enable) {
         tracing::error!(%error, "cannot serve volumes to Docker");
     }
