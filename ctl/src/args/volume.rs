@@ -22,7 +22,7 @@ pub(crate) enum VolumeCommand {
     Create(CreateVolumeArgs),
     /// Change a volume's files or nodes
     #[command(
-        after_help = "Running containers see the change immediately. --node, --constraint and --all-nodes replace the whole placement.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
+        after_help = "Running containers see the change immediately. --node, --constraint and --all-nodes replace the whole placement; --node-add and --node-rm change a list of nodes.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
     )]
     Update(UpdateVolumeArgs),
     /// Show a volume's files, its placement, and its state on each node
@@ -147,6 +147,12 @@ pub(crate) struct UpdateVolumeArgs {
     pub(crate) ca: Option<bool>,
     #[command(flatten)]
     pub(crate) placement: VolumePlacementArgs,
+    /// Add a node to those that have the volume: a host name, an ID or 'self' (repeatable)
+    #[arg(long, value_name = "NODE", conflicts_with = "VolumePlacementArgs")]
+    pub(crate) node_add: Vec<String>,
+    /// Take the volume from a node (repeatable)
+    #[arg(long, value_name = "NODE", conflicts_with = "VolumePlacementArgs")]
+    pub(crate) node_rm: Vec<String>,
     /// Go on restarting healthy containers and units, although others are failing
     #[arg(long)]
     pub(crate) skip_failing: bool,

@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Resolves `self` to a node ID, because calls that modify a node do not accept it.
-    async fn resolve_self(&self, reference: &str) -> Result<String, CallError> {
+    pub(crate) async fn resolve_self(&self, reference: &str) -> Result<String, CallError> {
         match reference {
             "self" => Ok(self.inspect_node(reference).await?.id),
             reference => Ok(reference.to_owned()),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coffer_core::name::{Folded, ServiceName};
 use coffer_core::secret::Class;
 use coffer_core::service::{ServiceSpec, TaskSpec};
-use coffer_proto::v1::{ChangeState, Volume, VolumePlacement, VolumeSpec};
+use coffer_proto::v1::{ChangeState, Volume, VolumeNode, VolumePlacement, VolumeSpec};
 use coffer_service_spec::message::{decode_volume, encode_volume};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -91,7 +91,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
 
 async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let Volume { spec, version_index, is_hidden, .. } =
+    let Volume { spec, version_index, is_hidden, nodes, .. } =
         client.inspect_volume(&args.reference).await?;
     let spec = spec.unwrap_or_default();
     let name = spec.name.clone();
@@ -100,7 +100,13 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
             "you may not read or change volume {name}: ask for the role deployer on that name and on its secrets and configs"
         )));
     }
-    let placement = placement(args.placement).or_else(|| spec.placement.clone());
+
+    let mut placement = placement(args.placement).or_else(|| spec.placement.clone());
+    if !args.node_add.is_empty() || !args.node_rm.is_empty() {
+        let listed = &mut placement.get_or_insert_default().nodes;
+        change_nodes(&client, &name, listed, &nodes, [args.node_add, args.node_rm]).await?;
+    }
+
     let mut contents = TaskSpec::clone(&ServiceSpec::from(decode_volume(spec)?).task);
     for (class, removed) in [(Class::Secret, &args.secret_rm), (Class::Config, &args.config_rm)] {
         let is_granted = |text: &str| {
@@ -137,6 +143,45 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     let volume = wait_for_nodes(&client, args.wait, &name).await?;
     if args.env == Some(true) && !args.wait.quiet {
         out::line(show::usage(&volume))?;
+    }
+    Ok(())
+}
+
+/// Changes the IDs in a volume's list of nodes. It never empties the list, since that means all
+/// nodes.
+async fn change_nodes(
+    client: &Client,
+    name: &str,
+    listed: &mut Vec<String>,
+    nodes: &[VolumeNode],
+    [added, removed]: [Vec<String>; 2],
+) -> Result<(), Failure> {
+    if listed.is_empty() {
+        return Err(Failure::new(format_args!(
+            "volume {name} has no list of nodes: it is on all of them, or on all that match its constraints. To name its nodes instead, use --node"
+        )));
+    }
+
+    for typed in removed {
+        let reference = client.resolve_self(&typed).await?;
+        let matching = nodes.iter().filter(|node| node.hostname == reference);
+        let id = match matching.collect::<Vec<_>>()[..] {
+            [node] if !listed.contains(&reference) => &node.id,
+            _ => &reference,
+        };
+        let Some(index) = listed.iter().position(|listed| listed == id) else {
+            return Err(Failure::new(format_args!(
+                "volume {name} is not on {typed}, or on two nodes of that name: see 'coffer volume inspect {name}'"
+            )));
+        };
+        listed.remove(index);
+    }
+
+    listed.extend(added);
+    if listed.is_empty() {
+        return Err(Failure::new(format_args!(
+            "volume {name} would have no node left: to remove it, run 'coffer volume rm {name}'"
+        )));
     }
     Ok(())
 }

@@ -66,7 +66,8 @@ pub(crate) enum VolumeError {
     #[error("invalid volume name {0:?}: use letters, digits, '-' and '_'")]
     Name(String),
     #[error(
-        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or place it on this node with `coffer volume update`. Compose prefixes a volume's name with the project name unless it sets `name:`"
+        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or if it exists, run this on a manager: `coffer volume update --node-add {node} {0}`. Compose prefixes a volume's name with the project name unless it sets `name:`",
+        node = coffer_os::hostname()
     )]
     NotPlaced(String),
     #[error(

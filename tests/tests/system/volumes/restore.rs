@@ -117,6 +117,32 @@ fn container_on_a_worker_survives_a_restore() {
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
+fn restore_can_serve_volumes_and_a_mount_says_how_to_place_one() {
+    let original = &Node::for_test();
+    let _original_daemon = original.start_cluster();
+    create_shop(original, "--constraint node.labels.none==none");
+    let restore = save(original);
+
+    let engine = &Engine::for_test();
+    let node = &node_for_engine(engine);
+    let mut command = node.cofferd();
+    command.env_remove("COFFERD_VOLUMES");
+    let _daemon = Daemon::start(node, command);
+    run(node, &format!("{restore} --volumes"));
+    run(node, "volume create here --secret pw");
+
+    let mount = |volume: &str| {
+        let mount = format!("--mount=volume-driver=coffer,src={volume},dst=/in");
+        docker(engine, &["run", "--rm", "--network=none", &mount, "box:1", "cat", "/in/pw"])
+    };
+    assert_eq!(mount("here").assert_ok(), "one");
+    let advice = format!("`coffer volume update --node-add {} shop`", coffer_os::hostname());
+    assert!(mount("shop").stderr.contains(&advice));
+    docker(engine, &["volume", "rm", "here"]).assert_ok();
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
 fn only_node_is_restored_under_its_container() {
     let engine = &Engine::for_test();
     let node = &node_for_engine(engine);
