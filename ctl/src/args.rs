@@ -46,7 +46,6 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use coffer_core::secret::rotation::PASSWORD_CHARACTERS;
 
-use self::external::parse_external;
 use crate::host::{self, FlagValue, HostSelection, ReadConsistency};
 pub(crate) use access::{
     AccessCommand, BindingArgs, EndArgs, GroupCommand, InviteArgs, RightArgs, UpdateIdentityArgs,
@@ -64,7 +63,7 @@ pub(crate) use container_values::{normalize_capability, parse_port};
 pub(crate) use duration::parse as parse_duration;
 pub(crate) use external::ExternalCa;
 pub(crate) use import::{ImportArgs, ImportCommand, ImportDockerArgs, ImportVaultArgs};
-pub(crate) use join::JoinArgs;
+pub(crate) use join::{InitArgs, JoinArgs};
 pub(crate) use login::{CanIArgs, ContextCommand, LoginArgs, LoginCommand};
 pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
@@ -105,14 +104,14 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Manage this node's cluster (alias: swarm)
+    /// Manage this node's cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// The same as 'coffer cluster', with Docker's wording
     #[command(subcommand, hide = true)]
     Swarm(ClusterCommand),
     /// Manage secrets
-    #[command(subcommand)]
+    #[command(subcommand, alias = "secrets")]
     Secret(SecretCommand),
     /// Manage configs (non-sensitive values)
     #[command(subcommand)]
@@ -135,7 +134,7 @@ pub(crate) enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Manage services (commands and containers that use secrets)
+    /// Manage the commands and containers that Coffer runs
     #[command(subcommand)]
     Service(ServiceCommand),
     /// Manage stacks defined in Compose files
@@ -144,7 +143,7 @@ pub(crate) enum Command {
     /// Manage secret volumes for containers run outside Coffer
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Run a one-off command on a cluster node, with secrets as files
+    /// Run a one-off command on a node, with secrets as files
     #[command(
         after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to, not on your machine.\n\nInput, output and signals pass through unchanged, and are not logged. The command gets pipes, and nothing that you type: run interactive programs with 'coffer exec'. A pipe or file is read ahead, so add </dev/null inside a loop that reads its own input.\n\nExits with the command's exit code, or with 125 if Coffer could not start it or lost some of its output.\n\nExamples:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'\n  coffer run --secret source=db-password,env=PGPASSWORD -- pg_dump -h db shop | gzip >shop.gz"
     )]
@@ -240,31 +239,7 @@ pub(crate) enum Shell {
 pub(crate) enum ClusterCommand {
     /// Initialize a cluster with this node as its first manager
     #[command(after_help = "Example:\n  coffer cluster init --advertise-addr 10.0.0.1")]
-    Init {
-        /// Address advertised to other nodes (IP or IP:PORT)
-        #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
-        advertise_addr: String,
-        /// Recover the cluster from this manager when the others are permanently lost. They will be
-        /// rejected if they return
-        #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
-        #[arg(conflicts_with_all = ["api_addr", "api_name", "consul_addr", "dns_addr"])]
-        force_new_cluster: bool,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
-        /// Require the unlock key whenever a manager restarts
-        #[arg(long)]
-        autolock: bool,
-        /// Serve secret volumes to this node's Docker Engine (persists across restarts)
-        #[arg(long, conflicts_with = "force_new_cluster")]
-        volumes: bool,
-        #[command(flatten)]
-        settings: ClusterSettingsArgs,
-        /// External CA that signs certificates: protocol=cfssl,url=URL,cacert=FILE (repeatable)
-        #[arg(long, value_name = "SPEC", value_parser = parse_external)]
-        #[arg(conflicts_with = "force_new_cluster")]
-        external_ca: Vec<ExternalCa>,
-    },
+    Init(Box<InitArgs>),
     /// Join a cluster as a node
     #[command(after_help = "Example:\n  coffer cluster join --token SWMTKN-1-... 10.0.0.1:2377")]
     Join(JoinArgs),
@@ -479,7 +454,7 @@ fn parse_filter(text: &str) -> Result<(String, String), ParseArgError> {
 
 /// Builds the full command tree, including its help text.
 pub(crate) fn command() -> clap::Command {
-    let command = groups::group_commands(Cli::command());
+    let command = groups::group_commands(add_delete_alias(Cli::command()));
     let command = command.mut_subcommand("config", secret::reword_for_configs);
     let command = command.mut_subcommand("secret", unsupported::add_secret_flags);
     let command = command.mut_subcommand("service", unsupported::add_service_flags);
@@ -487,6 +462,15 @@ pub(crate) fn command() -> clap::Command {
     let command = command.mut_subcommand("cluster", unsupported::add_cluster_flags);
     let command = command.mut_subcommand("swarm", unsupported::add_cluster_flags);
     command.mut_subcommand("stack", unsupported::add_stack_flags)
+}
+
+/// Lets `delete` stand for every `rm`.
+fn add_delete_alias(command: clap::Command) -> clap::Command {
+    if command.get_name() == "rm" {
+        command.alias("delete")
+    } else {
+        command.mut_subcommands(add_delete_alias)
+    }
 }
 
 /// Returns a flag's value along with its source. An empty environment variable counts as unset.
@@ -504,14 +488,30 @@ pub(crate) fn parse(
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<(Command, HostSelection), clap::Error> {
     let args: Vec<OsString> = args.into_iter().collect();
-    let retry = |_| command().try_get_matches_from(secret::with_default_length(&args));
-    let matches = command().try_get_matches_from(&args).or_else(retry)?;
+
+    // The joined form is wrong if the two words belong to a program that Coffer is to run.
+    let joined = Some(secret::with_joined_goal(&args)).filter(|joined| *joined != args);
+    let joined = joined.and_then(|joined| match_args(&joined).ok()).filter(has_wait_goal);
+    let matches = joined.map_or_else(|| match_args(&args), Ok)?;
+
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
     if let Command::Service(ServiceCommand::Create(create_args)) = &mut cli.command {
         create_args.detect_command_separator(&args);
     }
     let context = flag_source(&matches, "context", cli.context.unwrap_or_default());
     Ok((cli.command, HostSelection::new(flag_source(&matches, "host", cli.host), context)))
+}
+
+fn match_args(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let matches = command().try_get_matches_from(args);
+    matches.or_else(|_| command().try_get_matches_from(secret::with_default_length(args)))
+}
+
+fn has_wait_goal(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, matches)) => has_wait_goal(matches),
+        None => matches!(matches.try_get_one::<WaitFor>("wait"), Ok(Some(_))),
+    }
 }
 
 /// The arguments of `coffer cluster time`.

@@ -152,19 +152,10 @@ async fn cluster_command(
     command: ClusterCommand,
 ) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Init {
-            advertise_addr,
-            autolock,
-            volumes,
-            force_new_cluster: false,
-            external_ca,
-            settings,
-            ..
-        } => {
-            cluster::init(host, dialect, advertise_addr, autolock, volumes, &settings, external_ca)
-                .await
+        ClusterCommand::Init(args) if args.force_new_cluster => {
+            cluster::force_new_cluster(host, dialect, args.yes).await
         }
-        ClusterCommand::Init { yes, .. } => cluster::force_new_cluster(host, dialect, yes).await,
+        ClusterCommand::Init(args) => Box::pin(cluster::init(host, dialect, *args)).await,
         ClusterCommand::Join(args) => cluster::join(host, dialect, args).await,
         ClusterCommand::Leave { force, yes } => cluster::leave(host, dialect, force, yes).await,
         ClusterCommand::JoinToken(JoinTokenArgs { command: Some(command), .. }) => {

@@ -108,7 +108,7 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
 /// Handles a clap error. `--help`, `--version` and a command group without a subcommand print their
 /// text and succeed. Parse errors are printed with the usage.
 pub(crate) fn handle_clap_error(mut error: clap::Error) -> ExitCode {
-    suggest_read(&mut error);
+    suggest_for_foreign_verb(&mut error);
     let text = error.render().to_string();
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => return show(text),
@@ -145,19 +145,34 @@ fn usage_error(text: &str, usage: &str) -> String {
     format!("{}\n\n{}\n\nFor more information, try '--help'.", message.trim_end(), usage.trim_end())
 }
 
-/// Suggests `read` or `inspect` when the user types another tool's verb for reading, such as `get`.
-/// Clap only compares spellings, so it would suggest `edit`.
-fn suggest_read(error: &mut clap::Error) {
+/// Names the right command when the user types a verb of Vault's or Doppler's that is no alias.
+/// Clap only compares spellings, so it would suggest `edit` for `set`.
+fn suggest_for_foreign_verb(error: &mut clap::Error) {
     let Some(ContextValue::String(verb)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
-    let parent = invoked_command();
-    let exists = |name: &&str| parent.find_subcommand(name).is_some();
-    if matches!(verb.as_str(), "get" | "show" | "cat" | "view")
-        && let Some(name) = ["read", "inspect"].into_iter().find(exists)
+    let meanings: &[(&str, &str)] = match verb.as_str() {
+        "set" | "put" | "write" => &[("create", "add one"), ("rotate", "give one a new value")],
+        "get" | "show" | "cat" | "view" => &[("read", "print a value"), ("inspect", "see details")],
+        "delete" => &[("rm", "remove one")],
+        "list" => &[("ls", "list them")],
+        "kv" => &[("--help", "work with secrets")],
+        _ => return,
+    };
+
+    // At the top, the verb can only be about secrets.
+    let mut parent = invoked_command();
+    if let Some(secret) = parent.find_subcommand("secret").filter(|_| parent.get_name() == "coffer")
     {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(name.to_owned()));
+        parent = secret.clone();
     }
+    let path = parent.get_bin_name().unwrap_or_default();
+    let exists = |name: &str| name.starts_with('-') || parent.find_subcommand(name).is_some();
+
+    let meanings = meanings.iter().filter(|(name, _)| exists(name));
+    let tips = meanings.map(|(name, purpose)| format!("to {purpose}, use '{path} {name}'").into());
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.collect()));
 }
 
 fn show(text: String) -> ExitCode {

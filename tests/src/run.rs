@@ -30,7 +30,7 @@ impl Run {
         let output = child.wait_with_output().expect("the program should be waitable");
         let to_string = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let stdout = to_string(output.stdout);
-        let stderr = strip_wait_notices(&to_string(output.stderr));
+        let stderr = strip_notices(&to_string(output.stderr));
         Self { code: output.status.code(), stdout, stderr }
     }
 
@@ -62,12 +62,14 @@ impl Run {
     }
 }
 
-fn strip_wait_notices(stderr: &str) -> String {
+/// Removes the notices that only a slow machine prints, and the one that follows every `secret rm`.
+fn strip_notices(stderr: &str) -> String {
     let prefixes = [
         "waiting for the managers to elect a leader",
         "waiting for the daemon to respond\n",
         "in progress on ",
+        "You can undo this for ",
     ];
-    let is_waiting = |line: &str| prefixes.iter().any(|prefix| line.starts_with(prefix));
-    stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
+    let is_notice = |line: &str| prefixes.iter().any(|prefix| line.starts_with(prefix));
+    stderr.split_inclusive('\n').filter(|line| !is_notice(line)).collect()
 }

@@ -33,7 +33,7 @@ pub(crate) struct UnfollowArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ChangeWaitArgs {
-    /// Wait until every holder has the change, or with =opened until none is stale. Exit with 1 if
+    /// Wait until every holder has the change, or with 'opened' until none is stale. Exit with 1 if
     /// one is failing
     #[arg(long, value_name = "delivered|opened", hide_possible_values = true)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]

@@ -1,6 +1,42 @@
-//! Arguments for `coffer cluster join`.
+//! Arguments for `coffer cluster init` and `coffer cluster join`.
 
 use clap::Args;
+
+use super::ClusterSettingsArgs;
+use super::external::{ExternalCa, parse_external};
+
+/// Options for creating a cluster.
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
+pub(crate) struct InitArgs {
+    /// Address advertised to other nodes (IP or IP:PORT)
+    #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
+    pub(crate) advertise_addr: String,
+    /// Recover the cluster from this manager when the others are permanently lost. They will be
+    /// rejected if they return
+    #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
+    #[arg(conflicts_with_all = ["api_addr", "api_name", "consul_addr", "dns_addr"])]
+    pub(crate) force_new_cluster: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Require the unlock key whenever a manager restarts
+    #[arg(long)]
+    pub(crate) autolock: bool,
+    /// Availability of this node for tasks: active, pause or drain
+    #[arg(long, value_name = "STATE", default_value = "active")]
+    #[arg(conflicts_with = "force_new_cluster")]
+    pub(crate) availability: String,
+    /// Serve secret volumes to this node's Docker Engine (persists across restarts)
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    pub(crate) volumes: bool,
+    #[command(flatten)]
+    pub(crate) settings: ClusterSettingsArgs,
+    /// External CA that signs certificates: protocol=cfssl,url=URL,cacert=FILE (repeatable)
+    #[arg(long, value_name = "SPEC", value_parser = parse_external)]
+    #[arg(conflicts_with = "force_new_cluster")]
+    pub(crate) external_ca: Vec<ExternalCa>,
+}
 
 /// Options for joining a cluster.
 #[derive(Debug, Args)]

@@ -46,6 +46,7 @@ pub(crate) enum SecretCommand {
     Cp(TransferArgs),
     /// Write a secret's value to a pipe or file
     #[command(
+        visible_alias = "get",
         after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read prod/shop/ --format json | jq keys\n  coffer secret read db-password --show      # print to the terminal"
     )]
     Read(ReadSecretArgs),

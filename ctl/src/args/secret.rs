@@ -117,8 +117,8 @@ pub(crate) enum SharedCommand {
         /// Do not wait for the outcome of the canary
         #[arg(short, long, requires = "canary")]
         detach: bool,
-        /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
-        /// if one is failing
+        /// Wait until every holder has the version, or with 'opened' until none is stale. Exit with
+        /// 1 if one is failing
         #[arg(
             long,
             value_name = "delivered|opened",
@@ -254,7 +254,7 @@ pub(crate) struct RotateArgs {
     /// Do not wait for the outcome of the canary
     #[arg(short, long, requires = "canary")]
     pub(crate) detach: bool,
-    /// Wait until every holder has the version, or with =opened until none is stale. Exit with 1
+    /// Wait until every holder has the version, or with 'opened' until none is stale. Exit with 1
     /// if one is failing
     #[arg(long, value_name = "delivered|opened", hide_possible_values = true, conflicts_with_all = ["activate", "detach"])]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "delivered")]
@@ -349,6 +349,19 @@ pub(super) fn with_default_length(args: &[OsString]) -> Vec<OsString> {
         }
     };
     args.iter().enumerate().map(add_default).collect()
+}
+
+/// Joins `--wait` with a goal that follows it as a separate word. Clap would take that for a name.
+pub(super) fn with_joined_goal(args: &[OsString]) -> Vec<OsString> {
+    let mut joined: Vec<OsString> = Vec::new();
+    for word in args {
+        let is_goal = word == "opened" || word == "delivered";
+        match joined.last_mut().filter(|last| is_goal && *last == "--wait") {
+            Some(flag) => flag.extend(["=".as_ref(), word.as_os_str()]),
+            None => joined.push(word.clone()),
+        }
+    }
+    joined
 }
 
 /// Replacements that turn the secret help into the config help.

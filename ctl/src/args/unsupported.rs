@@ -73,13 +73,8 @@ pub(super) fn add_cluster_flags(swarm: Command) -> Command {
         (&["data-path-addr"], NO_OVERLAY),
         (&["listen-addr"], "start cofferd with --listen-addr"),
     ];
-    const INIT_FLAGS: UnsupportedFlags = &[
-        (&["data-path-port", "default-addr-pool", "default-addr-pool-mask-length"], NO_OVERLAY),
-        (
-            &["availability"],
-            "the first node starts as active; use 'coffer node update' to change that",
-        ),
-    ];
+    const INIT_FLAGS: UnsupportedFlags =
+        &[(&["data-path-port", "default-addr-pool", "default-addr-pool-mask-length"], NO_OVERLAY)];
     swarm
         .mut_subcommand("init", |init| {
             [TUNING_FLAGS, NODE_FLAGS, INIT_FLAGS].into_iter().fold(init, with_unsupported_flags)

@@ -3,10 +3,12 @@
 use std::io::{IsTerminal, Read};
 
 use coffer_core::state::command::Refusal;
-use coffer_proto::v1::{Availability, InitResponse, NodeRole, ProbedManager, RecoverableState};
+use coffer_proto::v1::{
+    Availability, InitResponse, NodeRole, ProbedManager, RecoverableState, UpdateNodeRequest,
+};
 use serde_json::json;
 
-use crate::args::{ClusterSettingsArgs, ExternalCa, JoinArgs, JsonArgs, UpdateClusterArgs};
+use crate::args::{InitArgs, JoinArgs, JsonArgs, UpdateClusterArgs};
 use crate::client::{CallError, Client, StatusResponse};
 use crate::commands::secret::confirm;
 use crate::commands::secret::confirm::is_confirmed;
@@ -61,18 +63,14 @@ pub(crate) enum ClusterError {
 }
 
 /// Makes this node the first manager of a cluster.
-pub(crate) async fn init(
-    host: &Host,
-    dialect: Dialect,
-    advertise_addr: String,
-    autolock: bool,
-    volumes: bool,
-    settings: &ClusterSettingsArgs,
-    external_cas: Vec<ExternalCa>,
-) -> Result<(), Failure> {
-    let rotation = root::external_root(&external_cas)?;
+pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Result<(), Failure> {
+    let InitArgs { advertise_addr, autolock, volumes, settings, external_ca, .. } = args;
+    let availability = Availability::from_word(&args.availability)
+        .ok_or(ClusterError::Availability(args.availability))?;
+    let rotation = root::external_root(&external_ca)?;
+
     let client = Client::connect(host).await?;
-    let result = client.init(advertise_addr, autolock, volumes, settings).await;
+    let result = client.init(advertise_addr, autolock, volumes, &settings).await;
     if volumes
         && let Err(CallError::Refused { message, .. }) = &result
         && *message == Refusal::ClusterExists.to_string()
@@ -82,6 +80,7 @@ pub(crate) async fn init(
         )));
     }
     let (mut response, unlock_key) = result?;
+
     if let Some(new_root) = rotation {
         // Switch to the external CA. The cluster had to be created with its own root first, because
         // only a node in a cluster can contact the external CA.
@@ -96,6 +95,7 @@ pub(crate) async fn init(
         }
         response.worker_token = client.join_tokens().await?.worker;
     }
+
     out::progress(with_driver(init_text(dialect, &response), volumes))?;
     out::progress(INVITE_HINT)?;
     if let Some(key) = &unlock_key {
@@ -103,6 +103,13 @@ pub(crate) async fn init(
         lock::wait_for_disks(&client, false).await?;
     } else {
         out::progress(AUTOLOCK_HINT)?;
+    }
+
+    // A new cluster has no services, so no task can have started in the meantime.
+    if availability != Availability::Active {
+        let availability = Some(availability.into());
+        let change = UpdateNodeRequest { availability, ..UpdateNodeRequest::default() };
+        client.update_node(&response.node_id, change).await?;
     }
     if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
 }

@@ -90,13 +90,15 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
         SharedCommand::Rm { purge, yes, references } if class.is_secret() => {
-            if Box::pin(folder::remove(host, &references, purge, yes)).await? {
-                Ok(())
-            } else if purge {
-                trash::purge(host, &references).await
-            } else {
-                change::remove(host, class, &references).await
+            let is_done = Box::pin(folder::remove(host, &references, purge, yes)).await?;
+            if purge {
+                return trash::purge(host, &references).await;
             }
+            if !is_done {
+                change::remove(host, class, &references).await?;
+            }
+            trash::explain_recovery(host, &references).await;
+            Ok(())
         }
         SharedCommand::Rm { references, .. } => change::remove(host, class, &references).await,
         SharedCommand::Rotate(args) if args.cancel => round::cancel(host, class, &args.typed).await,

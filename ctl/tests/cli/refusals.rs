@@ -171,7 +171,7 @@ fn bare_command_group_lists_subcommands() {
         for command in [bare, with_host] {
             let run = run(command, b"");
             assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
-            let heading = if args.is_empty() { "Vault commands" } else { "Commands" };
+            let heading = if args.is_empty() { "Common commands" } else { "Commands" };
             let usage = format!("Usage: {command_line} [OPTIONS] <COMMAND>\n\n{heading}:\n");
             assert!(run.stdout.contains(&usage), "{args:?}: {}", run.stdout);
         }

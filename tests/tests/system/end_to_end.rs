@@ -8,6 +8,7 @@ mod delivery;
 mod dev;
 mod engine;
 mod environment;
+mod first_steps;
 mod guides;
 mod hostile;
 mod import;

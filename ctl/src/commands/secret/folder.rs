@@ -154,7 +154,8 @@ pub(super) async fn remove(
     print_notices(&batch.send(&client, true).await?);
     confirm::proceed(host, yes, "this takes secrets from running programs")?;
     if !purge {
-        batch.apply(&client, None).await?;
+        batch.send(&client, false).await?;
+        references.iter().try_for_each(out::line)?;
     }
     Ok(!purge)
 }

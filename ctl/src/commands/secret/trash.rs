@@ -3,6 +3,7 @@
 use coffer_core::name::Folded;
 use coffer_core::secret::Class;
 use coffer_core::secret::trash::TRASH_BATCH_MAX;
+use coffer_core::words::quoted;
 use coffer_proto::v1::DeletedSecret;
 
 use crate::args::ListArgs;
@@ -42,6 +43,32 @@ pub(super) async fn list(
         Row { cells: vec![id, name, age, until, labels_cell(&labels)], labels, mark: "" }
     };
     Listing { columns: COLUMNS, rows: secrets.into_iter().map(row).collect() }.print(&format)
+}
+
+/// Says for how long the secrets that were just removed can be restored, if the caller may know.
+pub(super) async fn explain_recovery(host: &Host, references: &[String]) -> Option<()> {
+    let client = Client::connect(host).await.ok()?;
+    let first = references.first()?;
+
+    for key in ["name", "id"] {
+        let deleted = client.list_deleted(vec![(key.to_owned(), first.clone())]).await.ok()?;
+        let Some(secret) = deleted.first() else { continue };
+
+        let period = human::duration(secret.expires_at.saturating_sub(secret.deleted_at));
+        let period = period.to_lowercase();
+
+        // A folder's removal has printed its own command, which spares secrets removed earlier.
+        if first.ends_with('/') {
+            out::error_line(format_args!("You can undo this for {period}."));
+        } else {
+            let names = references.iter().map(quoted).collect::<Vec<_>>().join(" ");
+            out::error_line(format_args!(
+                "You can undo this for {period}: coffer secret undelete {names}"
+            ));
+        }
+        return Some(());
+    }
+    None
 }
 
 pub(super) async fn purge(host: &Host, references: &[String]) -> Result<(), Failure> {

@@ -29,11 +29,17 @@ fn add_sections(words: &[&str], sections: &mut Vec<String>) {
 }
 
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
+    // Every list in the main help has commands, except for the last two.
+    let is_grouped = help.contains("\nCommon commands:\n");
     let blocks = help.split("\n\n").filter_map(|block| block.split_once(":\n"));
-    let lists = blocks.filter(|(title, _)| title.to_lowercase().ends_with("commands"));
+    let lists = blocks.filter(move |(title, _)| {
+        *title == "Commands" || is_grouped && !["Options", "Getting started"].contains(title)
+    });
+
+    // A command of two words is listed under its group as well, and `swarm` repeats `cluster`.
     let entries = lists.flat_map(|(_, list)| list.lines());
-    let names = entries.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    names.filter(|name| !matches!(*name, "" | "help"))
+    let names = entries.filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+    names.filter(|name| !name.contains(' ') && !matches!(*name, "" | "help" | "swarm"))
 }
 
 fn without_global_options(help: &str) -> String {
