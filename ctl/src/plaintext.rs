@@ -166,7 +166,7 @@ impl Plaintext {
         Self(password::generate(length, random::fill))
     }
 
-    /// Creates a non-sensitive value for the demo.
+    #[cfg(test)]
     pub(crate) fn sample(text: &str) -> Self {
         Self(Zeroizing::new(text.as_bytes().to_vec()))
     }

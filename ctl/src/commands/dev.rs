@@ -5,9 +5,11 @@ mod demo;
 mod dev_dir;
 mod samples;
 
-use coffer_core::words::quoted;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use coffer_core::words::quoted;
 
 use crate::args::DevArgs;
 use crate::client::CallError;
@@ -39,10 +41,10 @@ pub(crate) enum DevError {
     NotReady { secs: u64, reason: String, last_lines: String },
     #[error("cofferd could not be stopped: {0}")]
     Stop(String),
-    #[error("the task is not running: {0}")]
-    Task(String),
-    #[error("the task {missed} within {secs} seconds; it is {state}")]
-    NoOutput { missed: &'static str, secs: u64, state: String },
+    #[error(
+        "the last command did not do what the demo expects; 'coffer doctor' checks this machine"
+    )]
+    Step,
     #[error("cannot remove {}: {reason}; delete it manually", .directory.display())]
     Cleanup { directory: PathBuf, reason: String },
     #[error(
@@ -59,14 +61,17 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     let dev_dir = DevDir::create()?;
     let host =
         Host::parse(&format!("unix://{}", dev_dir.socket().display())).map_err(DevError::Socket)?;
-    let mut daemon = Daemon::start(&binary, &dev_dir)?;
+    let has_fuse = File::options().read(true).write(true).open("/dev/fuse").is_ok();
+    let mut daemon = Daemon::start(&binary, &dev_dir, has_fuse)?;
     out::line(format_args!(
-        "Starting a temporary single-node cluster in {}\n",
+        "Starting a temporary single-node cluster in {}",
         dev_dir.root().display()
     ))?;
     let outcome = tokio::select! {
-        outcome = run_demo(args, &host, &dev_dir, &mut daemon) => outcome,
+        // Ctrl-C also ends the command that is running, which is no failure.
+        biased;
         () = signals.next() => Ok(()),
+        outcome = run_demo(args, &host, &dev_dir, &mut daemon, has_fuse) => outcome,
     };
     let stopped = daemon.stop().await;
     let removed = dev_dir.remove();
@@ -82,14 +87,13 @@ async fn run_demo(
     host: &Host,
     dev_dir: &DevDir,
     daemon: &mut Daemon,
+    has_fuse: bool,
 ) -> Result<(), Failure> {
-    let client = daemon.wait_until_ready(host).await?;
+    daemon.wait_until_ready(host).await?;
     tokio::select! {
-        outcome = demo::run(&client) => outcome?,
+        outcome = demo::run(host, dev_dir.root(), has_fuse) => outcome?,
         died = daemon.wait_for_exit() => return Err(died.into()),
     }
-    // An open connection would delay the daemon's shutdown.
-    drop(client);
     if args.exit {
         return Ok(());
     }
@@ -119,7 +123,7 @@ fn next_steps(host: &Host) -> String {
         None => String::new(),
     };
     format!(
-        "The cluster stays up until Ctrl-C. To explore it from a second terminal:\n\n{path}  export COFFER_HOST={}\n  coffer service ps first-service\n  coffer secret inspect first-secret       (shows everything but the value)\n  coffer secret versions first-secret\n  coffer secret rollback first-secret      (restores the first value)\n  coffer secret rm first-secret            (fails, because a service uses it)\n",
+        "\nThe cluster stays up until Ctrl-C. To explore it from a second terminal:\n\n{path}  export COFFER_HOST={}\n  coffer service ps first-service\n  coffer secret inspect first-secret       (shows everything but the value)\n  coffer secret versions first-secret\n  coffer secret rollback first-secret      (restores the first value)\n  coffer secret rm first-secret            (fails, because a service uses it)\n",
         quoted(host.to_string())
     )
 }

@@ -1,7 +1,6 @@
 //! A fake daemon that keeps a few objects in memory and responds with Docker Swarm's messages. It
 //! runs no tasks.
 
-mod certs;
 mod services;
 mod streams;
 mod tokens;
@@ -9,14 +8,13 @@ mod values;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_server::AuditServer;
-use coffer_proto::v1::certs_server::CertsServer;
 use coffer_proto::v1::configs_server::ConfigsServer;
 use coffer_proto::v1::events_server::EventsServer;
 use coffer_proto::v1::nodes_server::{Nodes, NodesServer};
@@ -60,7 +58,6 @@ pub(crate) struct FakeState {
     /// Key statuses to return in order. The last one repeats.
     pub(crate) keys: VecDeque<v1::KeyStatus>,
     pub(crate) key_rotations: usize,
-    renewals: usize,
     pub(crate) node_updates: Vec<v1::UpdateNodeRequest>,
     /// Whether node list requests hang forever.
     pub(crate) node_list_hangs: bool,
@@ -107,18 +104,6 @@ impl Fake {
     }
 }
 
-/// Returns a shell script that stands in for `cofferd`. It writes its arguments to `args_file`, and
-/// makes its socket path a symlink to `socket`.
-pub(crate) fn daemon_script(socket: &Path, args_file: &Path) -> String {
-    format!(
-        "#!/bin/sh\necho \"$@\" > {}\n\
-         while [ \"$1\" != --run-dir ]; do shift; done\n\
-         mkdir -p \"$2\" && ln -s {} \"$2/coffer.sock\" && exec sleep 1000\n",
-        args_file.display(),
-        socket.display()
-    )
-}
-
 async fn serve(listener: UnixListener, service: FakeService) {
     let incoming = stream::unfold(listener, |listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
@@ -156,7 +141,6 @@ impl Service<http::Request<Body>> for FakeService {
             Some("coffer.v1.Configs") => ConfigsServer::new(service).call(request),
             Some("coffer.v1.Events") => EventsServer::new(service).call(request),
             Some("coffer.v1.Audit") => AuditServer::new(service).call(request),
-            Some("coffer.v1.Certs") => CertsServer::new(service).call(request),
             _ => ServicesServer::new(service).call(request),
         }
     }

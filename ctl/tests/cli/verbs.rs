@@ -320,7 +320,7 @@ fn log_lines_keep_task_prefix_and_stream() {
     fake.run(&["service", "create", "-d", "--name", "web", "true"], b"");
     let run = fake.run(&["service", "logs", "--tail", "3", "web"], b"");
     let prefix = "web.1.tttttttttttt@host    | ";
-    let stdout = format!("{prefix}what the task read\n{prefix}(the task waits for a new value)\n");
+    let stdout = format!("{prefix}what the task read\n");
     let expected = Run { code: Some(0), stdout, stderr: format!("{prefix}a complaint\n") };
     assert_eq!(run, expected);
 }

@@ -43,7 +43,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts the daemon in its own process group. Ctrl-C then reaches only this process, which can
     /// stop the daemon cleanly.
-    pub(super) fn start(binary: &Path, dev_dir: &DevDir) -> Result<Self, DevError> {
+    pub(super) fn start(binary: &Path, dev_dir: &DevDir, has_fuse: bool) -> Result<Self, DevError> {
         let start_error = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),
             reason: os_error(&error),
@@ -52,6 +52,9 @@ impl Daemon {
         let mut command = Command::new(binary);
         command.arg("--state-dir").arg(dev_dir.state_dir()).arg("--run-dir").arg(dev_dir.run_dir());
         command.args(["--listen-addr", "127.0.0.1:0", "--log-level", "warn"]);
+        if !has_fuse {
+            command.args(["--delivery", "tmpfs"]);
+        }
         if !rustix::process::geteuid().is_root() {
             command.arg("--rootless");
         }
@@ -66,7 +69,7 @@ impl Daemon {
     }
 
     /// Waits until the daemon responds, and fails if it exits first.
-    pub(super) async fn wait_until_ready(&mut self, host: &Host) -> Result<Client, DevError> {
+    pub(super) async fn wait_until_ready(&mut self, host: &Host) -> Result<(), DevError> {
         let started = Instant::now();
         let mut last_error = None;
         while started.elapsed() < Duration::from_secs(START_SECS) {
@@ -75,7 +78,7 @@ impl Daemon {
             }
             if host.path().exists() {
                 match connect_and_probe(host).await {
-                    Ok(client) => return Ok(client),
+                    Ok(()) => return Ok(()),
                     Err(error) => last_error = Some(error),
                 }
             }
@@ -152,8 +155,6 @@ impl Drop for Daemon {
     }
 }
 
-async fn connect_and_probe(host: &Host) -> Result<Client, crate::client::CallError> {
-    let client = Client::connect(host).await?;
-    client.probe().await?;
-    Ok(client)
+async fn connect_and_probe(host: &Host) -> Result<(), crate::client::CallError> {
+    Client::connect(host).await?.probe().await
 }

@@ -149,9 +149,7 @@ impl Services for FakeService {
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
 
-    /// Returns one stderr line, followed by the first two versions of each secret. Each version is
-    /// followed by the marker line that `coffer dev` waits for at that step. The markers for
-    /// certificates come last.
+    /// Returns one line of standard error, followed by the values of the secrets.
     async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),
@@ -161,21 +159,9 @@ impl Services for FakeService {
             at: CREATED_AT,
             line: line.trim_ascii_end().to_vec(),
         };
-        let markers: [&[u8]; 2] = [b"(the task waits for a new value)", b"(the task now sleeps)"];
         let state = self.state();
-        let mut lines: Vec<Vec<u8>> = state
-            .secrets
-            .values()
-            .flat_map(|secret| secret.values.values().zip(markers))
-            .flat_map(|(value, marker)| [value.clone(), marker.to_vec()])
-            .collect();
-        let mut specs = state.services.values().flat_map(|service| &service.spec);
-        if specs.any(|spec| !spec.certificates.is_empty()) {
-            lines.push(b"(the task waits for SIGHUP)".to_vec());
-            lines.extend(vec![b"(the task has reloaded)".to_vec(); state.renewals]);
-        }
-        drop(state);
-        let chunks = lines.iter().map(|line| chunk(v1::LogStream::Stdout, line));
+        let lines = state.secrets.values().flat_map(|secret| secret.values.values());
+        let chunks = lines.map(|line| chunk(v1::LogStream::Stdout, line));
         let chunks: Vec<_> =
             std::iter::once(chunk(v1::LogStream::Stderr, b"a complaint")).chain(chunks).collect();
         respond(Box::pin(stream::iter(chunks.into_iter().map(Ok))))
