@@ -223,7 +223,7 @@ impl Updater {
             tracing::error!(volume, error, "cannot update a volume; its files stay as they are");
         }
         if let Some(volumes) = &self.volumes {
-            volumes.wait_for_usage_report(volume).await;
+            tokio::join!(volumes.wait_for_usage_report(volume), volumes.wait_for_driver_report());
         }
         let held = self.published.as_ref().map(Source::held).unwrap_or_default();
         self.reports.report_volume(self.recipient.task, held, self.versions.seen, error);

@@ -130,6 +130,8 @@ struct Inner {
     ledger: Ledger,
     /// The volumes that are certain to be listed in the managers' copy of this node's report.
     reported: BTreeSet<String>,
+    /// Whether the managers know that the driver is on.
+    is_driver_reported: bool,
 }
 
 /// The directories that volumes need.

@@ -4,10 +4,11 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use coffer_tests::engine::{Engine, docker};
 use coffer_tests::packages::{conda, debian};
-use coffer_tests::wait::WAIT_TIMEOUT;
+use coffer_tests::wait::{WAIT_TIMEOUT, assert_holds_for};
 use coffer_tests::{Node, Run, binaries, cluster, needs, wait_until};
 use rustix::process::Signal;
 
@@ -165,6 +166,23 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     assert_eq!(down.code, Some(0), "{down:?}");
     wait_until("no mount is left", || !node.run_dir().join("volumes").exists());
     daemon.stop();
+}
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn slow_engine_causes_no_advice_to_turn_the_driver_on() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+
+    // The node's first report waits for the engine, and the volume does not.
+    engine.signal(Signal::STOP);
+    let _daemon = node.start_cluster();
+    node.create_secret("pw", b"one");
+    node.coffer(&["volume", "create", "-d", "shop", "--secret", "pw"]).assert_ok();
+    assert_holds_for("the driver is not said to be off", Duration::from_secs(1), || {
+        !node.coffer(&["volume", "ls"]).stderr.contains("Docker cannot mount")
+    });
+    engine.signal(Signal::CONT);
 }
 
 #[test]

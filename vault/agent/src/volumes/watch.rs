@@ -55,6 +55,7 @@ pub(crate) async fn watch(
         return std::future::pending().await;
     };
 
+    volumes.inner.lock().is_driver_reported = false;
     let (file, restarts) = RestartsFile::load(&volumes.state_dir);
     let mut watcher = Watcher {
         volumes,
@@ -97,6 +98,15 @@ impl Volumes {
                 || !is_mounted && ledger.loads.values().all(|load| load.name != name)
         };
         timeout(WORKER_CALL_MAX, self.wait_until(name, is_reported)).await.ok();
+    }
+
+    /// If the driver is on, waits until the managers know. Otherwise a volume could be ready on a
+    /// node where, as far as they can tell, Docker cannot mount it.
+    pub(crate) async fn wait_for_driver_report(&self) {
+        if self.serves_docker() {
+            let reported = self.wait_until("", |inner, _| inner.is_driver_reported);
+            timeout(WORKER_CALL_MAX, reported).await.ok();
+        }
     }
 }
 
@@ -221,6 +231,8 @@ impl Watcher {
 
         self.volumes.inner.lock().reported =
             report.volumes.iter().map(|usage| usage.volume.clone()).collect();
+        self.volumes.inner.lock().is_driver_reported |=
+            report.serves_docker && !receipt.is_deferred;
         self.volumes.published.notify_waiters();
         if receipt.is_deferred {
             return None;
