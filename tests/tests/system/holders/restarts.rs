@@ -93,7 +93,8 @@ fn reboot_during_a_restart_loses_no_container() {
     let mut engine = Engine::for_test();
     let node = &node_for_engine(&engine);
     let daemon = start_with_volume(node);
-    let slow = APP.replace("trap 'exit 143'", r#"trap "echo stopping; trap exit TERM""#);
+    // The second signal may come as soon as the line is printed.
+    let slow = APP.replace("trap 'exit 143'", r#"trap "trap exit TERM; echo stopping""#);
     run_container(
         &engine,
         &format!("--name=web --restart=unless-stopped --stop-timeout=100 {RESTART}"),
