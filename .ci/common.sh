@@ -4,8 +4,10 @@
 target=${CARGO_TARGET_DIR:-$PWD/target}
 export CARGO_TERM_COLOR=never PATH=$PATH:$target/downloads/nextest/bin
 
-# The scripts share one build, which is lightly optimized and has the allocator of a release.
+# The scripts share one build, which is lightly optimized, and has the allocator of a release and the
+# planted bugs (docs/notes/faults.md).
 workspace=(--workspace --locked --features coffer-memory/jemalloc)
+planted=(--features coffer-tests/planted)
 
 # The areas of `.ci/interop`, with the programs that each one downloads.
 areas() {
@@ -45,15 +47,15 @@ build() {
   cargo fetch --locked --quiet
   cargo nextest --version >/dev/null 2>&1 ||
     cargo install --locked --root "$target/downloads/nextest" cargo-nextest@0.9.143
-  cargo test "${workspace[@]}" --profile ci --no-run --quiet && list_ignored_tests
+  cargo test "${workspace[@]}" "${planted[@]}" --profile ci --no-run --quiet && list_ignored_tests
 }
 
 # Sets `ignored` to the tests that `cargo test` ignores, as lines of "NAME ... ignored, REASON". With
 # `--bench`, the harness reports each test without running it.
 list_ignored_tests() {
   local output
-  output=$(cargo test "${workspace[@]}" --profile ci --tests -- --bench --ignored 2>&1) ||
-    { echo "$output" >&2 && return 1; }
+  output=$(cargo test "${workspace[@]}" "${planted[@]}" --profile ci --tests -- \
+    --bench --ignored 2>&1) || { echo "$output" >&2 && return 1; }
   ignored=$(grep -oP '^test \K.* \.\.\. ignored.*' <<<"$output")
 }
 
@@ -66,8 +68,8 @@ tests_of() {
 # Runs the tests that match a nextest filter, and then lists the slowest and the failures.
 run_tests() {
   local log=$target/ci/last-run.log status=0
-  .ci/sandbox cargo nextest run "${workspace[@]}" --cargo-profile ci --offline --run-ignored all \
-    --hide-progress-bar --filterset "$1" 2>&1 | tee "$log" || status=$?
+  .ci/sandbox cargo nextest run "${workspace[@]}" "${planted[@]}" --cargo-profile ci --offline \
+    --run-ignored all --hide-progress-bar --filterset "$1" 2>&1 | tee "$log" || status=$?
   step 'the twenty slowest tests'
   sed -nE 's/^ +(PASS|LEAK|FAIL) \[ *([0-9]+)\.[0-9]+s\] +(\([ 0-9/]+\) )?/\2 s  /p' "$log" |
     sort -urk 1,1n -k 3 | tail -n 20 | tac

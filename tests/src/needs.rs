@@ -76,7 +76,9 @@ pub fn daemon() {
 /// Checks that this build has the planted bugs (`docs/notes/faults.md`).
 #[track_caller]
 pub fn planted_bugs() {
-    if !cfg!(debug_assertions) {
-        panic!("this test needs planted bugs, which release builds do not have");
+    if !cfg!(feature = "planted") {
+        panic!(
+            "this test needs planted bugs: run .ci/run, or pass --features coffer-tests/planted"
+        );
     }
 }

@@ -190,8 +190,8 @@ fn invariant_history_is_linearizable(calls: &[Call]) {
     }
 }
 
-/// Enables the planted bug named in the environment. Only debug builds have planted bugs.
-#[cfg(debug_assertions)]
+/// Enables the planted bug named in the environment.
+#[cfg(feature = "planted")]
 fn enable_planted_bug() {
     use coffer_core::planted::{Bug, plant};
     let Ok(name) = std::env::var("COFFER_PLANTED") else { return };
@@ -297,7 +297,7 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
 /// numbers.
 pub fn run(seed: u64) -> RunResult {
     coffer_fate::make_deterministic(seed);
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "planted")]
     enable_planted_bug();
     let managers =
         usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;

@@ -71,7 +71,7 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&NodeFactory) 
 
 /// Maps each planted bug to the check that detects it. This must match the table in
 /// `docs/notes/faults.md`.
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 const FOUND_BY: [(&str, &str); 28] = [
     ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
     ("flush-error-ignored", "nothing_is_acknowledged_after_a_failed_flush"),
@@ -103,7 +103,7 @@ const FOUND_BY: [(&str, &str); 28] = [
     ("dependencies-ignored", "simulation_finds_planted_restart_bugs"),
 ];
 
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 #[test]
 fn every_planted_bug_has_a_documented_check() {
     assert_eq!(coffer_core::planted::Bug::ALL.map(|(_, bug)| bug), FOUND_BY.map(|(bug, _)| bug));
@@ -114,4 +114,16 @@ fn every_planted_bug_has_a_documented_check() {
         let row = row.unwrap_or_else(|| panic!("docs/notes/faults.md does not list {bug}"));
         assert!(row.contains(&format!("`{check}`")), "{row}");
     }
+}
+
+#[cfg(not(feature = "planted"))]
+#[test]
+fn ordinary_daemon_ignores_planted_bugs() {
+    let bug = vec![("COFFER_PLANTED".to_owned(), "duplicate-name-check-skipped".to_owned())];
+    let node = Node::for_test().with_environment(bug);
+    let daemon = node.start_cluster();
+
+    let create = || node.coffer_with_input(&["config", "create", "twice", "-"], b"value").code;
+    assert_eq!([create(), create()], [Some(0), Some(1)]);
+    assert!(!daemon.log().contains("DELIBERATE BUG"));
 }

@@ -20,7 +20,7 @@ impl Level {
 
     /// Returns the highest level that this binary supports.
     pub fn max_supported() -> Self {
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if let Some(level) = crate::planted::level() {
             return Self(level);
         }
@@ -29,9 +29,12 @@ impl Level {
 }
 
 /// Returns the level that the cluster must have reached before an action is proposed.
-#[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all actions are at level 1"))]
+#[cfg_attr(
+    not(feature = "planted"),
+    expect(unused_variables, reason = "all actions are at level 1")
+)]
 pub fn required_to_propose(action: &Action) -> Level {
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "planted")]
     if let Action::Secret(crate::state::command::SecretAction::Update(..)) = action
         && let Some(level) = crate::planted::level()
     {

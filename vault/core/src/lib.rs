@@ -31,7 +31,7 @@ pub mod labels;
 pub mod limits;
 pub mod name;
 pub mod node;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 pub mod planted;
 pub mod restarts;
 pub mod schedule;

@@ -1,10 +1,13 @@
 //! Deliberate bugs, planted where real ones would occur, to prove that the tests catch them (see
-//! `docs/notes/faults.md`). They are compiled only with debug assertions, never into a release.
+//! `docs/notes/faults.md`). Only the feature `planted` compiles them into a program.
 //!
 //! The daemon selects the active bug once, at startup. For upgrade tests, this module can also make
 //! the binary act as a later version.
 
 use std::sync::OnceLock;
+
+#[cfg(all(feature = "planted", not(debug_assertions)))]
+compile_error!("a release must not have the feature `planted`");
 
 /// A deliberate bug that a test can enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

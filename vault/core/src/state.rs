@@ -33,7 +33,7 @@ use crate::keys::seal::{Epoch, KeyDigest};
 use crate::kv::{Mount, MountName};
 use crate::limits::{REQUEST_OBJECTS_KEPT, TASK_ERROR_BYTES_MAX};
 use crate::node::Node;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryOutcome;
 use crate::secret::trash::Trash;
@@ -255,7 +255,7 @@ impl State {
         if !command.action.is_only_a_record() {
             self.change_index = index;
         }
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::MemoryLeakedByEachEntry) {
             std::hint::black_box(Box::leak(Box::new([index; 32])));
         }
@@ -268,7 +268,7 @@ impl State {
         let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
         let cached = command.request.and_then(|id| self.requests.outcome(id));
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
             return Applied { outcome: outcome.clone(), events: Vec::new(), attribution };
@@ -294,7 +294,7 @@ impl State {
             audited: None,
         };
         let canaries = self.canaries_started(&rights, &command.action);
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }

@@ -5,7 +5,7 @@ pub mod args;
 mod logging;
 pub mod metrics;
 pub mod node;
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 mod planted;
 pub mod start;
 mod webhook;

@@ -1,5 +1,5 @@
 //! Enables the planted bug named by `COFFER_PLANTED`. With `COFFER_PLANTED_LEVEL`, the daemon
-//! instead simulates a later version. Only compiled with debug assertions.
+//! instead simulates a later version. Only compiled with the feature `planted`.
 
 use coffer_core::planted::{Bug, plant, simulate_level};
 

@@ -108,7 +108,7 @@ pub fn main() -> ExitCode {
         }
     };
     logging::start(args.log_format, args.log_level);
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "planted")]
     crate::planted::choose();
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,

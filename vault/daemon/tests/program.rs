@@ -7,15 +7,13 @@ fn bugs() -> impl Iterator<Item = &'static str> {
     lines.filter_map(|line| line.trim().strip_prefix("(Self::")?.split('"').nth(1))
 }
 
-/// Only builds with debug assertions contain planted bugs. To check the release binary, run `cargo
-/// test --release -p coffer-daemon --test program`.
 #[test]
-fn release_binary_contains_no_planted_bugs() {
+fn ordinary_build_contains_no_planted_bugs() {
     let program = std::fs::read(env!("CARGO_BIN_EXE_cofferd")).expect("cargo built it");
     let contains = |text: &str| program.windows(text.len()).any(|part| part == text.as_bytes());
     assert!(contains("--state-dir"), "the search finds a known string");
     assert!(bugs().count() > 10, "the bug names were parsed");
     for text in bugs().chain(["COFFER_PLANTED"]) {
-        assert_eq!(contains(text), cfg!(debug_assertions), "{text}");
+        assert_eq!(contains(text), cfg!(feature = "planted"), "{text}");
     }
 }

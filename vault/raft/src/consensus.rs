@@ -13,7 +13,7 @@ use coffer_core::limits::LEADER_SILENT_MS;
 use coffer_core::node::election::{ElectionReason, ElectionTimeout};
 use coffer_core::node::handover::{Candidate, Fitness, fitter_successor, successor};
 use coffer_core::node::manager_list::ListedManager;
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
 use coffer_core::state::command::outcome_cache::RequestId;
@@ -496,7 +496,7 @@ impl Consensus {
     }
 
     async fn catch_up_once(&self) -> Result<(), AttemptError> {
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if planted::on(if self.raft_status().is_leader {
             Bug::StaleReadByOldLeader
         } else {

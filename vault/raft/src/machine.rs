@@ -10,7 +10,7 @@ use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
 use coffer_core::keys::seal::{DataKey, Epoch};
 use coffer_core::node::peer_set::MemberList;
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{Bug, on};
 use coffer_core::secret::Secret;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
@@ -579,7 +579,7 @@ pub(super) fn push_records(
     push(Record::Start(start))?;
     let mut count = 0;
     let records = codec::snapshot_records(&view.state);
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "planted")]
     let records: Box<dyn Iterator<Item = Record> + '_> = if on(Bug::SnapshotOmitsNewest) {
         Box::new(without_newest(records.collect()).into_iter())
     } else {
@@ -593,7 +593,7 @@ pub(super) fn push_records(
 }
 
 /// Drops the newest value, to implement the planted bug `SnapshotOmitsNewest`.
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
     let version_index = |record: &Record| match record {
         Record::Value(value) => value.meta.as_ref().map(|meta| meta.version_index),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_core::time::Timestamp;
 use coffer_os::simulation;
@@ -102,7 +102,7 @@ impl LogStore {
             bytes_max,
             ..Cache::default()
         };
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if planted::on(Bug::VoteLostAtRestart) {
             cache.vote = None;
         }
@@ -272,7 +272,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
         let records = vec![Record::Vote(encode_vote(vote))];
         self.0.writer.submit(Submission { records, done: Some(Box::new(on_flush)) });
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if planted::on(Bug::VoteSentBeforePersisted) {
             self.0.cache.lock().vote = Some(*vote);
             return Ok(());

@@ -16,9 +16,9 @@ impl From<DecodeError> for std::io::Error {
     }
 }
 
-/// Returns an empty slice. Only debug builds can append an unknown field, which the upgrade tests
-/// use.
-#[cfg(not(debug_assertions))]
+/// Returns an empty slice. Only the feature `planted` can append an unknown field, which the
+/// upgrade tests use.
+#[cfg(not(feature = "planted"))]
 const fn later_field() -> &'static [u8] {
     &[]
 }
@@ -33,7 +33,7 @@ pub fn decode<M: Message + Bounded + Default>(bytes: &[u8]) -> Result<M, DecodeE
 
 /// Returns a field that no version defines, if `COFFER_PLANTED_FIELD` is set. It is appended to
 /// every message sent to other processes on this node.
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 fn later_field() -> &'static [u8] {
     static FIELD: std::sync::OnceLock<&[u8]> = std::sync::OnceLock::new();
     let is_planted = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();

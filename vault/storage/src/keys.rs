@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use coffer_core::keys::seal::{DataKey, Epoch, KEY_BYTES, KeyDigest, wipe_stack};
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_memory::GuardError;
 use coffer_os::entropy;
@@ -131,9 +131,9 @@ impl Keys {
 
     fn persist(&self, ring: Keyring) -> Result<(), KeyChangeError> {
         let file = ring.to_file(self.disk_key.expose(), &self.context, entropy::random());
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         let should_write = !planted::on(Bug::EpochLostAtRestart);
-        #[cfg(not(debug_assertions))]
+        #[cfg(not(feature = "planted"))]
         let should_write = true;
         if should_write {
             replace(self.dir.as_ref(), keyring::NAME, &file)?;

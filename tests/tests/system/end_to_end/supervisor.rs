@@ -94,6 +94,7 @@ fn task_survives_daemon_kill_without_memfd_secret() {
 #[ignore = "needs root: run .ci/run"]
 fn task_survives_upgrade_and_downgrade() {
     const LATER: &str = "COFFER_PLANTED_FIELD";
+    needs::planted_bugs();
     for supervisor_env in [&[][..], &[(LATER, "1")]] {
         let node = node();
         let (_, program) = binaries::install_binaries(node.scratch());

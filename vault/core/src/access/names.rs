@@ -85,7 +85,7 @@ impl Names {
             Some(prefix) => (other.get(..prefix.len()), prefix),
             None => (Some(other), &*self.0),
         };
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if crate::planted::on(crate::planted::Bug::CaseFoldingSkipped) {
             return compared == Some(pattern);
         }

@@ -14,7 +14,7 @@ use super::policy::{Credential, Policy};
 use super::refusal::{AccessRefusal, RefusalKind};
 use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::time::Timestamp;
 
@@ -66,7 +66,7 @@ impl RequiredRight {
     /// Returns the right required to grant a binding. Only admins have this right. No further check
     /// is needed, because the admin role includes the rights of every other role.
     pub fn to_grant(binding: &Binding) -> Self {
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::GrantOutlivesGranter) {
             return Self::new(Verb::Write, Kind::Access, binding.names.as_str());
         }

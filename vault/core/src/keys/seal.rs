@@ -14,7 +14,7 @@ use zeroize::{Zeroizing, zeroize_stack};
 
 use crate::id::{ClusterId, ObjectId};
 use crate::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::secret::class::Class;
 
@@ -161,7 +161,7 @@ pub struct SealContext {
 impl SealContext {
     /// Returns the associated data to authenticate with the value. Every field has a fixed length.
     fn associated_data(&self, epoch: Epoch) -> Vec<u8> {
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::SealedWithoutAssociatedData) {
             return Vec::new();
         }

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use crate::limits::CAUGHT_UP_ENTRIES;
 use crate::node::KeyPin;
 use crate::node::raft_peer::{Demotion, RaftPeer, RaftPeerChange};
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 
 /// A manager's desired state, taken from its node record.
@@ -168,7 +168,7 @@ impl MembershipView {
             return Some(MembershipStep::UpdateMember(record.clone()));
         }
         let next = raft_peer.next_key.filter(|_| !raft_peer.is_next_key_known);
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if let Some(key) = next.filter(|_| planted::on(Bug::PeerKeyUsedTooEarly)) {
             return Some(change(RaftPeerChange::ConfirmKey(key)));
         }

@@ -14,7 +14,7 @@ type Graph<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 impl Dependencies {
     pub(super) fn of(holders: &BTreeMap<String, Progress>) -> Self {
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if crate::planted::on(crate::planted::Bug::DependenciesIgnored) {
             return Self::default();
         }

@@ -317,7 +317,7 @@ impl Progress {
             return;
         }
 
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         {
             use crate::planted::{Bug, on};
             let has_error = [Condition::Stranded, Condition::StartFailed].contains(condition);

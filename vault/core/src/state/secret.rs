@@ -27,7 +27,7 @@ use crate::consul_kv::is_key;
 use crate::id::ObjectId;
 use crate::keys::seal::{Epoch, Kind, Sealed};
 use crate::limits::VERSION_LABELS_MAX;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::secret::canary::CanaryResult;
 use crate::secret::expiry::ExpiryChange;
@@ -203,7 +203,7 @@ impl State {
             consul_kv::refuse_secret(class, &object.name)?;
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "planted"))]
             let is_taken = is_taken && !planted::on(Bug::DuplicateNameCheckSkipped);
             if is_taken || !names.insert(folded) {
                 let name = object.name.to_string();
@@ -393,7 +393,7 @@ impl State {
             object.mark_rolled_back(step.to);
             self.make_current(&mut object, step.to);
             self.protect_grants(class, values.get(id)?, &object)?;
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "planted"))]
             if planted::on(Bug::VersionNumberReused) {
                 object.next = step.to.saturating_add(1);
             }

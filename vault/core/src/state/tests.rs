@@ -20,7 +20,7 @@ use crate::state::command::{
     Resealed, SealedAt, SecretAction, ServiceAction, UpdateObject,
 };
 
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 mod access;
 mod canary;
 mod drill;
@@ -31,7 +31,7 @@ pub(super) mod nodes;
 mod reenrollment;
 mod renewals;
 mod reseal;
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 mod restarts;
 mod root_only;
 mod roots;

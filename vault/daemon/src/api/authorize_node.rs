@@ -14,7 +14,7 @@ use coffer_core::limits::{
 };
 use coffer_core::node::KeyPin;
 use coffer_core::node::connection_slots::LimitKey;
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_core::state::State;
 use coffer_manager::Manager;
@@ -197,7 +197,7 @@ pub(super) fn classify_peer(
         }
         ProvenIdentity::Peer(key) => match manager.member_by_key(*key, state) {
             Some(id) => (Caller::Manager, Some(id)),
-            #[cfg(debug_assertions)]
+            #[cfg(feature = "planted")]
             None if planted::on(Bug::RemovedMemberTrusted)
                 || planted::on(Bug::DemotedMemberTrusted) =>
             {
@@ -345,6 +345,8 @@ mod tests {
             [
                 // The handler itself rejects callers that did not use the peer link.
                 "/coffer.v1.Peers/Probe",
+                // The handler rejects callers that have not proved a member's key.
+                "/coffer.v1.Managers/List",
                 "/docker.swarmkit.v1.CA/GetRootCACertificate",
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
                 "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",

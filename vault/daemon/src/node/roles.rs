@@ -8,7 +8,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::JOIN_COPY_TIMEOUT;
 use coffer_core::node::membership::Blocker;
 use coffer_core::node::{NodeStatus, Role};
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_manager::Manager;
 use coffer_pki::leaf;
@@ -51,7 +51,7 @@ pub(super) struct RoleChange {
 impl Daemon {
     /// Waits until a node is a voter, or until it has left Raft and become a worker.
     pub(super) async fn await_role(&self, change: RoleChange) -> Result<(), CallError> {
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if planted::on(Bug::DesiredRoleTreatedAsActual) {
             return Ok(());
         }

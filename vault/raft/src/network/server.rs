@@ -9,7 +9,7 @@ use coffer_core::id::NodeId;
 use coffer_core::limits::SNAPSHOT_FILE_BYTES_MAX;
 use coffer_core::node::KeyPin;
 use coffer_core::node::election::ElectionReason;
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_os::clock::Stamps;
 use coffer_os::error_chain::chain;
@@ -101,7 +101,7 @@ impl RpcHandler {
     fn require_member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         self.conflict.require_none()?;
         match self.dialer.peer_by_key(sender.key) {
-            #[cfg(debug_assertions)]
+            #[cfg(feature = "planted")]
             Some((id, _))
                 if planted::on(Bug::DemotedVoterRejected)
                     && self
@@ -114,7 +114,7 @@ impl RpcHandler {
                 Err(Status::permission_denied("the caller was demoted"))
             }
             Some((id, raft_id)) if raft_id == sender.raft_id => Ok(Some(id)),
-            #[cfg(debug_assertions)]
+            #[cfg(feature = "planted")]
             _ if planted::on(Bug::RemovedMemberTrusted)
                 || planted::on(Bug::DemotedMemberTrusted) =>
             {
@@ -355,7 +355,7 @@ impl RaftCalls for RpcHandler {
         if command.era == times.era {
             command.at = times.stamp;
         }
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         let from = match &command.actor {
             Some(actor) if planted::on(Bug::ForwardedCallerTrusted) => actor.node,
             _ => from,

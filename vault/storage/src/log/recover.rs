@@ -271,7 +271,7 @@ fn classify_end(
     last_counter: u64,
     is_clean_end: bool,
 ) -> Result<SegmentEnd, LogError> {
-    #[cfg(debug_assertions)]
+    #[cfg(feature = "planted")]
     if coffer_core::planted::on(coffer_core::planted::Bug::CorruptionTreatedAsTornTail) {
         return Ok(if is_clean_end { SegmentEnd::Clean } else { SegmentEnd::Torn });
     }

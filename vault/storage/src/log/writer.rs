@@ -10,7 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-#[cfg(debug_assertions)]
+#[cfg(feature = "planted")]
 use coffer_core::planted::{self, Bug};
 use coffer_os::simulation;
 use tokio::sync::mpsc::UnboundedSender;
@@ -319,7 +319,7 @@ impl Writer {
             callbacks.extend(submission.done);
             pending = (self.buffer.len() < self.options.batch_bytes).then(&mut next).flatten();
         }
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         if planted::on(Bug::AcknowledgedBeforeFlush) {
             callbacks.drain(..).for_each(|callback| callback(Ok(())));
         }
@@ -409,7 +409,7 @@ impl Writer {
         let current = self.current.as_mut().expect("there is a segment after start");
         let started_at = Instant::now();
         let flushed = current.file.flush();
-        #[cfg(debug_assertions)]
+        #[cfg(feature = "planted")]
         let flushed = if planted::on(Bug::FlushErrorIgnored) { Ok(()) } else { flushed };
         flushed.map_err(|source| fault("flushing", &current.name, source))?;
         self.pulse.flushes().record(started_at.elapsed());

@@ -501,11 +501,10 @@ fn rotation_replaces_a_version_that_a_forced_recovery_lost() {
     rotate(forced.node, "kept");
 }
 
-/// Only debug builds have the planted bug that makes one manager's state differ.
-#[cfg(debug_assertions)]
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn manager_with_different_data_is_reported_and_keeps_serving() {
+    coffer_tests::needs::planted_bugs();
     let [first, second, faulty] = nodes::<3>();
     let bug = vec![("COFFER_PLANTED".to_owned(), "apply-differs-by-node".to_owned())];
     let nodes = [first, second, faulty.with_environment(bug)];

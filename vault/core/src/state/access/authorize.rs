@@ -12,7 +12,7 @@ use crate::cluster::backups::BackupChange;
 use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
 use crate::node::{Node, Role};
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::secret::Class;
 use crate::service::describe_root_only_change;
@@ -233,7 +233,7 @@ impl State {
         rights: Rights,
         action: &Action,
     ) -> Result<Rights, Refusal> {
-        #[cfg(debug_assertions)]
+        #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::RightsNotRecheckedAtApply) {
             return Ok(Rights::root());
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::access::{FOREVER, Kind, RequiredRight, Verb};
 use crate::id::{ObjectId, ServiceId};
-#[cfg(debug_assertions)]
+#[cfg(any(test, feature = "planted"))]
 use crate::planted::{self, Bug};
 use crate::secret::Class;
 use crate::service::{Attachment, Grant, Service, ServiceSpec, TaskSpec};
@@ -204,7 +204,7 @@ impl State {
         {
             let before = &service.spec.task.grants;
             let after = &next.task.grants;
-            #[cfg(debug_assertions)]
+            #[cfg(any(test, feature = "planted"))]
             if planted::on(Bug::UseCheckedOnlyForNewGrants) {
                 let new: Vec<_> =
                     after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
