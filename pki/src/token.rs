@@ -1,7 +1,7 @@
 //! Join tokens in Swarm's format, `SWMTKN-1-<root digest>-<secret>`.
 
 use ring::digest;
-use std::hint::black_box;
+use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
 use crate::base36;
@@ -46,12 +46,7 @@ impl TokenSecret {
 
     /// Compares the secret with `other` in constant time. Only the length can leak.
     pub fn equals(&self, other: &[u8]) -> bool {
-        if other.len() != SECRET_BYTES {
-            return false;
-        }
-        let pairs = self.expose().iter().zip(other);
-        // `black_box` keeps the compiler from exiting the loop at the first difference.
-        black_box(pairs.fold(0, |diff, (left, right)| black_box(diff | (left ^ right)))) == 0
+        self.expose().as_slice().ct_eq(other).into()
     }
 }
 

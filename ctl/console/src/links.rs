@@ -1,10 +1,10 @@
 //! One-time links, and the random tokens that the console recognizes a browser by.
 
 use std::collections::VecDeque;
-use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
+use subtle::ConstantTimeEq as _;
 use zeroize::Zeroizing;
 
 const LIFETIME: Duration = Duration::from_mins(1);
@@ -25,9 +25,7 @@ impl Token {
 
     /// Compares the token with `other` in constant time. Only the length can leak.
     pub(crate) fn equals(&self, other: &[u8]) -> bool {
-        let pairs = self.0.bytes().zip(other);
-        let difference = pairs.fold(0, |bits, (left, right)| black_box(bits | (left ^ right)));
-        difference == 0 && self.0.len() == other.len()
+        self.0.as_bytes().ct_eq(other).into()
     }
 }
 

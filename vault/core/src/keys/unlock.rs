@@ -1,8 +1,7 @@
 //! The unlock key, which protects the managers' disks while autolock is on. It uses Swarm's text
 //! format: `SWMKEY-1-` followed by 32 bytes in unpadded base64.
 
-use std::hint::black_box;
-
+use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 use zeroize::{Zeroize, Zeroizing};
 
 /// The length of an unlock key in bytes.
@@ -82,33 +81,27 @@ impl UnlockKey {
 
     /// Compares the key with `other` in constant time. Only the length affects the timing.
     pub fn equals(&self, other: &[u8]) -> bool {
-        if other.len() != KEY_BYTES {
-            return false;
-        }
-        let pairs = self.0.iter().zip(other);
-        // `black_box` keeps the compiler from stopping at the first difference.
-        black_box(pairs.fold(0, |diff, (left, right)| black_box(diff | (left ^ right)))) == 0
+        self.0.as_slice().ct_eq(other).into()
     }
 }
 
 /// Decodes a base64 digit in constant time by always scanning the whole alphabet.
 fn decode_digit(digit: u8) -> Option<u32> {
     let mut value = 0;
-    let mut is_known = 0;
+    let mut is_known = Choice::from(0);
     for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
-        let same = u32::from(black_box(*candidate == digit));
-        value |= number & 0_u32.wrapping_sub(same);
-        is_known |= same;
+        let is_same = candidate.ct_eq(&digit);
+        value.conditional_assign(&number, is_same);
+        is_known |= is_same;
     }
-    (is_known == 1).then_some(value)
+    bool::from(is_known).then_some(value)
 }
 
 /// Returns the base64 digit for the low six bits.
 fn encode_digit(value: u32) -> char {
-    let mut digit = 0;
+    let mut digit = 0_u8;
     for (candidate, number) in ALPHABET.iter().zip(0_u32..) {
-        let same = u8::from(black_box(number == value & 0x3f));
-        digit |= candidate & 0_u8.wrapping_sub(same);
+        digit.conditional_assign(candidate, number.ct_eq(&(value & 0x3f)));
     }
     char::from(digit)
 }

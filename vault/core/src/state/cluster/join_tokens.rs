@@ -1,9 +1,9 @@
 //! Creates, redeems, revokes and prunes join tokens other than the two default ones.
 
-use std::hint::black_box;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use subtle::ConstantTimeEq as _;
 
 use crate::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
 use crate::id::TokenId;
@@ -32,14 +32,13 @@ impl JoinTokens {
     /// Finds a token by the digest of its secret. The comparison is constant-time, so the running
     /// time reveals only the number of tokens.
     pub fn with_digest(&self, digest: &TokenDigest) -> Option<&Arc<Token>> {
-        let difference = |token: &Token| {
-            let pairs = token.digest.0.iter().zip(&digest.0);
-            // `black_box` keeps the compiler from exiting early at the first difference.
-            black_box(pairs.fold(0, |bits, (left, right)| black_box(bits | (left ^ right))))
-        };
-        self.0
-            .values()
-            .fold(None, |matched, token| if difference(token) == 0 { Some(token) } else { matched })
+        let mut found = None;
+        for token in self.0.values() {
+            if bool::from(token.digest.0.ct_eq(&digest.0)) {
+                found = Some(token);
+            }
+        }
+        found
     }
 
     /// Finds a token by its ID or a unique ID prefix.
