@@ -4,7 +4,7 @@ use crate::tree::{assert_none, read};
 
 /// The layers of ARCHITECTURE.md, bottom first. A package may import only from earlier layers.
 const LAYERS: &[&[&str]] = &[
-    &["ctl/init", "pki", "proto", "vault/ciphers", "vault/memory"],
+    &["ctl/init", "pki", "proto", "vault/aead", "vault/ciphers", "vault/memory"],
     &["vault/core"],
     &["ctl/console", "fusefs", "vault/backup", "vault/http", "vault/os", "vault/service-spec"],
     &[
@@ -31,8 +31,7 @@ const PURE: &[&str] = &["pki", "vault/core"];
 /// later, must be pure computation or take its time and randomness from the caller.
 const PURE_CRATES: &[&str] = &[
     "base64",
-    "chacha20",
-    "chacha20poly1305",
+    "coffer-aead",
     "coffer-pki",
     "data-encoding",
     "imbl",

@@ -7,9 +7,7 @@
 use std::iter::repeat_n;
 use std::sync::Arc;
 
-use chacha20::{R20, hchacha};
 use coffer_pki::rotation::Generation;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use zeroize::{Zeroizing, zeroize_stack};
 
 use crate::id::{ClusterId, ObjectId};
@@ -217,40 +215,11 @@ pub fn seal(
     let (value_buf, tag_buf) =
         buffer.split_last_chunk_mut::<TAG_BYTES>().expect("there is room for a tag");
     value_buf.copy_from_slice(value);
-    let tag = encrypt(key, context, nonce, value_buf);
-    wipe_stack();
-    tag_buf.copy_from_slice(&tag);
-    Sealed { epoch: key.epoch, nonce, text }
-}
 
-/// Encrypts in place. This must not be inlined, because `wipe_stack` cannot reach the caller's own
-/// frame.
-#[inline(never)]
-fn encrypt(
-    key: DataKey<'_>,
-    context: &SealContext,
-    nonce: [u8; NONCE_BYTES],
-    text: &mut [u8],
-) -> [u8; TAG_BYTES] {
     let aad = context.associated_data(key.epoch);
-    let (cipher, nonce) = derive_subkey(key, nonce);
-    let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(aad), text);
-    let tag = tag.expect("a value is far below the cipher's limit of 256 GiB");
-    tag.as_ref().try_into().expect("Poly1305's tag has 16 bytes")
-}
-
-/// Derives the XChaCha20-Poly1305 subkey and nonce. The subkey comes from the nonce's first 16
-/// bytes, and the inner nonce is four zeros followed by the rest (draft-irtf-cfrg-xchacha-03, 2.3).
-///
-/// `ring` runs the inner ChaCha20-Poly1305 several times faster than `chacha20poly1305`, but wipes
-/// nothing, so call `wipe_stack` afterward.
-fn derive_subkey(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
-    let (first, rest) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
-    let subkey = hchacha::<R20>(key.bytes.into(), first.into());
-    let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("the subkey has 32 bytes");
-    let mut inner_nonce = [0; NONCE_LEN];
-    inner_nonce[4..].copy_from_slice(rest);
-    (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(inner_nonce))
+    *tag_buf = coffer_aead::encrypt(key.bytes, &nonce, &aad, value_buf);
+    wipe_stack();
+    Sealed { epoch: key.epoch, nonce, text }
 }
 
 /// Overwrites the stack below the caller. Ciphers leave plaintext blocks and derived keys there,
@@ -271,28 +240,16 @@ pub fn open_into(
     if key.epoch != sealed.epoch || value.len() != text.len() {
         return Err(OpenError);
     }
+
     value.copy_from_slice(text);
-    let is_authentic = decrypt(key, context, sealed.nonce, *tag, value);
+    let aad = context.associated_data(key.epoch);
+    let is_authentic = coffer_aead::decrypt(key.bytes, &sealed.nonce, &aad, value, tag);
     wipe_stack();
     if !is_authentic {
         value.fill(0);
         return Err(OpenError);
     }
     Ok(())
-}
-
-/// Decrypts in place. Like `encrypt`, this must not be inlined.
-#[inline(never)]
-fn decrypt(
-    key: DataKey<'_>,
-    context: &SealContext,
-    nonce: [u8; NONCE_BYTES],
-    tag: [u8; TAG_BYTES],
-    text: &mut [u8],
-) -> bool {
-    let aad = context.associated_data(key.epoch);
-    let (cipher, nonce) = derive_subkey(key, nonce);
-    cipher.open_in_place_separate_tag(nonce, Aad::from(aad), tag.into(), text, 0..).is_ok()
 }
 
 /// Opens a sealed value.
@@ -346,23 +303,6 @@ mod tests {
         assert_eq!(aad.len(), 16 + 25 + 1 + 25 + 4 + 4);
         assert_eq!(&aad[..16], b"coffer value v1\0");
         assert_eq!(aad[aad.len() - 8..], [1, 0, 0, 0, 3, 0, 0, 0]);
-    }
-
-    proptest::proptest! {
-        #[test]
-        fn sealing_matches_another_implementation(
-            bytes: [u8; KEY_BYTES],
-            nonce: [u8; NONCE_BYTES],
-            value in proptest::collection::vec(0_u8.., 0..1_500),
-        ) {
-            use chacha20poly1305::aead::{Aead, KeyInit, Payload};
-            let key = DataKey { bytes: &bytes, ..KEY };
-            let sealed = seal(key, &context(), nonce, &Plaintext::new(value.clone()));
-            let payload = Payload { msg: &value, aad: &context().associated_data(key.epoch) };
-            let other = chacha20poly1305::XChaCha20Poly1305::new(&bytes.into());
-            assert_eq!(*sealed.text, other.encrypt(&nonce.into(), payload).unwrap());
-            assert_eq!(open(key, &context(), &sealed).unwrap().expose(), value);
-        }
     }
 
     // Covers case 28 in docs/attacks.md.
