@@ -1,8 +1,15 @@
 //! Extracts a node's identity from its certificate, and verifies the chain against our root CAs.
 //!
+//! `rustls-webpki` builds the path and checks its signatures. This module adds the rules that it
+//! lacks: the root's own validity, key usages, and the exact subject and names of a node.
+//!
 //! A claim grants no permissions by itself. The node's record determines what it may do and which
 //! key it must use.
 
+use std::time::Duration;
+
+use rustls_pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::{
@@ -23,6 +30,17 @@ pub use crate::profile::Role;
 pub const CHAIN_MAX: usize = 4;
 /// The maximum number of roots in a bundle. A rotation needs two.
 pub const ROOTS_MAX: usize = 3;
+
+/// The signatures that a CA may use.
+const ALGORITHMS: [&dyn SignatureVerificationAlgorithm; 7] = [
+    webpki::ring::ECDSA_P256_SHA256,
+    webpki::ring::ECDSA_P256_SHA384,
+    webpki::ring::ECDSA_P384_SHA256,
+    webpki::ring::ECDSA_P384_SHA384,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA256,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA384,
+    webpki::ring::RSA_PKCS1_2048_8192_SHA512,
+];
 
 /// The identity stated in a node's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,72 +154,72 @@ pub fn verify_chain_denying(
     roots_pem: &str,
     now_secs: u64,
 ) -> Result<Claim, IdentityError> {
-    let (leaf, intermediates) = match chain {
-        [leaf, others @ ..] if others.len() < CHAIN_MAX => (leaf, others),
+    let (leaf_der, others) = match chain {
+        [leaf, others @ ..] if others.len() < CHAIN_MAX => (*leaf, others),
         _ => return Err(IdentityError::Chain { count: chain.len() }),
     };
-    let leaf = Certificate::read(leaf).map_err(IdentityError::Certificate)?;
-    let roots = pem_to_der(roots_pem).map_err(IdentityError::RootPem)?;
-    if roots.len() > ROOTS_MAX {
-        return Err(IdentityError::RootCount { count: roots.len() });
-    }
-    let roots: Result<Vec<_>, _> =
-        roots.iter().map(|der| Certificate::read_authority(der)).collect();
-    let mut roots = roots.map_err(IdentityError::Root)?;
-    let is_denied = |authority: &Certificate<'_>| {
-        !denied.is_empty() && denied.contains(&authority.key.digest())
-    };
-    roots.retain(|root| !is_denied(root));
+    let leaf = Certificate::read(leaf_der).map_err(IdentityError::Certificate)?;
+    let claim = Claim::from_certificate(&leaf)?;
 
-    // Ignore non-CA certificates, which cannot be intermediates.
-    let intermediates =
-        intermediates.iter().filter_map(|der| Certificate::read_authority(der).ok());
-    let intermediates =
-        intermediates.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
-    let intermediates: Vec<_> = intermediates.collect();
-    verify_path_to_root(&leaf, &intermediates.iter().collect::<Vec<_>>(), &roots, now_secs)?;
-    leaf.check_validity(now_secs).map_err(|error| match error {
-        ValidityError::Early { secs } => IdentityError::NotYetValid { secs },
-        ValidityError::Late { secs } => IdentityError::Expired { secs },
-    })?;
-    Claim::from_certificate(&leaf)
+    let bundle = pem_to_der(roots_pem).map_err(IdentityError::RootPem)?;
+    if bundle.len() > ROOTS_MAX {
+        return Err(IdentityError::RootCount { count: bundle.len() });
+    }
+
+    // The reason that is given if no path is found.
+    let mut error = IdentityError::UnknownIssuer;
+    let mut roots = Vec::new();
+    for der in &bundle {
+        let root = Certificate::read_authority(der).map_err(IdentityError::Root)?;
+        if denied.contains(&root.key.digest()) {
+            continue;
+        }
+
+        let validity = root.check_validity(now_secs);
+        if validity.is_ok() {
+            roots.push(CertificateDer::from(der.as_slice()));
+        }
+        if leaf.names_issuer(&root) {
+            error = match validity {
+                Ok(()) => IdentityError::Signature,
+                Err(ValidityError::Early { secs }) => IdentityError::RootNotYetValid { secs },
+                Err(ValidityError::Late { secs }) => IdentityError::RootExpired { secs },
+            };
+        }
+    }
+
+    let mut intermediates = Vec::new();
+    for der in others {
+        let Ok(link) = Certificate::read_authority(der) else { continue };
+        if link.check_validity(now_secs).is_ok() && !denied.contains(&link.key.digest()) {
+            intermediates.push(CertificateDer::from(*der));
+        }
+    }
+
+    // Call a certificate expired only if it was once trusted.
+    let valid_secs = now_secs.clamp(leaf.not_before_secs, leaf.not_after_secs);
+    verify_path(&leaf_der.into(), &intermediates, &roots, valid_secs).map_err(|_| error)?;
+
+    match leaf.check_validity(now_secs) {
+        Ok(()) => Ok(claim),
+        Err(ValidityError::Early { secs }) => Err(IdentityError::NotYetValid { secs }),
+        Err(ValidityError::Late { secs }) => Err(IdentityError::Expired { secs }),
+    }
 }
 
-/// Searches for a path from a certificate to a root. The search terminates because each
-/// intermediate is used at most once, and there are fewer than `CHAIN_MAX` of them.
-fn verify_path_to_root(
-    certificate: &Certificate<'_>,
-    intermediates: &[&Certificate<'_>],
-    roots: &[Certificate<'_>],
-    now_secs: u64,
-) -> Result<(), IdentityError> {
-    let direct = issuer_of(certificate, roots).and_then(|root| {
-        root.check_validity(now_secs).map_err(|error| match error {
-            ValidityError::Early { secs } => IdentityError::RootNotYetValid { secs },
-            ValidityError::Late { secs } => IdentityError::RootExpired { secs },
-        })
-    });
-    let Err(error) = direct else { return Ok(()) };
-    let is_linked = intermediates.iter().enumerate().any(|(index, link)| {
-        let is_issuer = certificate.names_issuer(link) && certificate.is_signed_by(link);
-        let remaining =
-            intermediates.iter().enumerate().filter(|(other_index, _)| *other_index != index);
-        let remaining: Vec<_> = remaining.map(|(_, other)| *other).collect();
-        is_issuer && verify_path_to_root(link, &remaining, roots, now_secs).is_ok()
-    });
-    if is_linked { Ok(()) } else { Err(error) }
-}
+fn verify_path(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &[CertificateDer<'_>],
+    at_secs: u64,
+) -> Result<(), webpki::Error> {
+    let anchors: Vec<_> =
+        roots.iter().filter_map(|root| webpki::anchor_from_trusted_cert(root).ok()).collect();
+    let time = UnixTime::since_unix_epoch(Duration::from_secs(at_secs));
 
-/// Returns the root that signed `leaf`. Several roots may have the same name.
-fn issuer_of<'r, 'a>(
-    leaf: &Certificate<'_>,
-    roots: &'r [Certificate<'a>],
-) -> Result<&'r Certificate<'a>, IdentityError> {
-    let mut candidates = roots.iter().filter(|root| leaf.names_issuer(root)).peekable();
-    if candidates.peek().is_none() {
-        return Err(IdentityError::UnknownIssuer);
-    }
-    candidates.find(|root| leaf.is_signed_by(root)).ok_or(IdentityError::Signature)
+    let leaf = EndEntityCert::try_from(leaf)?;
+    let usage = KeyUsage::client_auth();
+    leaf.verify_for_usage(&ALGORITHMS, &anchors, intermediates, time, usage, None, None).map(drop)
 }
 
 /// Returns the subject's O, OU and CN. Each must appear exactly once in its own RDN, and no other

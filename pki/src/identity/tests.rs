@@ -547,6 +547,28 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     );
 }
 
+#[test]
+fn path_length_and_purpose_of_an_intermediate_are_enforced() {
+    let [first, second, third] = [1, 2, 3].map(|generation| Root::with_generation(generation, NOW));
+    let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
+    let third_link = third.cross_signed_by(&second, NOW);
+
+    let changes: [(Change, bool); 3] = [
+        (|_| {}, true),
+        (|params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), false),
+        (|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], false),
+    ];
+    for (change, is_valid) in changes {
+        let der = fixture::single_der(&second.pem);
+        let mut params = cross::params_from_root(&Certificate::read(&der).unwrap()).unwrap();
+        change(&mut params);
+        let second_link = first.sign(&params, &second.key.public_key());
+
+        let result = verify_chain(&[&leaf, &third_link, &second_link], &first.pem, NOW);
+        assert_eq!(result.is_ok(), is_valid, "{params:?}");
+    }
+}
+
 // Covers case C40 in docs/attacks.md.
 #[test]
 fn chain_length_and_certificate_size_are_limited() {

@@ -39,6 +39,8 @@ const PURE_CRATES: &[&str] = &[
     "proptest",
     "rcgen",
     "ring",
+    "rustls-pki-types",
+    "rustls-webpki",
     "serde",
     "serde_json",
     "static_assertions",
