@@ -1863,6 +1863,9 @@ pub struct Identity {
     pub until: u64,
     #[prost(bool, tag = "8")]
     pub is_suspended: bool,
+    /// The groups that each OIDC provider reported at the latest login.
+    #[prost(string, repeated, tag = "9")]
+    pub provider_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "40")]
     pub tokens: ::prost::alloc::vec::Vec<AccessToken>,
 }
@@ -3134,13 +3137,14 @@ pub struct Service {
     pub previous: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
     #[prost(message, optional, tag = "7")]
     pub update: ::core::option::Option<super::super::spec::v1::UpdateStatus>,
-    /// The identity or built-in group that made the last update to the spec. Absent for root.
+    /// Who made the last update to the spec, as `NAME#ID` or `NAME`. Absent for root.
     #[prost(string, optional, tag = "8")]
     pub changed_by: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "9")]
     pub team: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "10")]
     pub authors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Who approved its folders, in the same form. Only the first entry counts.
     #[prost(string, repeated, tag = "11")]
     pub approvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether something in its folders was left out when they were last read.

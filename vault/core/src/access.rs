@@ -3,6 +3,7 @@
 //! each command requires, and `calls` defines those that each API call requires.
 
 mod approval;
+mod approver;
 mod authors;
 mod batch;
 mod bearer;
@@ -27,6 +28,7 @@ mod token;
 mod trust;
 mod visible;
 
+pub use approver::Approver;
 pub(crate) use authors::add_authors;
 pub use authors::{Author, Delegation};
 pub use bearer::{Lease, LeaseTerms, SessionChange, bearer_key};

@@ -9,7 +9,7 @@ pub mod volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::{Names, SubjectName};
+use crate::access::{Approver, Names, SubjectName};
 use crate::catalog::labels::{self as catalog_labels, CatalogLabelError};
 use crate::environment::{FOLDERS_MAX, INDEX_FILE};
 use crate::id::ServiceId;
@@ -467,13 +467,12 @@ pub struct Service {
     pub update: Option<Update>,
     /// The caller who made the last change, or `None` if it was root. An automatic rollback is
     /// checked against this caller's permissions.
-    pub changed_by: Option<SubjectName>,
+    pub changed_by: Option<Approver>,
     /// The callers other than root who created or changed it, with their sponsors, oldest first. A
     /// later change by someone else need not undo theirs.
     pub authors: Vec<SubjectName>,
-    /// The caller who approved its folders, followed by the groups of that login that gave the
-    /// right. Empty for root.
-    pub approvers: Vec<SubjectName>,
+    /// The caller who approved its folders, or `None` if it was root.
+    pub approver: Option<Approver>,
     /// Whether something in its folders was left out when they were last read. It is recorded so
     /// that checking the cluster's health does not have to read every folder again.
     pub is_incomplete: bool,
@@ -517,7 +516,7 @@ impl Service {
             update: None,
             changed_by: None,
             authors: Vec::new(),
-            approvers: Vec::new(),
+            approver: None,
             is_incomplete: false,
             team: None,
         }

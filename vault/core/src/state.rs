@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use crate::access::{Approver, Policy};
 use crate::access::{Author, RefusalKind};
-use crate::access::{Policy, SubjectName};
 use crate::acme::Acme;
 use crate::catalog::registration::Registrations;
 use crate::cluster::Cluster;
@@ -138,7 +138,7 @@ pub struct State {
     canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
     /// The identity or group that started each running canary. Canaries started by root have no
     /// entry.
-    canary_authors: OrdMap<ObjectId, SubjectName>,
+    canary_authors: OrdMap<ObjectId, Approver>,
     /// The mounts that have settings.
     mounts: OrdMap<MountName, Mount>,
     services: Table<Service>,
@@ -205,11 +205,11 @@ struct Stamp {
     index: u64,
     at: Timestamp,
     /// The identity or built-in group that issued the command, or `None` if root issued it.
-    author: Option<SubjectName>,
-    /// The caller with its credential. Unlike `author`, it is never one of an identity's groups.
+    author: Option<Approver>,
+    /// The same caller, with its credential and its sponsors.
     caller: Option<Author>,
-    /// Set if the caller approves the folders of a service or volume.
-    approvers: Option<Vec<SubjectName>>,
+    /// Whether the caller approves the folders of a service or volume.
+    approves_folders: bool,
     events: Vec<Event>,
     /// An identity and a description for the audit log. If set, even a command without a caller is
     /// audited.
@@ -275,25 +275,22 @@ impl State {
         }
         let sponsors = self.sponsors_for(&rights, &command.action);
         let caller = command.actor.as_ref().and_then(|actor| rights.author(actor, sponsors));
-        let author = caller.as_ref().map(|caller| caller.name.clone());
         let adopted = if let command::Action::Case(CaseAction::Adopt(case, key)) = &command.action {
             self.recreation(*case, key)
         } else {
             None
         };
         let authored = adopted.as_ref().unwrap_or(&command.action);
-        let author = self.schedule_author(&rights, authored).or(author);
-        let approvers = self.approvers_of(&rights, authored);
         let mut stamp = Stamp {
             index,
             at: self.clock,
-            author,
+            author: rights.approver(),
             caller,
-            approvers,
+            approves_folders: self.approves_folders(&rights, authored),
             events: Vec::new(),
             audited: None,
         };
-        let canaries = self.canaries_started(&rights, &command.action);
+        let canaries = secret::canaries::canaries_started(&command.action);
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
@@ -312,7 +309,9 @@ impl State {
             self.catalog_index = index;
         }
         if result.is_ok() {
-            self.canary_authors.extend(canaries);
+            if let Some(author) = &stamp.author {
+                self.canary_authors.extend(canaries.into_iter().map(|id| (id, author.clone())));
+            }
             self.follow_folders(&mut stamp);
             self.sweep_links();
         }

@@ -58,6 +58,8 @@ pub struct Identity {
     pub id: ObjectId,
     pub name: SubjectName,
     pub groups: BTreeSet<SubjectName>,
+    /// The groups that each OIDC provider reported at its latest login. No session has others.
+    pub provider_groups: BTreeSet<SubjectName>,
     pub logins: BTreeSet<Login>,
     pub tokens: Vec<Token>,
     /// A person's sessions, some of which may have expired.
@@ -74,6 +76,7 @@ impl Identity {
             id,
             name,
             groups: BTreeSet::new(),
+            provider_groups: BTreeSet::new(),
             logins: BTreeSet::new(),
             tokens: Vec::new(),
             sessions: Vec::new(),
@@ -86,6 +89,16 @@ impl Identity {
     /// Returns whether the identity can log in and use its rights.
     pub fn is_active(&self, now: Timestamp) -> bool {
         !self.is_suspended && now < self.until
+    }
+
+    /// Replaces its groups at a provider. Its earlier sessions lose those that it has left.
+    pub(super) fn set_provider_groups(&mut self, issuer: &IssuerName, groups: &[SubjectName]) {
+        self.provider_groups.retain(|group| group.issuer() != Some(issuer.as_str()));
+        self.provider_groups.extend(groups.iter().cloned());
+
+        for session in &mut self.sessions {
+            session.groups.retain(|group| self.provider_groups.contains(group));
+        }
     }
 
     /// Returns the session for a key, even if it has expired.

@@ -583,7 +583,17 @@ impl Policy {
         self.programs = ProgramSessions::default();
         self.change_identities(
             |_| true,
-            |identity| (identity.sessions, identity.invitation) = (Vec::new(), None),
+            |identity| {
+                // In a backup from 0.10, only the sessions have the groups of the latest login.
+                let latest =
+                    identity.sessions.iter().rfind(|session| session.origin.issuer().is_some());
+                identity
+                    .provider_groups
+                    .extend(latest.iter().flat_map(|session| session.groups.clone()));
+
+                identity.sessions.clear();
+                identity.invitation = None;
+            },
         );
     }
 }

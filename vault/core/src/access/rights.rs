@@ -114,7 +114,7 @@ pub struct Rights {
     session: Option<Session>,
     /// The bindings of the caller and its groups. Empty if the caller is suspended or its login has
     /// expired.
-    bindings: Vec<Arc<[Binding]>>,
+    pub(super) bindings: Vec<Arc<[Binding]>>,
     now: Timestamp,
 }
 

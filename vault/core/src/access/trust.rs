@@ -332,6 +332,7 @@ impl Policy {
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
+        identity.set_provider_groups(login.issuer(), groups);
         let session = Session {
             groups: groups.clone(),
             is_by_device_flow: *is_by_device_flow,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::canary::Failure;
 use super::fields::{self, FieldName, FieldsError};
 use super::{Class, Secret};
-use crate::access::SubjectName;
+use crate::access::{Approver, SubjectName};
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
 use crate::name::ServiceName;
@@ -71,8 +71,8 @@ pub enum ScheduleError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
     pub schedule: Schedule,
-    /// The identity or group whose rights the schedule uses, or `None` for root.
-    pub author: Option<SubjectName>,
+    /// The caller whose rights the schedule uses, or `None` for root.
+    pub author: Option<Approver>,
     /// The caller who set the schedule. Its sponsors follow. Empty for root.
     pub set_by: Vec<SubjectName>,
     /// The log index at which the secret was restored or undeleted, until an operator resumes the

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use coffer_pki::issued::Record;
 
 use super::{Revoked, State};
-use crate::access::{Policy, SubjectName};
+use crate::access::{Approver, Policy};
 use crate::acme::Acme;
 use crate::catalog::registration::Registration;
 use crate::cluster::Cluster;
@@ -99,7 +99,7 @@ impl StateBuilder {
     }
 
     /// Restores the author of an object's running canary.
-    pub fn canary_author(&mut self, id: ObjectId, author: SubjectName) {
+    pub fn canary_author(&mut self, id: ObjectId, author: Approver) {
         self.0.canary_authors.insert(id, author);
     }
 

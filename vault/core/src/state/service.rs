@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::access::required_rights::on_certificates;
 use super::secret::granted_files::require_servable;
 use super::{Stamp, State, no_version, not_found};
-use crate::access::{SubjectName, Verb, add_authors};
+use crate::access::{Approver, Verb, add_authors};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
@@ -240,8 +240,8 @@ impl State {
         if let Some(caller) = &stamp.caller {
             add_authors(&mut service.authors, caller.names());
         }
-        if let Some(approvers) = stamp.approvers.take() {
-            service.approvers = approvers;
+        if std::mem::take(&mut stamp.approves_folders) {
+            service.approver.clone_from(&stamp.author);
         }
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
@@ -391,9 +391,9 @@ impl State {
         service: &Service,
         previous_spec: &ServiceSpec,
         now: Timestamp,
-    ) -> Option<SubjectName> {
+    ) -> Option<Approver> {
         let author = service.changed_by.clone()?;
-        let rights = self.policy.rights_of_subject(&author, now);
+        let rights = self.policy.rights_of_approver(Some(&author), now);
         // A grant of one field or of a pinned version is not the same access as that to the secret.
         let current = &service.spec.task;
         let is_kept = |grant: &Grant| {

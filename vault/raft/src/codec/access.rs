@@ -6,9 +6,9 @@ mod requests;
 mod trust;
 
 use coffer_core::access::{
-    AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
-    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionChange, SessionOrigin,
-    SubjectName, TokenDigest,
+    AccessRefusal, Approver, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange,
+    Invitation, Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SessionChange,
+    SessionOrigin, SubjectName, TokenDigest,
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
@@ -207,6 +207,7 @@ fn encode_identity(identity: &Identity) -> stored::Identity {
         id: identity.id.to_string(),
         name: identity.name.to_string(),
         groups: identity.groups.iter().map(ToString::to_string).collect(),
+        provider_groups: identity.provider_groups.iter().map(ToString::to_string).collect(),
         logins: identity.logins.iter().map(encode_login).collect(),
         tokens: identity.tokens.iter().map(trust::encode_token).collect(),
         sessions: identity
@@ -234,6 +235,7 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
         id: ObjectId::parse(&identity.id)?,
         name: decode_subject(&identity.name)?,
         groups: decode_subjects(&identity.groups)?,
+        provider_groups: decode_subjects(&identity.provider_groups)?,
         logins: identity.logins.into_iter().map(decode_login).collect::<Result<_, _>>()?,
         tokens: identity.tokens.into_iter().map(trust::decode_token).collect::<Result<_, _>>()?,
         sessions: Vec::new(),
@@ -368,6 +370,10 @@ pub(super) fn decode_refusal(refusal: stored::AccessRefusal) -> Result<AccessRef
 
 pub(super) fn decode_subject(name: &str) -> Result<SubjectName, CodecError> {
     SubjectName::parse(name).map_err(|_| CodecError::Range { field: "subject" })
+}
+
+pub(super) fn decode_approver(text: &str) -> Result<Approver, CodecError> {
+    Approver::parse_stored(text).ok_or(CodecError::Range { field: "approver" })
 }
 
 pub(super) fn decode_names(text: &str) -> Result<Names, CodecError> {

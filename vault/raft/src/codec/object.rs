@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::SubjectName;
 use coffer_core::cluster::hold::{Gap, Hold, TimeHistory};
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::restore::{Restore, RestoredNode};
@@ -68,7 +67,7 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     let authors = state.canary_authors().map(|(id, subject)| {
         Record::CanaryAuthor(stored::CanaryAuthor {
             id: id.to_string(),
-            subject: subject.to_string(),
+            subject: subject.to_stored(),
         })
     });
     let volumes = state.volume_reports();
@@ -197,8 +196,7 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.canary_outcome(id, outcome);
         }
         Record::CanaryAuthor(author) => {
-            let subject = SubjectName::parse(&author.subject);
-            let subject = subject.map_err(|_| CodecError::Range { field: "author" })?;
+            let subject = access::decode_approver(&author.subject)?;
             state.canary_author(ObjectId::parse(&author.id)?, subject);
         }
         Record::Volumes(volumes) => {

@@ -1,6 +1,6 @@
 //! Encoding of rotation schedules and their actions.
 
-use coffer_core::access::SubjectName;
+use coffer_core::access::Approver;
 use coffer_core::id::ObjectId;
 use coffer_core::name::ServiceName;
 use coffer_core::secret::rotation::{
@@ -89,7 +89,7 @@ pub(super) fn encode_rotation(rotation: &Rotation) -> stored::SecretRotation {
     stored::SecretRotation {
         schedule: Some(encode_schedule(&rotation.schedule)),
         set_by: rotation.set_by.iter().map(ToString::to_string).collect(),
-        author: rotation.author.as_ref().map(ToString::to_string),
+        author: rotation.author.as_ref().map(Approver::to_stored),
         paused_index: rotation.paused_index,
         trusted_version: rotation.trusted_version,
         kept_version: rotation.kept_version,
@@ -117,11 +117,10 @@ pub(super) fn decode_rotation(stored: stored::SecretRotation) -> Result<Rotation
         Step::Canary(version) => RoundStep::Canary { version },
         Step::Halted(version) => RoundStep::Halted { version },
     };
-    let author = stored.author.as_deref().map(SubjectName::parse).transpose();
     let schedule = decode_schedule(&required("schedule", stored.schedule)?)?.checked();
     Ok(Rotation {
         schedule: schedule.map_err(|_| CodecError::Range { field: "schedule" })?,
-        author: author.map_err(|_| CodecError::Range { field: "subject" })?,
+        author: stored.author.as_deref().map(super::access::decode_approver).transpose()?,
         set_by: super::access::decode_subjects(&stored.set_by)?,
         paused_index: stored.paused_index,
         trusted_version: stored.trusted_version,

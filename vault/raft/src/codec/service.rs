@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{Names, SubjectName};
+use coffer_core::access::{Approver, Names};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::service::{Service, ServiceSpec};
 use coffer_core::state::command::{
@@ -14,6 +14,7 @@ use coffer_service_spec::message::{
     decode_spec, decode_status, decode_task, encode_spec, encode_status, encode_task,
 };
 
+use super::access::decode_approver;
 use super::common::{decode_meta, encode_meta};
 use super::{CodecError, required};
 
@@ -33,9 +34,9 @@ pub(super) fn encode_service(service: &Service) -> stored::Service {
         update: service.update.as_ref().map(encode_status),
         team: service.team.as_ref().map(|names| names.as_str().to_owned()),
         authors: service.authors.iter().map(ToString::to_string).collect(),
-        approvers: service.approvers.iter().map(ToString::to_string).collect(),
+        approvers: service.approver.iter().map(Approver::to_stored).collect(),
         is_incomplete: service.is_incomplete,
-        changed_by: service.changed_by.as_ref().map(ToString::to_string),
+        changed_by: service.changed_by.as_ref().map(Approver::to_stored),
     }
 }
 
@@ -59,14 +60,9 @@ pub(super) fn decode_service(service: stored::Service) -> Result<Service, CodecE
             .transpose()
             .map_err(|_| CodecError::Range { field: "team" })?,
         authors: super::access::decode_subjects(&service.authors)?,
-        approvers: super::access::decode_subjects(&service.approvers)?,
+        approver: service.approvers.first().map(|text| decode_approver(text)).transpose()?,
         is_incomplete: service.is_incomplete,
-        changed_by: service
-            .changed_by
-            .as_deref()
-            .map(SubjectName::parse)
-            .transpose()
-            .map_err(|_| CodecError::Range { field: "author" })?,
+        changed_by: service.changed_by.as_deref().map(decode_approver).transpose()?,
     })
 }
 

@@ -201,8 +201,11 @@ impl State {
     pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
         if let Some((secret, Some(author))) = self.round_of(action) {
             let name = secret.name.as_str();
-            let is_exempt =
-                self.policy.rights_of_subject(author, now).may(Verb::Write, Kind::Secret, "*");
+            let is_exempt = self.policy.rights_of_approver(Some(author), now).may(
+                Verb::Write,
+                Kind::Secret,
+                "*",
+            );
             return Vec::from_iter(self.policy.team_of(name).filter(|_| !is_exempt).cloned());
         }
         if rights.bindings().all(|binding| binding.names.is_all()) {

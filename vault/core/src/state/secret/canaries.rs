@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{RefusalKind, Rights, SubjectName, Verb};
+use crate::access::{Approver, RefusalKind, Verb};
 use crate::id::ObjectId;
 use crate::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
 use crate::secret::canary_timers::has_canary_services;
@@ -14,6 +14,18 @@ use crate::state::event::Change;
 use crate::state::{Stamp, State};
 use crate::time::Timestamp;
 use crate::words::quoted;
+
+/// Returns the objects for which an action starts a canary.
+pub(in crate::state) fn canaries_started(action: &Action) -> Vec<ObjectId> {
+    if let Action::Secret(SecretAction::Rotate(_, versions)) = action {
+        let canaries = versions.iter().filter(|version| version.canary > 0 && !version.activate);
+        canaries.map(|version| version.id).collect()
+    } else if let Action::Secret(SecretAction::Activate(_, _, 1..)) = action {
+        action.objects()
+    } else {
+        Vec::new()
+    }
+}
 
 /// Rejects a canary of a version that is not pending, or that a canary is already testing.
 pub(in crate::state) fn require_untried(
@@ -67,39 +79,13 @@ impl State {
 
     /// Returns the identity or group that started an object's running canary, or `None` if root
     /// started it.
-    pub fn canary_author(&self, id: ObjectId) -> Option<&SubjectName> {
+    pub fn canary_author(&self, id: ObjectId) -> Option<&Approver> {
         self.canary_authors.get(&id)
     }
 
     /// Returns the authors of all running canaries that were not started by root.
-    pub fn canary_authors(&self) -> impl Iterator<Item = (ObjectId, &SubjectName)> {
+    pub fn canary_authors(&self) -> impl Iterator<Item = (ObjectId, &Approver)> {
         self.canary_authors.iter().map(|(id, author)| (*id, author))
-    }
-
-    /// Returns the objects for which an action starts a canary, each with the subject to record as
-    /// the canary's author. The author is the caller's identity if that has write access, and
-    /// otherwise a group that the caller belongs to only through its current login.
-    pub(in crate::state) fn canaries_started(
-        &self,
-        rights: &Rights,
-        action: &Action,
-    ) -> Vec<(ObjectId, SubjectName)> {
-        let (class, ids): (_, Vec<_>) =
-            if let Action::Secret(SecretAction::Rotate(class, versions)) = action {
-                let canaries =
-                    versions.iter().filter(|version| version.canary > 0 && !version.activate);
-                (class, canaries.map(|version| version.id).collect())
-            } else if let Action::Secret(SecretAction::Activate(class, _, 1..)) = action {
-                (class, action.objects())
-            } else {
-                return Vec::new();
-            };
-        let author = |id| {
-            let object = self.of_class(*class).get(id)?;
-            let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
-            Some((id, subjects.find(|name| self.may_write(name, *class, object, self.clock))?))
-        };
-        ids.into_iter().filter_map(author).collect()
     }
 
     /// Returns the subject that started an object's canary, if that subject has since lost write
@@ -109,18 +95,10 @@ impl State {
         class: Class,
         object: &Secret,
         now: Timestamp,
-    ) -> Option<&SubjectName> {
-        self.canary_authors.get(&object.id).filter(|name| !self.may_write(name, class, object, now))
-    }
-
-    fn may_write(
-        &self,
-        subject: &SubjectName,
-        class: Class,
-        object: &Secret,
-        now: Timestamp,
-    ) -> bool {
-        self.policy.rights_of_subject(subject, now).may(Verb::Write, class, object.name.as_str())
+    ) -> Option<&Approver> {
+        let author = self.canary_authors.get(&object.id);
+        let rights = self.policy.rights_of_approver(author, now);
+        author.filter(|_| !rights.may(Verb::Write, class, object.name.as_str()))
     }
 
     /// Returns the outcome of the object's last canary, but only if that canary tested the newest

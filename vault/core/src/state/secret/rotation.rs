@@ -222,7 +222,7 @@ impl State {
     /// service.
     fn audited_problem<'a>(&self, rotation: &'a Rotation) -> Option<&'a str> {
         let Failure { service, reason } = rotation.failure.as_ref()?;
-        let rights = self.rights_of_author(rotation.author.as_ref(), self.clock);
+        let rights = self.policy.rights_of_approver(rotation.author.as_ref(), self.clock);
         let is_visible = service.is_empty() || rights.may(Verb::See, Kind::Service, service);
         Some(if is_visible { reason } else { "it is waiting for another team's service" })
     }

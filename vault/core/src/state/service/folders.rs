@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::expansion::{Expansion, FolderProblem, Omission};
-use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, SubjectName, Verb};
+use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, Verb};
 use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
 use crate::secret::Meta;
@@ -179,7 +179,7 @@ impl State {
             && expansion.as_ref().is_some_and(|expansion| expansion.spec != *spec);
         let mut problems = Vec::new();
         if has_missed_names || !self.is_approved(service, spec) {
-            let approver = service.approvers.first().map(ToString::to_string);
+            let approver = service.approver.as_ref().map(ToString::to_string);
             let frozen = self.is_frozen(service.id).then_some(FolderProblem::Frozen);
             problems.extend(frozen.or_else(|| approver.map(FolderProblem::Unapproved)));
         }
@@ -192,48 +192,28 @@ impl State {
         spec.live_folders().iter().filter(|folder| self.secrets_in(folder).next().is_none())
     }
 
+    /// Returns whether a workload may get secrets from a spec's folders that it does not have yet.
     fn is_approved(&self, service: &Service, spec: &ServiceSpec) -> bool {
         if self.is_frozen(service.id) {
             return spec.live_folders().is_empty();
         }
-        let Some(person) = service.approvers.first() else { return true };
-        let identity = self.policy.identity(person.as_str());
-        let is_active = identity
-            .map_or_else(|| person.is_built_in(), |identity| identity.is_active(self.clock));
-        is_active
-            && on_folders(spec)
-                .all(|need| service.approvers.iter().any(|name| self.gives(name, &need)))
+
+        let rights = self.policy.rights_of_approver(service.approver.as_ref(), self.clock);
+        rights.is_root() || on_folders(spec).all(|need| rights.binding_for(&need).is_some())
     }
 
-    fn gives(&self, subject: &SubjectName, need: &RequiredRight) -> bool {
-        self.policy.rights_of_subject(subject, self.clock).binding_for(need).is_some()
-    }
-
-    /// Returns the value for `Service::approvers`, if an action sets a spec whose folders the caller
-    /// may follow.
-    pub(in crate::state) fn approvers_of(
-        &self,
-        rights: &Rights,
-        action: &Action,
-    ) -> Option<Vec<SubjectName>> {
+    /// Returns whether an action sets a spec that has folders, and the caller may follow them.
+    pub(in crate::state) fn approves_folders(&self, rights: &Rights, action: &Action) -> bool {
         let spec = if let Action::Service(ServiceAction::Rollback(id, _)) = action {
-            self.services.get(id.object())?.previous.as_deref()?
+            self.services.get(id.object()).and_then(|service| service.previous.as_deref())
         } else {
-            action.new_spec()?
+            action.new_spec()
         };
-        let needs: Vec<_> = on_folders(spec).collect();
-        if needs.is_empty() || needs.iter().any(|need| rights.require(need).is_err()) {
-            return None;
-        }
-        let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
-        let mut approvers = Vec::from_iter(subjects.next());
-        let groups: Vec<_> = subjects.collect();
-        for need in &needs {
-            if !approvers.iter().any(|name| self.gives(name, need)) {
-                approvers.extend(groups.iter().find(|group| self.gives(group, need)).cloned());
-            }
-        }
-        Some(approvers)
+
+        spec.is_some_and(|spec| {
+            !spec.task.environment.folders.is_empty()
+                && on_folders(spec).all(|need| rights.require(&need).is_ok())
+        })
     }
 
     /// Gives a requested spec the grants of its folders. Also returns whether it is incomplete.
@@ -282,7 +262,7 @@ impl State {
         if is_kept {
             return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
         }
-        let may_add = stamp.approvers.is_some()
+        let may_add = stamp.approves_folders
             && existing.is_none_or(|service| !self.is_frozen(service.id))
             || existing.is_some_and(|service| self.is_approved(service, &spec));
         let expansion = self.expand(&spec, before.map_or(&[], |task| &task.grants), may_add);

@@ -12,6 +12,7 @@ mod programs;
 mod properties;
 mod requests;
 mod rotation;
+mod standing;
 mod tenants;
 mod time;
 mod trash;

@@ -1,6 +1,6 @@
 //! Round trips and vectors for rotation schedules.
 
-use coffer_core::access::SubjectName;
+use coffer_core::access::{Approver, SubjectName};
 use coffer_core::name::ServiceName;
 use coffer_core::secret::canary::Failure;
 use coffer_core::secret::rotation::{
@@ -50,7 +50,7 @@ fn every_step_of_a_round_is_restored() {
             is_forced: true,
             set_by: vec![SubjectName::parse("pat").unwrap()],
             schedule: schedule(),
-            author: SubjectName::parse("dev").ok(),
+            author: Approver::parse_stored("dev"),
             paused_index: Some(1),
             trusted_version: 2,
             kept_version: 1,

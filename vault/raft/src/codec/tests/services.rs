@@ -276,9 +276,9 @@ fn largest_valid_service_round_trips() {
         earlier_specs: previous_tasks.collect(),
         previous: Some(Arc::new(largest.clone())),
         team: coffer_core::access::Names::parse("shop-*").ok(),
-        approvers: Vec::new(),
+        approver: None,
         is_incomplete: false,
-        changed_by: coffer_core::access::SubjectName::parse("alice").ok(),
+        changed_by: coffer_core::access::Approver::parse_stored("alice"),
         ..Service::first(ServiceId::from_entropy([5; 17]), meta, largest)
     };
     let record = stored::snapshot_record::Record::Service(service::encode_service(&service));
@@ -330,7 +330,7 @@ fn task_seen_index_is_restored() {
 #[test]
 fn canary_author_is_restored() {
     let id = ObjectId::from_entropy([7; 17]).to_string();
-    let subject = "alice".to_owned();
+    let subject = format!("alice#{id}");
     let record =
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
     let mut builder = StateBuilder::default();

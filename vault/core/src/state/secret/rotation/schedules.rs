@@ -1,7 +1,7 @@
 //! Sets and removes schedules, starts and cancels rounds, and checks the rights for these.
 
 use super::{add_secs, invalid};
-use crate::access::{Kind, RequiredRight, Rights, SubjectName, Verb};
+use crate::access::{Approver, Kind, RequiredRight, Verb};
 use crate::secret::fields::FieldName;
 use crate::secret::rotation::{
     PASSWORD_FIELD, Rotation, RotationAction, RotationChange, RoundStep, SCHEDULES_PER_AUTHOR_MAX,
@@ -82,7 +82,7 @@ impl State {
         let author = stamp.author.clone();
         let set_by = stamp.caller.iter().flat_map(|caller| caller.names()).cloned().collect();
         if let Some(author) = &author {
-            self.check_schedule_author(author, secret, &schedule).map_err(refuse)?;
+            self.check_schedule_count(author, secret).map_err(refuse)?;
         }
         let Some(existing) = secret.rotation() else {
             let mut granted = self.services_granted(secret.id);
@@ -124,18 +124,10 @@ impl State {
         Ok(rotation)
     }
 
-    fn check_schedule_author(
-        &self,
-        author: &SubjectName,
-        secret: &Secret,
-        schedule: &Schedule,
-    ) -> Result<(), String> {
-        if !self.may_schedule(author, secret, schedule, self.clock) {
-            return Err("your identity, or a single one of your groups, must have all of the rights that the schedule needs".to_owned());
-        }
+    fn check_schedule_count(&self, author: &Approver, secret: &Secret) -> Result<(), String> {
         let others = self.scheduled_secrets().filter(|other| other.id != secret.id);
         let authors = others.filter_map(|other| other.rotation()?.author.as_ref());
-        if authors.filter(|other| *other == author).count() >= SCHEDULES_PER_AUTHOR_MAX {
+        if authors.filter(|other| other.name == author.name).count() >= SCHEDULES_PER_AUTHOR_MAX {
             return Err(format!(
                 "{author} already has {SCHEDULES_PER_AUTHOR_MAX} schedules. Remove one with --rotate-off"
             ));
@@ -199,7 +191,7 @@ impl State {
 
     /// If an action adds a round's version, returns the secret and the schedule's author, whose
     /// limits apply. The author is `None` for root.
-    pub fn round_of(&self, action: &Action) -> Option<(&Secret, Option<&SubjectName>)> {
+    pub fn round_of(&self, action: &Action) -> Option<(&Secret, Option<&Approver>)> {
         let Action::Secret(SecretAction::Rotation(action)) = action else { return None };
         let RotationAction::Create(version, _) = action.as_ref() else { return None };
         let secret = self.secrets().get(version.id)?;
@@ -279,35 +271,15 @@ impl State {
 
     pub(super) fn may_schedule(
         &self,
-        author: &SubjectName,
+        author: &Approver,
         secret: &Secret,
         schedule: &Schedule,
         now: Timestamp,
     ) -> bool {
-        let rights = self.policy.rights_of_subject(author, now);
+        let rights = self.policy.rights_of_approver(Some(author), now);
         self.required_rights_for_schedule(secret, schedule)
             .iter()
             .all(|need| rights.binding_for(need).is_some())
-    }
-
-    pub(super) fn rights_of_author(&self, author: Option<&SubjectName>, now: Timestamp) -> Rights {
-        author.map_or_else(Rights::root, |author| self.policy.rights_of_subject(author, now))
-    }
-
-    /// If an action sets a schedule, returns the subject whose rights it will use: the caller's
-    /// identity, or else a group that the caller belongs to only through its login.
-    pub(in crate::state) fn schedule_author(
-        &self,
-        rights: &Rights,
-        action: &Action,
-    ) -> Option<SubjectName> {
-        let Action::Secret(SecretAction::Rotation(action)) = action else { return None };
-        let RotationAction::Change(id, RotationChange::Set(schedule)) = action.as_ref() else {
-            return None;
-        };
-        let secret = self.secrets().get(*id)?;
-        let mut subjects = rights.subjects().filter_map(|name| SubjectName::parse(name).ok());
-        subjects.find(|name| self.may_schedule(name, secret, schedule, self.clock))
     }
 }
 

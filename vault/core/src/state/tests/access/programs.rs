@@ -25,7 +25,7 @@ fn world_with_bindings(bindings: &[&str]) -> World {
     world
 }
 
-fn corp() -> Issuer {
+pub(super) fn corp() -> Issuer {
     let name = IssuerName::parse("corp").unwrap();
     let url = HttpsUrl::parse("https://id").unwrap();
     let client = Some(OidcClient { id: "coffer".into(), ..OidcClient::default() });
@@ -36,7 +36,7 @@ fn github() -> Issuer {
     Issuer::preset(&IssuerName::parse("github").unwrap()).unwrap()
 }
 
-fn set(issuer: Issuer) -> Action {
+pub(super) fn set(issuer: Issuer) -> Action {
     Action::Access(PolicyChange::SetIssuer(Arc::new(issuer)))
 }
 
@@ -52,7 +52,7 @@ fn trust(name: &str, text: &str) -> Action {
     change(name, |change| change.add_login = Some(login(text)))
 }
 
-fn jwt_login(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
+pub(super) fn jwt_login(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
     let session = key_of(session);
     let login = JwtLogin::parse(login).unwrap();
     let mut entry = JwtEntry::new(session, login);
@@ -233,9 +233,10 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     };
     world.apply_as_root([grant_role("corp:Ops developer *", FOREVER), invite("alice", "code")]);
     assert!(world.apply_as("n", newcomer("n", "corp:ops")).is_err());
-    world.apply_as_root([newcomer("n", "corp:Ops"), jwt_login("later", "jwt corp sub=n", |_| {})]);
+    world.apply_as_root([newcomer("n", "corp:Ops")]);
     assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
     assert_eq!(world.apply_as("n", secret("a")), Ok(()));
+    world.apply_as_root([jwt_login("later", "jwt corp sub=n", |_| {})]);
     assert!(
         world.apply_as("later", secret("b")).is_err(),
         "groups apply only to the login that presented them"
