@@ -85,6 +85,15 @@ pub(in crate::state) struct Expansion {
     pub is_incomplete: bool,
 }
 
+/// The secrets that a spec may get besides those that it has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Additions {
+    All,
+    /// Those that take the place of one that is gone. The folders are approved, but too large.
+    Successors,
+    None,
+}
+
 /// The grants chosen so far, which take precedence over the remaining secrets.
 struct Selection<'a> {
     spec: &'a ServiceSpec,
@@ -109,23 +118,24 @@ impl State {
         entries.map_while(|(name, secret)| folder.relative(name.as_str()).map(|_| secret.as_ref()))
     }
 
-    /// Replaces a spec's followed grants. Unless `may_add`, it gets only the names in `present`.
+    /// Replaces a spec's followed grants. Unless `may_add`, it gets only the secrets in `present`.
     pub(in crate::state) fn expand(
         &self,
         spec: &ServiceSpec,
         present: &[Grant],
         may_add: bool,
     ) -> Expansion {
-        let complete = self.select(spec, present, true);
+        let complete = self.select(spec, present, Additions::All);
         if may_add {
             return complete;
         }
-        let restricted = self.select(spec, present, false);
+        let restricted = self.select(spec, present, Additions::None);
         let is_incomplete = complete.is_incomplete || restricted.spec != complete.spec;
         Expansion { is_incomplete, ..restricted }
     }
 
-    fn select(&self, spec: &ServiceSpec, present: &[Grant], may_add: bool) -> Expansion {
+    fn select(&self, spec: &ServiceSpec, present: &[Grant], additions: Additions) -> Expansion {
+        let may_add = additions == Additions::All;
         let folders = &spec.task.environment.folders;
         let mut named = spec.clone();
         let grants = spec.task.grants.iter().filter(|grant| !grant.is_followed());
@@ -133,6 +143,11 @@ impl State {
         named.task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
         self.name_variables(&mut named);
         let mut selection = Selection::new(self, &named, present);
+        if additions == Additions::None {
+            // A name that an approved secret once had approves nothing.
+            selection.vacated.clear();
+        }
+
         let mut all = folders.iter().flat_map(|folder| self.secrets_in(folder));
         let is_crowded = may_add && all.nth(EXAMINED_MAX).is_some();
         for folder in folders.iter().rev().filter(|_| !is_crowded) {
@@ -148,7 +163,7 @@ impl State {
         let task = Arc::make_mut(&mut named.task);
         task.grants.extend(grants);
         if may_add && (is_crowded || !self.fits(task)) {
-            let mut kept = self.select(spec, present, false);
+            let mut kept = self.select(spec, present, Additions::Successors);
             kept.problems.insert(0, FolderProblem::Outgrown);
             return Expansion { is_incomplete: true, ..kept };
         }

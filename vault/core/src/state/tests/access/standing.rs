@@ -82,3 +82,18 @@ fn replacing_a_token_keeps_its_approvals() {
     world.in_turn([change("ci", |change| change.remove_token = Some(old)), secret("prod/NEW")]);
     assert_eq!(world.granted("shop"), ["prod/DB", "prod/NEW"]);
 }
+
+#[test]
+fn removing_a_planted_secret_uncovers_nothing_after_a_revocation() {
+    let mut world = World::with_bindings(&["ann developer *"]);
+    world.in_turn(["prod/DB", "own/DB", "own/GUESS"].map(secret));
+    world.apply_as("ann", create(volume("shop", &["prod/", "own/"]))).unwrap();
+    world.in_turn([grant_role("ann developer own/*", FOREVER), revoke_role("ann developer *")]);
+    world.in_turn([secret("prod/GUESS")]);
+
+    for name in ["own/DB", "own/GUESS"] {
+        let removal = Action::Secret(SecretAction::Remove(Class::Secret, id_of(name)));
+        world.apply_as("ann", removal).unwrap();
+    }
+    assert_eq!(world.granted("shop"), [""; 0]);
+}
