@@ -322,8 +322,8 @@ impl<'a> Selection<'a> {
             return Err(Omission::Dangerous(variable));
         }
         let needs_word = !is_allowed && variable.as_str() == STAGE;
-        let current = secret.current_version();
-        if let Some(reason) = current.and_then(|current| unfit_reason(&current.form, needs_word)) {
+        let unfit = delivered_forms(secret).find_map(|form| unfit_reason(form, needs_word));
+        if let Some(reason) = unfit {
             let Some(number) = self.last_good_version(state, secret, path, needs_word) else {
                 return Err(reason);
             };
@@ -379,6 +379,12 @@ impl<'a> Selection<'a> {
             && !conflicts(&self.paths)
             && !conflicts(&self.reserved)
     }
+}
+
+/// Returns the forms of the versions that a followed secret delivers, which include a canary's.
+pub(super) fn delivered_forms(secret: &Secret) -> impl Iterator<Item = &Form> {
+    let numbers = [secret.current()].into_iter().chain(secret.canary_version());
+    numbers.filter_map(|number| Some(&secret.version(number)?.form))
 }
 
 fn parents_of(path: &str) -> impl Iterator<Item = &str> {

@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::expansion::{Expansion, FolderProblem, Omission};
+use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
 use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, Verb};
 use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
 use crate::secret::Meta;
+use crate::secret::fields::Form;
 use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
 use crate::state::command::{Action, ObjectKind, Refusal, ServiceAction};
 use crate::state::event::{Event, EventAction};
@@ -328,9 +329,11 @@ impl State {
     /// Returns whether these events are only rotations that leave a follower's grants as they are.
     fn keeps_grants(&self, follower: &Service, events: &[&Event]) -> bool {
         let is_plain_rotation = |event: &&Event| {
-            let current = self.secrets().get(event.id).and_then(|secret| secret.current_version());
+            let secret = self.secrets().get(event.id);
             event.action == EventAction::Update
-                && current.is_some_and(|version| version.form.is_text())
+                && secret.is_some_and(|secret| {
+                    secret.current_version().is_some() && delivered_forms(secret).all(Form::is_text)
+                })
         };
         if follower.is_incomplete || !events.iter().all(is_plain_rotation) {
             return false;

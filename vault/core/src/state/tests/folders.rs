@@ -77,6 +77,22 @@ fn names_arrive_when_a_rotation_makes_room_for_them() {
     assert_eq!((files(&state), incomplete_volumes(&state)), (usize::from(count) + 1, 0));
 }
 
+#[test]
+fn canary_cannot_deliver_a_command_in_env() {
+    let mut state = cluster();
+    run(&mut state, create_secret(5, "prod/ENV"));
+    follow(&mut state, 0, "prod/");
+
+    let command = crate::keys::seal::Plaintext::new(b"$(id)".to_vec());
+    let form = crate::secret::fields::Form::of(id(5), false, &command).unwrap();
+    let canary = NewVersion { form, activate: false, canary: 1, ..new_version(5, 2) };
+    run(&mut state, rotate(vec![canary]));
+
+    assert_eq!(state.secrets().get(id(5)).unwrap().canary_version(), Some(2));
+    let grants = &state.volumes().next().unwrap().spec.task.grants;
+    assert_eq!(grants[0].version, VersionRef::Number(1));
+}
+
 /// A client asks for the status whenever a call is slow, so a slow status feeds on itself.
 #[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
 #[test]
