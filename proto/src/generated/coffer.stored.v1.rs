@@ -1901,6 +1901,18 @@ pub struct Author {
     #[prost(bool, tag = "5")]
     pub is_frozen: bool,
 }
+/// A login that has been removed from these identities.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FormerLogin {
+    #[prost(message, optional, tag = "1")]
+    pub login: ::core::option::Option<Login>,
+    #[prost(string, repeated, tag = "2")]
+    pub owners: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    #[prost(bool, tag = "4")]
+    pub is_blocked: bool,
+}
 /// Who gave a subject a binding, a group or a credential.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Delegation {
@@ -3459,7 +3471,7 @@ pub struct Names {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801, 802, 65, 66, 880"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 230, 15, 16, 17, 40, 41, 60, 61, 62, 63, 64, 180, 200, 165, 450, 480, 481, 800, 801, 802, 65, 66, 67, 880"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -3539,6 +3551,8 @@ pub mod snapshot_record {
         Delegation(super::Delegation),
         #[prost(string, tag = "66")]
         PinnedTeam(::prost::alloc::string::String),
+        #[prost(message, tag = "67")]
+        FormerLogin(super::FormerLogin),
         #[prost(message, tag = "880")]
         Exposure(super::ExposurePart),
     }

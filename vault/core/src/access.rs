@@ -11,6 +11,7 @@ mod calls;
 mod explain;
 mod fetched_keys;
 mod file;
+mod former_logins;
 mod gains;
 mod identity;
 mod issuer;
@@ -37,6 +38,7 @@ pub use explain::RightHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, require_dialable, require_proxiable};
 pub(crate) use file::{Declaration, Fact, IssuerFact, UserLine};
 pub use file::{LineError, PolicyFile};
+pub use former_logins::FormerLogin;
 pub use identity::{
     Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, SessionOrigin,
 };

@@ -206,6 +206,8 @@ pub const LEDGER_LINKS_MAX: usize = 8_192;
 pub const LEDGER_MERGED_LINKS_MAX: usize = 32_768;
 /// The number of separate periods that are kept for one link.
 pub const LINK_SPANS_MAX: usize = 8;
+/// The number of removed logins whose owners are remembered.
+pub const FORMER_LOGINS_MAX: usize = IDENTITIES_MAX;
 /// The number of former names that are kept for one value.
 pub const VALUE_SIGHTINGS_MAX: usize = 8;
 /// The number of cases, open or closed, and of those that each tenant may open for versions.

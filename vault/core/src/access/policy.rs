@@ -19,7 +19,7 @@ use super::refusal::AccessRefusal;
 use super::request::AccessRequest;
 use super::role::Role;
 use super::token::TokenDigest;
-use super::{Author, Delegation};
+use super::{Author, Delegation, FormerLogin};
 use crate::id::ObjectId;
 use crate::state::ExpiryMap;
 use crate::time::Timestamp;
@@ -71,6 +71,7 @@ pub struct Policy {
     /// The authors of each subject's bindings, groups and credentials. Root is not recorded.
     pub(super) authors: OrdMap<SubjectName, Arc<BTreeMap<Delegation, Author>>>,
     pub(super) pinned_teams: OrdSet<Names>,
+    pub(super) former_logins: OrdMap<Login, FormerLogin>,
 }
 
 /// Returns the policy of a new cluster, in which the socket group has the developer and operator
@@ -104,6 +105,7 @@ impl Policy {
             is_on_hold: false,
             authors: OrdMap::new(),
             pinned_teams: OrdSet::new(),
+            former_logins: OrdMap::new(),
         }
     }
 

@@ -316,8 +316,11 @@ impl Policy {
         let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
         let adds_credential =
             invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
+        let had_logins = is_suspended.is_some_and(|block| self.block_former_logins(name, block));
+
         let mut identity = match self.identity(name.as_str()) {
             Some(existing) => Identity::clone(existing),
+            None if had_logins && !adds_credential => return Ok(()),
             None if self.has_subject(name) => return Err(wrong_subject_kind(name, "an identity")),
             None if !adds_credential || name.issuer().is_some() => {
                 return Err(AccessRefusal::no_subject(name));
@@ -401,6 +404,7 @@ impl Policy {
                 "{login} already belongs to another identity: use a different key, user or claim"
             ))),
             None => {
+                self.require_unblocked(login)?;
                 let count = identity.logins.len();
                 AccessRefusal::require_capacity(count, IDENTITY_LOGINS_MAX, "logins per identity")?;
                 identity.logins.insert(login.clone());

@@ -122,7 +122,11 @@ impl Policy {
     /// Returns the rights of a local user who is connected to a manager's socket. If the user's
     /// identity is suspended, the user does not get the socket group's rights either.
     pub fn rights_of_user(&self, user: Option<Login>, now: Timestamp) -> Rights {
-        let identity = user.and_then(|user| self.owner(&Credential::Login(user)));
+        let identity = user.clone().and_then(|user| self.owner(&Credential::Login(user)));
+        if identity.is_none() && user.is_some_and(|user| self.require_unblocked(&user).is_err()) {
+            return Rights::at(now);
+        }
+
         self.with_bindings(Rights {
             built_in: Some(SOCKET_GROUP),
             identity: identity.cloned(),

@@ -36,6 +36,7 @@ impl State {
                 next.require_team_share(step, self.clock)?;
             }
             next.set_index(self.index);
+            next.record_former_logins(&self.policy);
             // Advance the catalog index, because rights affect its listings and clients ignore a
             // response whose index has not changed.
             self.catalog_index = self.index;

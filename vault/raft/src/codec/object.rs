@@ -228,6 +228,9 @@ pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), Co
             state.policy().put_request(access::request_from(request)?);
         }
         Record::Delegation(record) => access::authors::restore_delegation(state.policy(), record)?,
+        Record::FormerLogin(record) => {
+            access::authors::restore_former_login(state.policy(), record)?;
+        }
         Record::PinnedTeam(team) => state.policy().pin_team(access::decode_names(&team)?),
         Record::PolicyIndex(index) => state.policy().set_index(index),
         Record::Gap(gap) => state.time_history().gaps.push(Gap {

@@ -216,8 +216,6 @@ impl State {
 
     /// Removes the identities that only log in through an OIDC provider from `facts`, so that the
     /// plan does not delete them. They are created automatically, so no file can list them all.
-    /// Deleting one would also lift its suspension, because the person could log in again under a
-    /// new name.
     fn omit_oidc_identities(
         &self,
         facts: &mut BTreeMap<Fact, Timestamp>,

@@ -324,13 +324,15 @@ impl State {
         else {
             return Ok(());
         };
-        let Some(subject) = self.exposure.cases.get(case).and_then(|case| case.subject.identity())
+        let Some(case) = self.exposure.cases.get(case) else { return Ok(()) };
+
+        let needs = self.rights_for_case(action, now);
+        let mut names = self.names_of(&case.subject).into_iter();
+        let Some(subject) = names.find(|name| !self.policy.is_independent_of(name, rights, &needs))
         else {
             return Ok(());
         };
-        if self.policy.is_independent_of(subject, rights, &self.rights_for_case(action, now)) {
-            return Ok(());
-        }
+
         let text = match rights.identity() {
             Some(_) => format!(
                 "your access came from {subject}, so you cannot decide on this case. Ask root or another admin to adopt your login and bindings first"

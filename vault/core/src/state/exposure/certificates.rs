@@ -1,6 +1,6 @@
 //! Finds the valid certificates whose keys a subject may have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Entry;
@@ -19,6 +19,7 @@ const CLOCK_TOLERANCE_SECS: u64 = 60;
 struct Search<'a> {
     state: &'a State,
     subject: &'a Subject,
+    names: BTreeSet<SubjectName>,
     reach: &'a Reach,
     workloads: BTreeMap<Option<ServiceId>, &'a Route>,
     case: Option<&'a Case>,
@@ -34,8 +35,15 @@ impl State {
         case: Option<&Case>,
         now: Timestamp,
     ) -> impl Iterator<Item = Entry> {
-        let search =
-            Search { state: self, subject, reach, workloads: reach.workloads(), case, now };
+        let search = Search {
+            state: self,
+            subject,
+            names: self.names_of(subject),
+            reach,
+            workloads: reach.workloads(),
+            case,
+            now,
+        };
         let mut entries = BTreeMap::new();
         for record in self.workload.records.after(None) {
             let request = &record.request;
@@ -73,9 +81,7 @@ impl Search<'_> {
                 let route = routes.find(|route| self.overlaps(record, route, key.as_deref()));
                 let authors = self.state.workload.records.former_authors.get(holder);
                 let was_author = existing.is_none()
-                    && authors
-                        .zip(self.subject.identity())
-                        .is_some_and(|(authors, name)| authors.contains(name));
+                    && authors.into_iter().flatten().any(|name| self.names.contains(name));
                 let removed = || was_author.then(|| Reason::plain("changed that service"));
                 route.map(|route| Arc::clone(&route.reason)).or_else(removed)
             }

@@ -12,7 +12,7 @@ use crate::access::{
 };
 use crate::acme::{ExternalKey, KeyBlock};
 use crate::exposure::{Case, Freeze, Item, Subject, Target};
-use crate::id::{ObjectId, ServiceId};
+use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::node::Role;
 use crate::secret::Secret;
 use crate::secret::rotation::{RotationAction, RotationChange};
@@ -87,8 +87,7 @@ impl State {
         reach: &Reach,
         now: Timestamp,
     ) -> Vec<Leftover> {
-        let mut leftovers =
-            subject.identity().map(|name| self.leftovers(name, now)).unwrap_or_default();
+        let mut leftovers = self.leftovers_under_any_name(subject, now);
         let Subject::Token(id, owner) = subject else { return leftovers };
         let workloads = reach.workloads();
         let is_other = |credential: &Credential| credential.to_string() != format!("token {id}");
@@ -108,6 +107,16 @@ impl State {
         leftovers
     }
 
+    fn leftovers_under_any_name(&self, subject: &Subject, now: Timestamp) -> Vec<Leftover> {
+        let names = self.names_of(subject);
+        let mut leftovers: Vec<_> =
+            names.iter().flat_map(|name| self.leftovers(name, now)).collect();
+
+        let mut keys = BTreeSet::new();
+        leftovers.retain(|leftover| keys.insert(leftover.key.clone()));
+        leftovers
+    }
+
     fn case_leftovers(&self, case: &Case) -> Vec<Leftover> {
         self.leftovers_of(
             &case.subject,
@@ -122,40 +131,56 @@ impl State {
         stamp: &mut Stamp,
         subject: &Subject,
     ) -> Result<(), Refusal> {
-        let change = match subject {
-            Subject::Identity(name) if self.policy.identity(name.as_str()).is_some() => {
-                IdentityChange {
-                    is_suspended: Some(true),
-                    ..IdentityChange::new(name.clone(), ObjectId::MIN)
-                }
-            }
-            Subject::Identity(name) if self.policy.has_subject(name) => {
+        let mut changes = Vec::new();
+        match subject {
+            Subject::Identity(name)
+                if self.policy.has_subject(name)
+                    && self.policy.identity(name.as_str()).is_none() =>
+            {
                 return Err(invalid(format!(
                     "{name} is a group, which cannot be suspended. Open a case for each member"
                 )));
             }
-            Subject::Token(id, owner) if self.has_access(subject, stamp.at) => {
-                let remove_token = self.token_digest(owner, id);
-                IdentityChange { remove_token, ..IdentityChange::new(owner.clone(), ObjectId::MIN) }
+            Subject::Identity(name) => {
+                // Suspending a name also blocks the logins that it used to have.
+                for name in self.policy.aliases(name) {
+                    let exists = self.policy.identity(name.as_str()).is_some();
+                    if exists || self.policy.unblocked_logins(&name).next().is_some() {
+                        let unchanged = IdentityChange::new(name, ObjectId::MIN);
+                        changes.push(IdentityChange { is_suspended: Some(true), ..unchanged });
+                    }
+                }
             }
-            Subject::Node(id) => {
-                if self.node(*id).is_some_and(|node| node.role == Role::Manager) {
-                    return Err(invalid(format!(
-                        "this node is a manager. Demote it first: coffer node demote {id}"
-                    )));
+            Subject::Token(id, owner) => {
+                if let remove_token @ Some(_) = self.token_digest(owner, id) {
+                    let unchanged = IdentityChange::new(owner.clone(), ObjectId::MIN);
+                    changes.push(IdentityChange { remove_token, ..unchanged });
                 }
-                if self.has_access(subject, stamp.at) {
-                    self.remove_node(stamp, *id, true)?;
-                }
-                if let Some(removed) = self.exposure.removed_nodes.get_mut(id) {
-                    removed.is_suspect = false;
-                }
-                return Ok(());
             }
-            Subject::Version(id, _) => return self.secrets.get(*id).map(drop),
-            Subject::Identity(_) | Subject::Token(..) => return Ok(()),
-        };
-        self.change_access(stamp, &PolicyChange::Identity(Box::new(change))).map(drop)
+            Subject::Node(id) => self.cut_node(stamp, *id)?,
+            Subject::Version(id, _) => self.secrets.get(*id).map(drop)?,
+        }
+
+        for change in changes {
+            self.change_access(stamp, &PolicyChange::Identity(Box::new(change)))?;
+        }
+        Ok(())
+    }
+
+    fn cut_node(&mut self, stamp: &mut Stamp, id: NodeId) -> Result<(), Refusal> {
+        if self.node(id).is_some_and(|node| node.role == Role::Manager) {
+            return Err(invalid(format!(
+                "this node is a manager. Demote it first: coffer node demote {id}"
+            )));
+        }
+
+        if self.is_member(id) {
+            self.remove_node(stamp, id, true)?;
+        }
+        if let Some(removed) = self.exposure.removed_nodes.get_mut(&id) {
+            removed.is_suspect = false;
+        }
+        Ok(())
     }
 
     /// Stops the credentials that a case's subject created, and freezes its workloads. Bindings and
@@ -236,8 +261,8 @@ impl State {
     }
 
     pub(super) fn find_creation(&self, case: u64, key: &str) -> Option<Creation> {
-        let name = self.exposure.cases.get(&case)?.subject.identity()?;
-        let mut leftovers = self.leftovers(name, self.clock).into_iter();
+        let subject = &self.exposure.cases.get(&case)?.subject;
+        let mut leftovers = self.leftovers_under_any_name(subject, self.clock).into_iter();
         leftovers.find(|leftover| leftover.key == key).map(|leftover| leftover.creation)
     }
 
@@ -301,8 +326,8 @@ impl State {
         case: &Case,
         key: &str,
     ) -> Result<(), Refusal> {
-        let found = self.find_creation(case.number, key).zip(case.subject.identity());
-        let (creation, subject) = found.ok_or_else(|| {
+        let names = self.names_of(&case.subject);
+        let creation = self.find_creation(case.number, key).ok_or_else(|| {
             invalid(
                 "only something that the subject created, and that still exists, can be adopted",
             )
@@ -310,7 +335,7 @@ impl State {
         // The subject may once have given the caller some access.
         if let Some(caller) = &mut stamp.caller {
             caller.sponsors =
-                caller.sponsors.iter().filter(|name| *name != subject).cloned().collect();
+                caller.sponsors.iter().filter(|name| !names.contains(*name)).cloned().collect();
         }
         match creation {
             Creation::Service(id) => {
@@ -320,8 +345,10 @@ impl State {
                 // The reviewer has not seen the spec that a rollback would restore.
                 service.previous = None;
                 // End the link before the new versions arrive, which have the same timestamp.
-                self.close_link(&author_link(subject, &service), stamp.at.minus(1));
-                service.authors.retain(|name| name != subject);
+                for name in &names {
+                    self.close_link(&author_link(name, &service), stamp.at.minus(1));
+                }
+                service.authors.retain(|name| !names.contains(name));
                 let spec = Box::new(service.spec.clone());
                 self.put_service(stamp, EventAction::Update, service);
                 self.thaw_service(id, case.number);
@@ -344,7 +371,7 @@ impl State {
                         "ACME key {id} depends on its creator's rights. Create another, and run: coffer cert acme rm {id}"
                     )));
                 }
-                key.origin.authors.retain(|name| name != subject);
+                key.origin.authors.retain(|name| !names.contains(name));
                 add_authors(&mut key.origin.authors, stamp.caller.iter().flat_map(Author::names));
                 Arc::make_mut(&mut self.acme).put_key(ExternalKey { block: None, ..key });
             }

@@ -66,7 +66,13 @@ impl State {
             }
         };
         let start = Route { span: Span::since(since), reason: Arc::default() };
-        let mut queue = VecDeque::from([(party, start.clone()), (Party::Anyone, start)]);
+        let mut queue = VecDeque::from([(party, start.clone()), (Party::Anyone, start.clone())]);
+        if let Subject::Identity(name) = subject {
+            for alias in self.policy.aliases(name).into_iter().map(Party::Subject) {
+                queue.push_back((alias.clone(), start.toward(start.span, "as", &alias)));
+            }
+        }
+
         while let Some((party, route)) = queue.pop_front() {
             let visits = reach.parties.entry(party.clone()).or_default();
             if !visits.iter().any(|visit| visit.span.contains(route.span)) {

@@ -128,16 +128,54 @@ impl State {
         }
     }
 
-    /// Returns whether a subject can still log in or connect.
-    pub fn has_access(&self, subject: &Subject, now: Timestamp) -> bool {
+    /// Returns the identities that a subject has acted as.
+    pub fn names_of(&self, subject: &Subject) -> BTreeSet<SubjectName> {
         match subject {
-            Subject::Identity(name) => {
-                self.policy.identity(name.as_str()).is_some_and(|identity| identity.is_active(now))
-            }
-            Subject::Token(id, owner) => self.token_digest(owner, id).is_some(),
-            Subject::Node(id) => self.nodes.contains(id) || self.restore.is_dormant(*id),
-            Subject::Version(..) => false,
+            Subject::Identity(name) => self.policy.aliases(name),
+            Subject::Token(_, owner) => BTreeSet::from([owner.clone()]),
+            Subject::Node(_) | Subject::Version(..) => BTreeSet::new(),
         }
+    }
+
+    /// Returns whether one of a subject's credentials still works.
+    pub fn has_access(&self, subject: &Subject, now: Timestamp) -> bool {
+        !self.cuts(subject, now).is_empty()
+    }
+
+    fn identity_cuts(&self, title: &SubjectName, now: Timestamp) -> Vec<String> {
+        let mut cuts = Vec::new();
+        for name in self.policy.aliases(title) {
+            let identity = self.policy.identity(name.as_str());
+            let remark = if name == *title { "" } else { " (who has shared a login)" };
+            if identity.is_some_and(|identity| identity.is_active(now)) {
+                cuts.push(format!("suspends {name}{remark}"));
+            }
+            if self.policy.unblocked_logins(&name).next().is_some() {
+                cuts.push(format!("blocks the logins that {name} used to have"));
+            }
+        }
+        cuts
+    }
+
+    /// Says what a case would do to each of a subject's working credentials, as in "suspends bob".
+    pub fn cuts(&self, subject: &Subject, now: Timestamp) -> Vec<String> {
+        let mut cuts = Vec::new();
+        match subject {
+            Subject::Identity(title) => cuts = self.identity_cuts(title, now),
+            Subject::Token(id, owner) if self.token_digest(owner, id).is_some() => {
+                cuts.push(format!("removes token {id}"));
+            }
+            Subject::Node(id) if self.is_member(*id) => {
+                cuts.push(format!("removes {} from the cluster", self.subject_title(subject)));
+            }
+            Subject::Token(..) | Subject::Node(_) | Subject::Version(..) => {}
+        }
+        cuts
+    }
+
+    /// Returns whether a node can connect, now or after it has claimed its record.
+    pub(super) fn is_member(&self, id: NodeId) -> bool {
+        self.nodes.contains(&id) || self.restore.is_dormant(id)
     }
 
     pub(super) fn token_digest(&self, owner: &SubjectName, id: &str) -> Option<TokenDigest> {
@@ -160,6 +198,7 @@ impl State {
     fn remembers(&self, name: &SubjectName) -> bool {
         let owner = format!("user {name}");
         self.policy.has_subject(name)
+            || self.policy.former_logins().any(|(_, former)| former.owners.contains(name))
             || self.exposure.links.of(&Party::Subject(name.clone())).next().is_some()
             || self.exposure.case_of(&Subject::Identity(name.clone())).is_some()
             || self.workload.records.after(None).any(|record| record.request.owner == owner)

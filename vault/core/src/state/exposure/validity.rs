@@ -32,8 +32,9 @@ impl State {
         let mut dates: Vec<_> = self.exposure.links.open.values().map(|span| span.until).collect();
         let until_clock = first_after(&dates, self.clock);
 
-        let identity = subject.identity().and_then(|name| self.policy.identity(name.as_str()));
-        dates.extend(identity.map(|identity| identity.until));
+        for name in self.names_of(subject) {
+            dates.extend(self.policy.identity(name.as_str()).map(|identity| identity.until));
+        }
         dates.extend(self.tokens.iter().filter_map(|token| token.expires_at));
         for (holder, delegation, _) in self.policy.authors() {
             dates.extend(self.policy.delegation_expiry(holder, delegation));

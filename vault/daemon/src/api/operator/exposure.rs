@@ -83,9 +83,9 @@ pub(super) async fn report(
     let mut reads = Reads::new();
     if with_reads && report.subject.identity().is_some() {
         let files = Files { audit: manager.audit().clone(), opens: daemon.access_log_dir()? };
-        let search =
-            timeout(AUDIT_SEARCH_MAX, find_reads(files, &report, rights.is_root(), &mut reads));
-        if !matches!(search.await, Ok(Ok(()))) {
+        let who = state.names_of(&report.subject).iter().map(ToString::to_string).collect();
+        let search = find_reads(files, &report, who, rights.is_root(), &mut reads);
+        if !matches!(timeout(AUDIT_SEARCH_MAX, search).await, Ok(Ok(()))) {
             notes.push("Only part of the audit log was searched for reads.".to_owned());
         }
     }
@@ -96,9 +96,7 @@ pub(super) async fn report(
             .map_or(report.title.as_str(), |case| rights.case_title(case))
             .to_owned(),
         since: nanos(report.since),
-        cut: describe_cut(&report)
-            .filter(|_| state.has_access(&report.subject, manager.now()))
-            .unwrap_or_default(),
+        cut: state.cuts(&report.subject, manager.now()).join(", and "),
         case: report.case.as_ref().map(|case| encode_case(&rights, case)),
         notes,
         items: Vec::new(),
@@ -238,6 +236,7 @@ async fn find_report(
 async fn find_reads(
     files: Files,
     report: &Report,
+    who: Vec<String>,
     is_root: bool,
     reads: &mut Reads,
 ) -> Result<(), Status> {
@@ -245,7 +244,6 @@ async fn find_reads(
     spawn_blocking(move || audit.sync())
         .await
         .map_err(|error| Status::internal(error.to_string()))??;
-    let who = Vec::from_iter(report.subject.identity().map(ToString::to_string));
     let token = if let Subject::Token(id, _) = &report.subject { id } else { "" };
     let mut request = v1::AuditPageRequest {
         log: "reads".to_owned(),
@@ -290,15 +288,6 @@ fn caveats(state: &State, rights: &Rights, report: &Report) -> Vec<String> {
         notes.push(format!("Incomplete: {}. {outcome}", gap.describe()));
     }
     notes
-}
-
-fn describe_cut(report: &Report) -> Option<String> {
-    match &report.subject {
-        Subject::Identity(name) => Some(format!("suspends {name}")),
-        Subject::Token(id, _) => Some(format!("removes token {id}")),
-        Subject::Node(_) => Some(format!("removes {} from the cluster", report.title)),
-        Subject::Version(..) => None,
-    }
 }
 
 fn encode_case(rights: &Rights, case: &Case) -> v1::ExposureCase {

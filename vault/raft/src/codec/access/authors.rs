@@ -1,7 +1,7 @@
-//! Encoding of the authors of credentials and rights, and of pinned teams.
+//! Encoding of the authors of credentials and rights, of pinned teams, and of former logins.
 
 use coffer_core::access::{
-    Author, Binding, CodeDigest, Credential, Delegation, FOREVER, Policy, TokenDigest,
+    Author, Binding, CodeDigest, Credential, Delegation, FOREVER, FormerLogin, Policy, TokenDigest,
 };
 
 use super::stored::{self, credential, delegation};
@@ -33,7 +33,27 @@ pub(super) fn snapshot_records(policy: &Policy) -> impl Iterator<Item = Record> 
             kind: Some(kind),
         })
     });
-    delegations.chain(policy.pinned_teams().map(|team| Record::PinnedTeam(team.to_string())))
+    let teams = policy.pinned_teams().map(|team| Record::PinnedTeam(team.to_string()));
+
+    let logins = policy.former_logins().map(|(login, former)| {
+        Record::FormerLogin(stored::FormerLogin {
+            login: Some(encode_login(login)),
+            owners: former.owners.iter().map(ToString::to_string).collect(),
+            index: former.index,
+            is_blocked: former.is_blocked,
+        })
+    });
+    delegations.chain(teams).chain(logins)
+}
+
+pub(in crate::codec) fn restore_former_login(
+    policy: &mut Policy,
+    record: stored::FormerLogin,
+) -> Result<(), CodecError> {
+    let stored::FormerLogin { login, owners, index, is_blocked } = record;
+    let former = FormerLogin { owners: decode_subjects(&owners)?, index, is_blocked };
+    policy.put_former_login(decode_login(required("login", login)?)?, former);
+    Ok(())
 }
 
 pub(in crate::codec) fn restore_delegation(

@@ -152,7 +152,7 @@ fn access_requests_and_batches_round_trip() {
 }
 
 #[test]
-fn authors_and_pinned_teams_are_restored() {
+fn authors_teams_and_former_logins_are_restored() {
     let name = SubjectName::parse("alice").unwrap();
     let team = Names::parse("shop-*").unwrap();
     let credential = Some(Credential::Login(Login::SshKey(Fingerprint([1; 32]))));
@@ -165,6 +165,9 @@ fn authors_and_pinned_teams_are_restored() {
     };
     let mut original = StateBuilder::default();
     original.policy().pin_team(team.clone());
+    let former =
+        coffer_core::access::FormerLogin { owners: vec![name.clone()], index: 7, is_blocked: true };
+    original.policy().put_former_login(Login::SshKey(Fingerprint([3; 32])), former);
     for delegation in [
         Delegation::Binding(Role::Certifier, team),
         Delegation::Group(name.clone()),

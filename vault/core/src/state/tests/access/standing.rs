@@ -1,8 +1,12 @@
 //! Tests that an approval ends with its approver's right, and that a case ends every credential.
 
+use super::exposure::{adopt, open_case, person};
+use super::logins::is_logged_in;
 use super::programs::{corp, jwt_login, set};
 use super::*;
+use crate::access::Login;
 use crate::environment::{Environment, Folder};
+use crate::exposure::ItemState;
 use crate::service::Mode;
 
 /// Returns a cluster in which the provider's group `corp:dev` may change everything.
@@ -96,4 +100,57 @@ fn removing_a_planted_secret_uncovers_nothing_after_a_revocation() {
         world.apply_as("ann", removal).unwrap();
     }
     assert_eq!(world.granted("shop"), [""; 0]);
+}
+
+#[test]
+fn case_blocks_the_login_of_a_removed_identity() {
+    let open = || open_case(person("ann"));
+    for order in [[remove("ann"), open()], [open(), remove("ann")]] {
+        let mut world = company();
+        world.in_turn([sign_on("ann", "a", &["corp:dev"])]);
+        world.in_turn(order);
+
+        let error = world.error_for("again", sign_on("again", "a", &["corp:dev"]));
+        assert!(error.ends_with("coffer access resume ann"), "{error}");
+
+        // The case cannot close once the block is lifted.
+        world.in_turn([change("ann", |change| change.is_suspended = Some(false))]);
+        assert_eq!(world.item_state("cluster:access"), ItemState::Exposed);
+        world.in_turn([sign_on("again", "a", &["corp:dev"])]);
+        assert_eq!(world.item_state("cluster:access"), ItemState::Exposed);
+    }
+}
+
+#[test]
+fn case_covers_every_name_of_its_subject() {
+    let mut world = company();
+    world.in_turn([sign_on("ann", "a", &["corp:dev"]), remove("ann"), secret("prod/NEW")]);
+    world.in_turn([sign_on("again", "a", &["corp:dev"])]);
+    world.apply_as("again", create(volume("shop", &["prod/"]))).unwrap();
+
+    world.in_turn([open_case(person("ann"))]);
+    assert!(!is_logged_in(&world, "again"));
+    assert_eq!(world.exposed(&person("ann")), ["prod/DB [1]", "prod/NEW [1]"]);
+    assert_eq!(world.item_state("volume:shop"), ItemState::Frozen);
+
+    world.in_turn([adopt("volume:shop")]);
+    assert_eq!(world.item_state("volume:shop"), ItemState::Adopted);
+}
+
+#[test]
+fn case_blocks_a_local_user_until_it_is_reassigned() {
+    let node = NodeId::from_entropy(entropy(2));
+    let link = |name| change(name, |change| change.add_login = Some(Login::User(node, 1000)));
+    let user =
+        Actor { uid: 1000, node: Some(node), caller: Some(Caller::Operator), ..Actor::CLUSTER };
+
+    let mut world = company();
+    world.in_turn([link("ann"), remove("ann")]);
+    let mut reassigned = world.clone();
+
+    world.in_turn([open_case(person("ann"))]);
+    world.apply(Some(user.clone()), secret("a")).unwrap_err();
+
+    reassigned.in_turn([link("bob"), open_case(person("ann"))]);
+    reassigned.apply(Some(user), secret("a")).unwrap();
 }
