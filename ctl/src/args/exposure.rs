@@ -35,7 +35,7 @@ pub(crate) struct ExposureArgs {
 pub(crate) enum ExposureCommand {
     /// Cut a subject's access, and open a case that tracks the rest
     #[command(
-        after_help = "Suspends an identity, or removes a token or a node. Tokens and invitations that it created stop working, and its services and volumes get no new versions until someone adopts them.\n\n\
+        after_help = "Suspends an identity and blocks its logins, removes a token, or removes a node and ends its join token. Tokens and invitations that it created stop working, and its services and volumes get no new versions until someone adopts them.\n\n\
         Examples:\n  coffer exposure open node:web-1 --reason stolen\n  coffer exposure open prod/shop/STRIPE_KEY@3 --reason 'pasted in a chat'"
     )]
     Open {

@@ -3668,7 +3668,10 @@ pub struct SnapshotEnd {
 /// The history of access, and cases. `coffer_core::exposure` describes each type.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExposurePart {
-    #[prost(oneof = "exposure_part::Part", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "exposure_part::Part",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub part: ::core::option::Option<exposure_part::Part>,
 }
 /// Nested message and enum types in `ExposurePart`.
@@ -3698,7 +3701,17 @@ pub mod exposure_part {
         Freeze(super::Freeze),
         #[prost(message, tag = "11")]
         ReplacedKey(super::ReplacedKey),
+        #[prost(message, tag = "12")]
+        JoinedWith(super::JoinedWith),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinedWith {
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The ID of a join token. Absent for a default token.
+    #[prost(string, optional, tag = "2")]
+    pub token: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Span {

@@ -24,7 +24,7 @@ pub use links::{Ledger, Link, Links, Party, Target, Workload};
 pub use sightings::{Sighting, Sightings, Tenure};
 pub use span::Span;
 
-use crate::id::{NodeId, ObjectId, ServiceId};
+use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::secret::VersionRef;
 use crate::time::Timestamp;
 
@@ -34,6 +34,8 @@ pub struct Exposure {
     pub links: Links,
     pub sightings: Sightings,
     pub removed_nodes: OrdMap<NodeId, RemovedNode>,
+    /// The tokens that each present or removed node has joined with. `None` is a default token.
+    pub join_tokens: OrdMap<NodeId, BTreeSet<Option<TokenId>>>,
     pub gap: Option<Arc<RestoreGap>>,
     /// When each of the cluster's keys was last replaced in a way that shuts out a thief.
     pub replaced_keys: OrdMap<ClusterKey, Timestamp>,

@@ -345,7 +345,8 @@ pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io
     // Every worker has these items, and most removals are routine.
     if open().all(|item| {
         !report.node_id.is_empty()
-            && ["cluster:nodes", "cluster:worker-token"].contains(&item.name.as_str())
+            && (["cluster:nodes", "cluster:worker-token"].contains(&item.name.as_str())
+                || item.name.starts_with("join-token:"))
     }) {
         return Ok(());
     }

@@ -205,6 +205,29 @@ fn certificate_from_an_unadopted_binding_is_listed() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
+fn stolen_workers_join_token_stops_working() {
+    for create in ["cluster join-token -q worker", "cluster join-token create -q --role worker --uses 9"] {
+        let [manager, stolen, other, thief] = &cluster::nodes();
+        let _manager = manager.start_cluster();
+        let _workers = [stolen, other, thief].map(Node::start);
+        let token = as_root(manager, create);
+        for worker in [stolen, other] {
+            cluster::join(worker, manager, &token).assert_ok();
+        }
+
+        let open = format!("exposure open node:{}", cluster::id(stolen));
+        let unconfirmed = manager.coffer(&words(&open));
+        assert!(unconfirmed.stdout.contains("(also used by"), "{unconfirmed:?}");
+
+        as_root(manager, &format!("{open} --yes"));
+        assert_refused(cluster::join(thief, manager, &token), "valid join token");
+        as_root(manager, "exposure confirm case:1 cluster:nodes");
+        assert!(as_root(manager, "exposure ls").contains("closed"));
+    }
+}
+
+#[test]
 fn lead_sees_and_closes_only_the_teams_items() {
     let [node] = &serving_nodes();
     let _daemon = node.start_cluster();

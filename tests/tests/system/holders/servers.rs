@@ -14,7 +14,7 @@ use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Daemon, Node, Run, Scratch, cluster, needs, wait_until};
 
 use super::{run_container, wait_for_output};
-use crate::access::people::{as_root, assert_refused, words};
+use crate::access::people::{as_root, words};
 use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
@@ -117,14 +117,8 @@ fn stolen_workers_password_is_disabled_without_a_failed_login() {
     let summary = as_root(manager, &format!("node rm --force {}", ids[0]));
     assert!(summary.contains("could have obtained these secrets:\n  db\n"), "{summary}");
     wait_for_output(manager, "status", "knew secrets when they were removed by force");
-    let opened = as_root(manager, &format!("exposure open node:{}", ids[0]));
+    let opened = as_root(manager, &format!("exposure open -y node:{}", ids[0]));
     assert!(opened.contains("held by container web on"), "{opened}");
-    // The join token may be in the stolen host's shell history.
-    assert_refused(
-        manager.coffer(&words("exposure confirm case:1 cluster:worker-token")),
-        "cluster:worker-token is still exposed",
-    );
-    as_root(manager, "cluster join-token -q --rotate worker");
     as_root(manager, "exposure confirm case:1 cluster:nodes");
     as_root(manager, "exposure rotate --detach case:1");
     wait_for_output(manager, "exposure ls", "closed");

@@ -4,6 +4,7 @@ mod cases;
 mod certificates;
 mod freeze;
 mod history;
+mod join_tokens;
 mod keys;
 mod reach;
 mod report;

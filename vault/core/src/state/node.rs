@@ -64,6 +64,7 @@ impl State {
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
+        self.track_join(id, node.token);
         // Only a worker's self-reported attributes need confirmation. A manager has every secret
         // anyway, so its first description of itself is trusted.
         let confirmed = (node.role == Role::Worker).then(ConfirmedAttributes::default);
@@ -113,6 +114,7 @@ impl State {
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
+        self.track_join(id, node.token);
         if let Some(record) = self.restore.nodes.get_mut(&id) {
             record.claims = 1;
             self.removed.remove(&id);

@@ -8,7 +8,7 @@ use coffer_core::exposure::{
     Link, Party, Reason, RemovedNode, RestoreGap, Sighting, Signature, Span, Subject, Target,
     Workload,
 };
-use coffer_core::id::{NodeId, ObjectId, ServiceId};
+use coffer_core::id::{NodeId, ObjectId, ServiceId, TokenId};
 use coffer_core::secret::VersionRef;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored::exposure_part::Part;
@@ -19,8 +19,17 @@ use super::command::decode_all;
 use super::{CodecError, required};
 
 pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored::ExposurePart> {
-    let Exposure { links, sightings, removed_nodes, gap, replaced_keys, cases, last_case, frozen } =
-        exposure;
+    let Exposure {
+        links,
+        sightings,
+        removed_nodes,
+        join_tokens,
+        gap,
+        replaced_keys,
+        cases,
+        last_case,
+        frozen,
+    } = exposure;
     let open =
         links.open.iter().map(|(link, span)| Part::OpenLink(encode_link("", link, &[*span])));
     let ledgers = links.ledgers.iter().flat_map(|(team, ledger)| {
@@ -43,6 +52,12 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
             is_suspect,
         })
     });
+    let joins = join_tokens.iter().flat_map(|(node, tokens)| {
+        tokens.iter().map(|token| {
+            let token = token.map(|id| id.to_string());
+            Part::JoinedWith(stored::JoinedWith { node: node.to_string(), token })
+        })
+    });
     let gap = gap.iter().map(|gap| {
         let acceptance = gap.acceptance.as_deref().map(encode_signature);
         Part::Gap(stored::RestoreGap { span: Some(encode_span(gap.span)), acceptance })
@@ -59,6 +74,7 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
     let last_case = (*last_case > 0).then_some(Part::LastCase(*last_case));
     let history = open.chain(ledgers).chain(sightings).chain(nodes).chain(gap).chain(keys);
     history
+        .chain(joins)
         .chain(cases)
         .chain(last_case)
         .chain(frozen)
@@ -93,6 +109,10 @@ pub(super) fn restore(
         Part::RemovedNode(stored::FormerNode { id, hostname, at, is_suspect }) => {
             let node = RemovedNode { hostname, at: Timestamp::from_nanos(at), is_suspect };
             exposure.removed_nodes.insert(NodeId::parse(&id)?, node);
+        }
+        Part::JoinedWith(stored::JoinedWith { node, token }) => {
+            let token = token.as_deref().map(TokenId::parse).transpose()?;
+            exposure.join_tokens.entry(NodeId::parse(&node)?).or_default().insert(token);
         }
         Part::Gap(gap) => {
             let span = decode_span(required("span", gap.span)?);

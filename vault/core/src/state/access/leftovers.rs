@@ -33,6 +33,19 @@ pub(in crate::state) enum Creation {
     AcmeKey(ObjectId),
 }
 
+impl Leftover {
+    pub(in crate::state) fn of_join_token(id: TokenId, description: String) -> Self {
+        Self {
+            creation: Creation::JoinToken(id),
+            key: format!("join-token:{id}"),
+            scope: "*".to_owned(),
+            description,
+            remedy: format!("coffer cluster join-token revoke {id}"),
+            is_frozen: false,
+        }
+    }
+}
+
 impl State {
     /// Returns the leftovers of an identity, which may have been removed. They include what others
     /// did with access that it gave them.
@@ -73,14 +86,8 @@ impl State {
         }
         for token in self.tokens.iter() {
             if token.author.as_ref().is_some_and(is_match) && token.ended_at(now).is_none() {
-                leftovers.push(Leftover {
-                    creation: Creation::JoinToken(token.id),
-                    key: format!("join-token:{}", token.id),
-                    scope: "*".to_owned(),
-                    description: format!("created {by_or_through}"),
-                    remedy: format!("coffer cluster join-token revoke {}", token.id),
-                    is_frozen: false,
-                });
+                leftovers
+                    .push(Leftover::of_join_token(token.id, format!("created {by_or_through}")));
             }
         }
         for key in self.acme.keys_after(None).filter(|key| key.origin.authors.contains(name)) {

@@ -79,7 +79,7 @@ impl State {
         )))
     }
 
-    /// Returns what a subject has created. For a token, this is whatever its identity created,
+    /// Returns what a subject has created, or a node's join tokens. For a token, this is whatever its identity created,
     /// unless that is known to have happened without the token.
     pub(super) fn leftovers_of(
         &self,
@@ -87,6 +87,12 @@ impl State {
         reach: &Reach,
         now: Timestamp,
     ) -> Vec<Leftover> {
+        if let Subject::Node(id) = subject {
+            let tokens = self.tokens_on_host(*id, now).into_iter();
+            let reason = "the node joined with it";
+            return tokens.map(|id| Leftover::of_join_token(id, reason.to_owned())).collect();
+        }
+
         let mut leftovers = self.leftovers_under_any_name(subject, now);
         let Subject::Token(id, owner) = subject else { return leftovers };
         let workloads = reach.workloads();
@@ -143,12 +149,15 @@ impl State {
             }
             Subject::Identity(name) => {
                 // Suspending a name also blocks the logins that it used to have.
-                for name in self.policy.aliases(name) {
-                    let exists = self.policy.identity(name.as_str()).is_some();
-                    if exists || self.policy.unblocked_logins(&name).next().is_some() {
-                        let unchanged = IdentityChange::new(name, ObjectId::MIN);
-                        changes.push(IdentityChange { is_suspended: Some(true), ..unchanged });
-                    }
+                let mut names = self.policy.aliases(name);
+                names.retain(|name| {
+                    self.policy.identity(name.as_str()).is_some()
+                        || self.policy.unblocked_logins(name).next().is_some()
+                });
+
+                for name in names {
+                    let unchanged = IdentityChange::new(name, ObjectId::MIN);
+                    changes.push(IdentityChange { is_suspended: Some(true), ..unchanged });
                 }
             }
             Subject::Token(id, owner) => {

@@ -101,6 +101,7 @@ impl State {
             && let Some((&oldest, _)) = removed.iter().min_by_key(|(_, node)| node.at)
         {
             removed.remove(&oldest);
+            self.exposure.join_tokens.remove(&oldest);
         }
         let hostname = node.hostname.clone();
         removed.insert(node.id, RemovedNode { hostname, at: self.clock, is_suspect });

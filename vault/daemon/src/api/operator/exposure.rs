@@ -6,12 +6,13 @@ use std::time::Duration;
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::exposure::{Case, CaseAction, Signature, Subject};
 use coffer_core::limits::PAGE_MAX;
+use coffer_core::node::Role;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Action;
 use coffer_core::state::{Entry, Report, State};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Files;
-use coffer_manager::{Decided, Decision, Manager};
+use coffer_manager::{Decided, Decision, Manager, RequestContext};
 use coffer_proto::v1;
 use coffer_proto::v1::change_case_request::Change;
 use coffer_raft::View;
@@ -24,6 +25,7 @@ use tonic::{Request, Status};
 
 use super::subjects::invalid;
 use crate::api::admission::ResponseStream;
+use crate::api::cluster::ca::admit_status;
 use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
@@ -89,6 +91,9 @@ pub(super) async fn report(
             notes.push("Only part of the audit log was searched for reads.".to_owned());
         }
     }
+
+    let mut cuts = state.cuts(&report.subject, manager.now());
+    cuts.extend(state.join_token_cuts(&report.subject, manager.now()));
     let head = v1::ExposureResponse {
         subject: report
             .case
@@ -96,7 +101,7 @@ pub(super) async fn report(
             .map_or(report.title.as_str(), |case| rights.case_title(case))
             .to_owned(),
         since: nanos(report.since),
-        cut: state.cuts(&report.subject, manager.now()).join(", and "),
+        cut: cuts.join(", and "),
         case: report.case.as_ref().map(|case| encode_case(&rights, case)),
         notes,
         items: Vec::new(),
@@ -180,6 +185,13 @@ pub(super) async fn change_case(
                 return Err(invalid("--since is in the future"));
             }
             act(CaseAction::Open { subject: subject.clone(), since, note }).await?;
+
+            // Applying a command draws no randomness, so this takes a second one.
+            if manager.read().await?.state.has_default_token(&subject) {
+                let rotated = manager.rotate_token(RequestContext::default(), Role::Worker).await;
+                rotated.map_err(|error| admit_status(&error))?;
+            }
+
             manager.advance_case(&subject).await?;
             let state = manager.read().await?.state;
             response.case = state.exposure().case_of(&subject).map_or(0, |case| case.number);

@@ -114,6 +114,7 @@ fn history_and_cases_are_restored_from_snapshots() {
     let versions = [((id, VersionRef::parse("current").unwrap()), 2)].into();
     exposure.frozen.insert(id.into(), Arc::new(Freeze { cases: [2].into(), versions }));
     exposure.replaced_keys.insert(ClusterKey::RootCa, TIME);
+    exposure.join_tokens.insert(id.into(), [None, Some(id.into())].into());
     exposure.last_case = 3;
     let case = Case {
         number: 2,

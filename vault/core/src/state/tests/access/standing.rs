@@ -6,7 +6,7 @@ use super::programs::{corp, jwt_login, set};
 use super::*;
 use crate::access::Login;
 use crate::environment::{Environment, Folder};
-use crate::exposure::ItemState;
+use crate::exposure::{ItemState, Subject};
 use crate::service::Mode;
 
 /// Returns a cluster in which the provider's group `corp:dev` may change everything.
@@ -153,4 +153,36 @@ fn case_blocks_a_local_user_until_it_is_reassigned() {
 
     reassigned.in_turn([link("bob"), open_case(person("ann"))]);
     reassigned.apply(Some(user), secret("a")).unwrap();
+}
+
+/// Creates a join token for any number of workers.
+pub(super) fn join_token(number: u8) -> Action {
+    Action::Cluster(ClusterAction::CreateToken(NewToken {
+        id: TokenId::from_entropy(entropy(number)),
+        role: Role::Worker,
+        digest: TokenDigest([number; 32]),
+        ttl_secs: None,
+        uses_max: None,
+        returning: None,
+    }))
+}
+
+pub(super) fn join_with(node: u8, token: u8) -> Action {
+    let token = Some(TokenId::from_entropy(entropy(token)));
+    Action::Node(NodeAction::Admit(Box::new(Node { token, ..nodes::node(node, Role::Worker) })))
+}
+
+#[test]
+fn case_revokes_the_token_that_a_node_joined_with() {
+    let mut world = company();
+    world.in_turn([join_token(40), join_token(41), join_with(7, 40), join_with(8, 40)]);
+    let id = nodes::node(7, Role::Worker).id;
+    world.in_turn([Action::Node(NodeAction::Remove(id, true))]);
+
+    let cuts = world.state.join_token_cuts(&Subject::Node(id), world.now);
+    assert!(cuts.len() == 1 && cuts[0].contains("also used by"), "{cuts:?}");
+
+    world.in_turn([open_case(Subject::Node(id))]);
+    world.apply(None, join_with(9, 40)).unwrap_err();
+    world.apply(None, join_with(9, 41)).unwrap();
 }

@@ -1,0 +1,65 @@
+//! Remembers which join tokens a node has had, because whoever steals the host may find them there.
+
+use crate::exposure::{ClusterKey, Subject};
+use crate::id::{NodeId, TokenId};
+use crate::state::State;
+use crate::time::Timestamp;
+use crate::words::truncated_list;
+
+const SHARERS_NAMED: usize = 5;
+
+impl State {
+    /// Notes the token with which a node has joined, or joined again.
+    pub(in crate::state) fn track_join(&mut self, node: NodeId, token: Option<TokenId>) {
+        let used = self.exposure.join_tokens.entry(node).or_default();
+        used.retain(|id| id.is_none_or(|id| self.tokens.get(id).is_some()));
+        used.insert(token);
+    }
+
+    /// Returns whether a node has had a token. Without a record, it may have had a default one.
+    pub(super) fn has_joined_with(&self, node: NodeId, token: Option<TokenId>) -> bool {
+        self.exposure.join_tokens.get(&node).map_or(token.is_none(), |used| used.contains(&token))
+    }
+
+    /// Returns the join tokens other than the default ones that a node has had, and that still work.
+    pub(super) fn tokens_on_host(&self, node: NodeId, now: Timestamp) -> Vec<TokenId> {
+        let valid = self.tokens.iter().filter(|token| token.ended_at(now).is_none());
+        let used = valid.filter(|token| self.has_joined_with(node, Some(token.id)));
+        used.map(|token| token.id).collect()
+    }
+
+    /// Returns whether the subject is a node that may have the present default token for workers.
+    pub fn has_default_token(&self, subject: &Subject) -> bool {
+        let Subject::Node(id) = *subject else { return false };
+
+        let removed_at = self.exposure.removed_nodes.get(&id).map(|node| node.at);
+        let replaced_at = self.exposure.replaced_keys.get(&ClusterKey::WorkerToken).copied();
+        self.has_joined_with(id, None) && (self.is_member(id) || replaced_at <= removed_at)
+    }
+
+    /// Says what a case would do to a node's join tokens, and which other nodes share each of them.
+    pub fn join_token_cuts(&self, subject: &Subject, now: Timestamp) -> Vec<String> {
+        let Subject::Node(id) = *subject else { return Vec::new() };
+        let named = self.tokens_on_host(id, now).into_iter().map(Some);
+
+        let mut cuts = Vec::new();
+        for token in named.chain(self.has_default_token(subject).then_some(None)) {
+            let cut = match token {
+                Some(token) => format!("revokes the join token {token}"),
+                None => "replaces the default join token for workers".to_owned(),
+            };
+
+            let sharers = self.nodes().filter(|node| {
+                node.id != id && node.raft_id.is_none() && self.has_joined_with(node.id, token)
+            });
+            let names: Vec<_> = sharers.map(|node| self.node_name(node.id)).collect();
+            if names.is_empty() {
+                cuts.push(cut);
+            } else {
+                let list = truncated_list(&names, SHARERS_NAMED);
+                cuts.push(format!("{cut} (also used by {list}, which can stay)"));
+            }
+        }
+        cuts
+    }
+}
