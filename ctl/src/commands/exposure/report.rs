@@ -166,7 +166,7 @@ pub(super) fn page(report: &Report) -> Page {
     for item in &report.items {
         let group = match item.kind.as_str() {
             "creation" => (0, "Created or changed", ""),
-            "config" => (0, "Configs to review: ", item.reason.as_str()),
+            "config" => (0, "To review: ", item.reason.as_str()),
             "secret" | "duplicate" => (2, "Secrets: ", item.reason.as_str()),
             "certificates" => (3, "Certificates: ", item.reason.as_str()),
             _ => (1, "Cluster: ", item.reason.as_str()),
@@ -275,7 +275,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
     }
     if has_kind("config") {
         step(
-            "Check that the subject has planted nothing in each config, and confirm that:",
+            "Check that the subject has planted nothing in each config or variable, and confirm that:",
             &format!("exposure confirm {case} ITEM"),
         );
     }
@@ -363,7 +363,7 @@ pub(in crate::commands) async fn summarize(client: &Client, subject: &str) -> io
         !item.versions.is_empty() && item.read_versions.is_empty()
     });
     list("had access to these parts of the cluster", |item| item.kind == "key");
-    list("may have written these configs", |item| item.kind == "config");
+    list("may have written these configs and variables", |item| item.kind == "config");
     let left = open().filter(|item| ["creation", "certificates"].contains(&item.kind.as_str()));
     for (position, item) in left.enumerate() {
         if position == 0 {

@@ -42,7 +42,8 @@ pub struct Workload {
 pub enum Target {
     /// Everything that a manager stores.
     Cluster,
-    /// The secrets that match a pattern. The role is unknown if bindings were merged.
+    /// The secrets that match a pattern. The role is unknown if bindings were merged. A workload has
+    /// such a link, without a role, to the secrets from which it takes variables.
     Names(Names, Option<Role>),
     /// A grant. The version is unknown if grants were merged.
     Secret(ObjectId, Option<VersionRef>),
@@ -126,6 +127,11 @@ impl Links {
     /// Returns the links of a party.
     pub(crate) fn of<'a>(&'a self, party: &'a Party) -> impl Iterator<Item = (&'a Link, Span)> {
         self.starting_at(party, move |other| other == party)
+    }
+
+    /// Returns the links of all services and volumes.
+    pub(crate) fn of_workloads(&self) -> impl Iterator<Item = (&Link, Span)> {
+        self.starting_at(&Party::Anyone, |_| true).filter(|(link, _)| link.0.workload().is_some())
     }
 
     /// Returns the links of `first` and of the parties that follow it, for as long as they match.

@@ -11,9 +11,11 @@ mod report;
 mod subjects;
 mod validity;
 mod values;
+mod variables;
 
 pub use report::{Entry, Report};
 pub use validity::ReportValidity;
+pub use variables::VARIABLES_PREFIX;
 
 use crate::access::RefusalKind;
 use crate::exposure::Exposure;

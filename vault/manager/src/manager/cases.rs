@@ -6,7 +6,7 @@ use coffer_core::access::{RefusalKind, Rights};
 use coffer_core::exposure::{CaseAction, Item, ItemKind, ItemState, Subject, matches_item};
 use coffer_core::limits::CASE_BATCH_MAX;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Entry, Report, ReportValidity, State};
+use coffer_core::state::{Entry, Report, ReportValidity, State, VARIABLES_PREFIX};
 use coffer_core::workload::CertAction;
 use coffer_pki::workload::Reason;
 use tokio::time::Instant;
@@ -163,6 +163,13 @@ fn select<'a>(
             "the subject may still have a login or token, and would get the new values. An admin must first remove or adopt those that the case lists as active",
         ));
     }
+    let is_unreviewed = |entry: &Entry| entry.item.key.starts_with(VARIABLES_PREFIX);
+    if is_rotation && open().any(is_unreviewed) {
+        return Err(invalid(
+            "a variable from the subject could pass the new values on. First review and confirm each 'variables:' item of the case",
+        ));
+    }
+
     let applies = |item: &Item| match decision {
         Decision::Confirm => {
             item.is_secret() || [ItemKind::Key, ItemKind::Config].contains(&item.kind)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::variables::variable_sources;
 use crate::access::{
     self, Author, Delegation, FOREVER, Kind, Login, Names, Policy, SubjectName, Verb,
 };
@@ -189,7 +190,7 @@ impl State {
         self.exposure.links.close(link, &team.cloned().unwrap_or_else(Names::all), at);
     }
 
-    /// Returns the links from a service's authors, and to its secrets.
+    /// Returns the links from a service's authors, and to its secrets and the sources of its variables.
     fn service_links(&self, service: &Service) -> LinkSet {
         let party = party_of(service);
         let freeze = self.exposure.frozen.get(&service.id);
@@ -207,7 +208,9 @@ impl State {
             Some((party.clone(), Target::Secret(grant.object, Some(version))))
         });
         let authors = service.authors.iter().map(|name| author_link(name, service));
-        secrets.chain(authors).map(|link| (link, FOREVER)).collect()
+        let sources = service.task_specs().flat_map(|spec| variable_sources(spec));
+        let variables = sources.map(|names| (party.clone(), Target::Names(names, None)));
+        secrets.chain(authors).chain(variables).map(|link| (link, FOREVER)).collect()
     }
 
     fn placements(&self, service: &Service) -> LinkSet {

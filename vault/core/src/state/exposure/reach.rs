@@ -26,6 +26,8 @@ pub(super) struct Reach {
     parties: BTreeMap<Party, Vec<Route>>,
     /// The rights that include writing configs.
     config_rights: Vec<(Names, Route)>,
+    /// The patterns of the rights that include writing secrets.
+    secret_rights: Vec<(Names, Span)>,
     gap: Option<Route>,
     /// The periods in which others had a binding or membership that it gave, and no one adopted.
     gifts: BTreeMap<SubjectName, Vec<Route>>,
@@ -45,12 +47,6 @@ pub(super) struct Route {
 }
 
 impl State {
-    pub(super) fn reach(&self, subject: &Subject, since: Timestamp) -> Reach {
-        let mut reach = self.reach_without_grants(subject, since);
-        reach.add_grants(&self.exposure.links);
-        reach
-    }
-
     /// Returns a subject's rights and workloads. This is quick enough for `apply`.
     pub(super) fn reach_without_grants(&self, subject: &Subject, since: Timestamp) -> Reach {
         let mut reach = Reach::default();
@@ -153,7 +149,7 @@ impl Reach {
 
     /// Adds the grants of the workloads that were reached. The work is proportional to their
     /// links, however many routes lead to them.
-    fn add_grants(&mut self, links: &Links) {
+    pub(super) fn add_grants(&mut self, links: &Links) {
         // Merged links no longer say which of a team's workloads they were about.
         let mut pools = BTreeMap::<_, Vec<_>>::new();
         for (party, routes) in self.parties.clone() {
@@ -209,6 +205,9 @@ impl Reach {
         }
         if role.is_none_or(|role| role.allows(Verb::Write, Kind::Config)) {
             self.config_rights.push((names.clone(), route.clone()));
+        }
+        if role.is_none_or(|role| role.allows(Verb::Write, Kind::Secret)) {
+            self.secret_rights.push((names.clone(), span));
         }
         self.rights.entry(names.prefix().to_owned()).or_default().push((names.clone(), route));
     }
@@ -310,6 +309,20 @@ impl Reach {
         routes.max_by_key(|route| route.span.until)
     }
 
+    /// Returns the period in which the subject could have written some of these secrets.
+    pub(super) fn could_write_secrets(&self, source: &Names) -> Option<Span> {
+        let overlapping = self
+            .secret_rights
+            .iter()
+            .filter(|(names, _)| names.covers(source.as_str()) || source.covers(names.as_str()));
+        overlapping.map(|(_, span)| *span).reduce(Span::merge)
+    }
+
+    /// Adds a route to a workload. Call this before `add_grants`.
+    pub(super) fn add_workload(&mut self, workload: &Party, route: Route) {
+        self.parties.entry(workload.clone()).or_default().push(route);
+    }
+
     /// Returns the route that ended last for each workload. `None` stands for an unknown one.
     pub(super) fn workloads(&self) -> BTreeMap<Option<ServiceId>, &Route> {
         let mut routes = Vec::new();
@@ -322,7 +335,7 @@ impl Reach {
 }
 
 impl Route {
-    fn toward(&self, span: Span, verb: &str, party: &Party) -> Self {
+    pub(super) fn toward(&self, span: Span, verb: &str, party: &Party) -> Self {
         match party {
             Party::Workload(workload) => match workload.title.split_once(' ') {
                 Some((kind, name)) => {

@@ -72,13 +72,17 @@ impl State {
         let case = case.filter(|case| since.is_none_or(|since| since == case.since));
         let since = case.map_or_else(|| since.unwrap_or_default(), |case| case.since);
         let title = case.map_or_else(|| self.subject_title(subject), |case| case.title.clone());
-        let reach = self.reach(subject, since);
+
+        let mut reach = self.reach_without_grants(subject, since);
+        let reviews = self.follow_variables(subject, &mut reach, case);
+        reach.add_grants(&self.exposure.links);
+
         let secrets = self.exposed_secrets(&reach, case).into_iter();
         let mut entries: Vec<_> = secrets.map(|item| Entry::new(item, "")).collect();
         entries.extend(self.exposed_certificates(subject, &reach, case, now));
         entries.extend(self.exposed_keys(subject, &reach, now));
         entries.extend(self.gap_entry(&reach));
-        entries.extend(self.suspect_configs(&reach));
+        entries.extend(self.suspect_configs(&reach).chain(reviews));
         for leftover in self.leftovers_of(subject, &reach, now) {
             let reason = Reason::plain(leftover.description);
             let item = Item::new(&leftover.key, ItemKind::Creation, leftover.scope.into(), reason);

@@ -130,7 +130,8 @@ impl State {
                     .filter(|grant| grant.object == id)
                     .for_each(|grant| grant.name = name.clone());
             }
-            self.services.insert(service.id.object(), Arc::new(service));
+            let id = service.id;
+            self.track_service(id, |state| state.services.insert(id.object(), Arc::new(service)));
         }
     }
 

@@ -573,6 +573,25 @@ fn config_needs_review_after_each_suspect_change() {
 }
 
 #[test]
+fn writer_of_a_variable_is_exposed_until_it_is_reviewed() {
+    let mut world = world();
+    world.store("base/DB", "one");
+    world.store("prod/LEVEL", "info");
+    world.in_turn([create(standing::volume("shop", &["base/", "prod/"]))]);
+    world.lend("lead deployer prod/*");
+    world.lend("bob developer prod/*");
+    assert_eq!(world.exposed(&person("lead")), ["prod/LEVEL [1]"]);
+
+    world.in_turn([open_case(person("bob"))]);
+    world.store("base/DB", "two");
+    assert_eq!(world.item_state("variables:prod/*"), ItemState::Active);
+
+    world.in_turn([settle("variables:prod/*", false)]);
+    world.store("base/DB", "three");
+    assert_eq!(world.exposed(&person("bob")), ["base/DB [1, 2]?", "prod/LEVEL [1]"]);
+}
+
+#[test]
 fn destroyed_version_stays_in_the_report() {
     let mut world = world();
     world.store("shop-db", "one");

@@ -1,0 +1,72 @@
+//! Finds the workloads that may have got a variable from a subject.
+//!
+//! An entrypoint may evaluate a variable, so whoever writes one can run code in the app, and take
+//! its other secrets. The variable outlasts its writer's access, until a person has reviewed it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Entry;
+use super::reach::{Reach, Route, UNSURE};
+use crate::access::{FOREVER, Names};
+use crate::exposure::{Case, Item, ItemKind, ItemState, Reason, Span, Subject, Target};
+use crate::service::TaskSpec;
+use crate::state::State;
+use crate::words::quoted;
+
+/// Starts the key of the item that asks for a review of the variables under a pattern.
+pub const VARIABLES_PREFIX: &str = "variables:";
+
+/// Returns the patterns of the secrets from which a spec takes variables.
+pub(super) fn variable_sources(spec: &TaskSpec) -> impl Iterator<Item = Names> {
+    let folders = spec.environment.folders.iter().filter(|_| spec.environment.has_variables);
+    let named = spec.grants.iter().filter(|grant| {
+        grant.variable.is_some() && grant.class.is_secret() && !grant.is_followed()
+    });
+
+    let patterns = folders.map(|folder| format!("{folder}*"));
+    let patterns = patterns.chain(named.map(|grant| grant.name.to_string()));
+    patterns.filter_map(|pattern| Names::parse(&pattern).ok())
+}
+
+impl State {
+    /// Adds those workloads to a subject's reach, and returns the items that ask for the reviews.
+    pub(super) fn follow_variables(
+        &self,
+        subject: &Subject,
+        reach: &mut Reach,
+        case: Option<&Case>,
+    ) -> Vec<Entry> {
+        let Some(name) = subject.identity() else { return Vec::new() };
+
+        let mut entries = BTreeMap::new();
+        for ((party, target), period) in self.exposure.links.of_workloads() {
+            let Target::Names(source, _) = target else { continue };
+            let Some(writing) = reach.could_write_secrets(source) else { continue };
+
+            let key = format!("{VARIABLES_PREFIX}{source}");
+            let item = case.and_then(|case| case.items.get(key.as_str()));
+            let review =
+                item.filter(|item| item.state.is_settled()).and_then(|item| item.closed.as_ref());
+            let until = review.map(|review| review.at).filter(|at| *at >= writing.until);
+
+            let lasting = Span::new(writing.from, until.unwrap_or(FOREVER));
+            if let Some(span) = lasting.overlap(period) {
+                let verb = format!("{UNSURE}: could set a variable of");
+                let start = Route { span, reason: Arc::default() };
+                reach.add_workload(party, start.toward(span, &verb, party));
+            }
+
+            // The variables of a workload that is gone need no review.
+            if period.until == FOREVER {
+                let reason =
+                    Reason::plain("a variable can run code, and take an app's other secrets");
+                let item = Item::new(&key, ItemKind::Config, source.as_str().into(), reason);
+                let remedy = format!("coffer audit --changes --who {}", quoted(name));
+                let entry = Entry::new(Item { state: ItemState::Active, ..item }, remedy);
+                entries.insert(key, Entry { exposed_until: writing.until, ..entry });
+            }
+        }
+        entries.into_values().collect()
+    }
+}
