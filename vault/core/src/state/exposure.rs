@@ -13,7 +13,7 @@ mod validity;
 mod values;
 mod variables;
 
-pub use report::{Entry, Report};
+pub use report::{Duplicates, Entry, Report};
 pub use validity::ReportValidity;
 pub use variables::VARIABLES_PREFIX;
 

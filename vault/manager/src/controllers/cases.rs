@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::state::{ReportValidity, State};
+use coffer_core::state::{Duplicates, ReportValidity, State};
 use coffer_raft::View;
 
 use super::{Controller, Next};
@@ -23,6 +23,8 @@ pub struct Cases {
     last_tenant_case: u64,
     /// The cases that need no check, by number.
     up_to_date: BTreeMap<u64, ReportValidity>,
+    /// The index of the latest change to a secret, as of each case's last check.
+    secret_indexes: BTreeMap<u64, Option<u64>>,
 }
 
 impl Controller for Cases {
@@ -44,6 +46,7 @@ impl Controller for Cases {
         let state = &view.state;
         let now = manager.now();
         self.up_to_date.retain(|_, validity| validity.holds(state, now));
+        self.secret_indexes.retain(|number, _| state.exposure().cases.contains_key(number));
         if !is_leader || !self.watched(state) {
             return Ok(Next::Change);
         }
@@ -57,7 +60,13 @@ impl Controller for Cases {
 
         let mut busy = Duration::ZERO;
         for case in due {
-            let (elapsed, validity) = manager.advance_case(&case.subject).await?;
+            // Any write may have made a duplicate, and every write must look the same.
+            let latest = state.secrets().iter().map(|secret| secret.meta.version_index).max();
+            let is_compared = self.secret_indexes.get(&case.number) == Some(&latest);
+            let duplicates = if is_compared { Duplicates::Deferred } else { Duplicates::OneEntry };
+
+            let (elapsed, validity) = manager.advance_case(&case.subject, duplicates).await?;
+            self.secret_indexes.insert(case.number, latest);
             self.up_to_date.insert(case.number, validity);
             busy += elapsed;
         }

@@ -6,7 +6,7 @@ use coffer_core::access::{RefusalKind, Rights};
 use coffer_core::exposure::{CaseAction, Item, ItemKind, ItemState, Subject, matches_item};
 use coffer_core::limits::CASE_BATCH_MAX;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Entry, Report, ReportValidity, State, VARIABLES_PREFIX};
+use coffer_core::state::{Duplicates, Entry, Report, ReportValidity, State, VARIABLES_PREFIX};
 use coffer_core::workload::CertAction;
 use coffer_pki::workload::Reason;
 use tokio::time::Instant;
@@ -41,6 +41,7 @@ impl Manager {
     pub async fn advance_case(
         &self,
         subject: &Subject,
+        duplicates: Duplicates,
     ) -> Result<(Duration, ReportValidity), CallError> {
         let view = self.read().await?;
         let subject = subject.clone();
@@ -48,7 +49,8 @@ impl Manager {
         let started = Instant::now();
         let (steps, validity) = view
             .run_blocking(move |state| {
-                let steps = state.case_steps(&state.exposure_report(&subject, None, now), now);
+                let report = state.exposure_report(&subject, None, now);
+                let steps = state.case_steps(&report, duplicates, now);
                 (steps, state.report_validity(&subject, now))
             })
             .await;
@@ -80,7 +82,8 @@ impl Manager {
             .ok_or_else(|| invalid("this subject has no open case. See: coffer exposure ls"))?
             .number;
         let entries = select(state, &rights, report, decision, patterns)?;
-        for step in state.case_steps(report, self.now()) {
+        let duplicates = Duplicates::for_caller(&rights);
+        for step in state.case_steps(report, duplicates, self.now()) {
             self.act(Action::Case(step)).await?;
         }
         let mut decided = Decided::default();
@@ -112,7 +115,7 @@ impl Manager {
             }
         }
         if !decided.changed.is_empty() {
-            self.advance_case(&report.subject).await?;
+            self.advance_case(&report.subject, duplicates).await?;
         }
         Ok(decided)
     }

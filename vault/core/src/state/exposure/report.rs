@@ -6,6 +6,7 @@ use std::sync::Arc;
 use coffer_pki::workload::Serial;
 
 use super::reach::{Reach, Route};
+use crate::access::{Kind, Rights, Verb};
 use crate::exposure::{
     Case, CaseAction, Item, ItemKind, ItemState, Reason, Signature, Span, Subject,
 };
@@ -37,6 +38,24 @@ pub struct Entry {
     /// The last moment at which the subject could reach a key or config. An earlier confirmation
     /// does not count.
     pub(super) exposed_until: Timestamp,
+}
+
+/// How an update of a case records its duplicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Duplicates {
+    /// Only if the case closes.
+    Deferred,
+    /// In exactly one log entry, which may be empty. The rest wait for the next.
+    OneEntry,
+    /// All of them, for a caller who may see them.
+    All,
+}
+
+impl Duplicates {
+    /// Returns the choice for an update that a person causes.
+    pub fn for_caller(rights: &Rights) -> Self {
+        if rights.may(Verb::Read, Kind::Secret, "*") { Self::All } else { Self::OneEntry }
+    }
 }
 
 impl Entry {
@@ -122,24 +141,45 @@ impl State {
     }
 
     /// Returns the changes that bring an open case up to date with its report.
-    pub fn case_steps(&self, report: &Report, now: Timestamp) -> Vec<CaseAction> {
+    ///
+    /// A writer who guesses an exposed value makes a duplicate, and can count the log entries between
+    /// her own. So the caller decides how many entries duplicates get, whether or not there are any.
+    pub fn case_steps(
+        &self,
+        report: &Report,
+        duplicates: Duplicates,
+        now: Timestamp,
+    ) -> Vec<CaseAction> {
         let Some(case) = report.case.as_ref().filter(|case| case.closed_at.is_none()) else {
             return Vec::new();
         };
+
         // A tenant could otherwise test a guess by watching whether its case closes.
         let is_tracked = |item: &&Item| !case.is_by_tenant || item.kind != ItemKind::Duplicate;
         let items = || report.entries.iter().map(|entry| &entry.item).filter(is_tracked);
+        let is_finished = items().all(|item| item.state.is_closed());
+
         let capacity = self.item_limit(case).saturating_sub(case.items.len());
         let new = items().filter(|item| item.index == 0).take(capacity);
         let changed =
             items().filter(|item| case.items.get(&item.key).is_some_and(|old| **old != **item));
-        let changed: Vec<_> = changed.chain(new).cloned().collect();
-        let batches = changed.chunks(CASE_BATCH_MAX);
+        let is_all = is_finished || duplicates == Duplicates::All;
+        let (recorded, mut deferred): (Vec<_>, Vec<_>) = changed
+            .chain(new)
+            .cloned()
+            .partition(|item| is_all || item.kind != ItemKind::Duplicate);
+
+        let batches = recorded.chunks(CASE_BATCH_MAX);
         let mut steps: Vec<_> =
             batches.map(|items| CaseAction::Record(case.number, items.to_vec())).collect();
+        if duplicates == Duplicates::OneEntry && !is_finished && !case.is_by_tenant {
+            deferred.truncate(CASE_BATCH_MAX);
+            steps.push(CaseAction::Record(case.number, deferred));
+        }
+
         let due = items().filter(|item| self.round_change(item, now).is_some());
         steps.extend(due.map(|item| CaseAction::StartRound(case.number, item.key.to_string())));
-        if items().all(|item| item.state.is_closed()) {
+        if is_finished {
             steps.push(CaseAction::Close(case.number));
         }
         steps

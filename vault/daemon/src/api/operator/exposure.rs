@@ -9,7 +9,7 @@ use coffer_core::limits::PAGE_MAX;
 use coffer_core::node::Role;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::command::Action;
-use coffer_core::state::{Entry, Report, State};
+use coffer_core::state::{Duplicates, Entry, Report, State};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::audit::Files;
 use coffer_manager::{Decided, Decision, Manager, RequestContext};
@@ -192,7 +192,7 @@ pub(super) async fn change_case(
                 rotated.map_err(|error| admit_status(&error))?;
             }
 
-            manager.advance_case(&subject).await?;
+            manager.advance_case(&subject, Duplicates::for_caller(&rights)).await?;
             let state = manager.read().await?.state;
             response.case = state.exposure().case_of(&subject).map_or(0, |case| case.number);
             return Ok(response);

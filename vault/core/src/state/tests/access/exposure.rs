@@ -120,7 +120,8 @@ impl World {
     /// Does the leader's work for the first case, and returns the state of an item.
     pub(super) fn item_state(&mut self, name: &str) -> ItemState {
         let report = self.state.case_report(&self.state.exposure.cases[&1], self.now);
-        self.in_turn(self.state.case_steps(&report, self.now).into_iter().map(Action::Case));
+        let steps = self.state.case_steps(&report, Duplicates::All, self.now);
+        self.in_turn(steps.into_iter().map(Action::Case));
         self.state.exposure.cases[&1].items.values().find(|item| item.name() == name).unwrap().state
     }
 
@@ -390,6 +391,25 @@ fn lead_cannot_use_a_case_to_test_guesses() {
     });
     assert_eq!(views[0], views[1]);
     assert_eq!(views[0].len(), 1);
+}
+
+#[test]
+fn right_guess_takes_as_many_entries_as_a_wrong_one() {
+    let mut world = world();
+    world.store("bank-db", "a guessable password");
+    world.lend("bob reader bank-*");
+    world.in_turn([open_case(person("bob"))]);
+    world.item_state("bank-db");
+
+    for (duplicates, expected) in [(Duplicates::Deferred, 0), (Duplicates::OneEntry, 1)] {
+        for guess in ["a guessable password", "a wrong guess"] {
+            let mut world = world.clone();
+            world.store("shop-db", guess);
+
+            let report = world.state.exposure_report(&person("bob"), None, world.now);
+            assert_eq!(world.state.case_steps(&report, duplicates, world.now).len(), expected);
+        }
+    }
 }
 
 #[test]
