@@ -115,6 +115,9 @@ pub(crate) struct ItemArgs {
     /// Names from the report, folders, or prefixes that end in '*'
     #[arg(value_name = "ITEM", required = true)]
     pub(crate) items: Vec<String>,
+    /// Do not ask before closing the items that a folder or prefix matches
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

@@ -152,14 +152,15 @@ async fn decide(
     args: ItemArgs,
     note: Option<String>,
 ) -> Result<(), Failure> {
-    let client = Client::connect(host).await?;
     let note = note.unwrap_or_default();
-    let (case, outcome) = change_items(
-        &client,
-        verb,
-        ChangeCaseRequest { items: args.items, note, ..request(change, &args.case) },
-    )
-    .await?;
+    let mut request = ChangeCaseRequest { items: args.items, note, ..request(change, &args.case) };
+    let has_pattern = request.items.iter().any(|item| item.ends_with(['*', '/']));
+    if has_pattern && change != Change::Reopen && !args.yes {
+        confirm_matches(host, &mut request).await?;
+    }
+
+    let client = Client::connect(host).await?;
+    let (case, outcome) = change_items(&client, verb, request).await?;
     let report = client.exposure(&case, None, false).await?;
     let held =
         report.items.iter().filter(|item| item.state == "confirmed" && item.holder_count > 0);
@@ -171,6 +172,28 @@ async fn decide(
     }
     report::print_progress(&report)?;
     outcome
+}
+
+/// Lists the items that a request's patterns match, and asks before closing them.
+async fn confirm_matches(host: &Host, request: &mut ChangeCaseRequest) -> Result<(), Failure> {
+    let dry_run = ChangeCaseRequest { dry_run: true, ..request.clone() };
+    let response = Client::connect(host).await?.change_case(dry_run).await?;
+    if response.changed.iter().all(|name| request.items.contains(name)) {
+        return Ok(());
+    }
+
+    out::line("This closes these items:")?;
+    for name in &response.changed {
+        out::line(format_args!("  {}", out::printable(name)))?;
+    }
+
+    let listed = u64::try_from(response.changed.len()).unwrap_or(u64::MAX);
+    match response.changed_count.saturating_sub(listed) {
+        // Leave out any item that appears during the prompt.
+        0 => request.items = response.changed,
+        unlisted => out::line(format_args!("  and {unlisted} more"))?,
+    }
+    confirm::proceed(host, false, "a folder or prefix closes every item that it matches")
 }
 
 /// Changes items, and says which. Returns the case, and a failure if some items were refused.

@@ -7796,6 +7796,9 @@ pub struct ChangeCaseRequest {
     pub items: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
     pub note: ::prost::alloc::string::String,
+    /// Only lists the items that a decision would be about.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
 }
 /// Nested message and enum types in `ChangeCaseRequest`.
 pub mod change_case_request {

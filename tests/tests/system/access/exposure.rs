@@ -89,9 +89,12 @@ fn temporary_access_is_listed_and_its_case_closes() {
         .assert_refused(400, "was exposed");
 
     as_root(node, "exposure confirm bob prod/stripe");
-    as_root(node, "exposure accept bob dev/ --reason mistake");
+    let unconfirmed = node.coffer(&words("exposure accept bob dev/ --reason mistake"));
+    assert_eq!(unconfirmed.stdout, "This closes these items:\n  dev/level\n");
+    assert_refused(unconfirmed, "pass --yes");
+    as_root(node, "exposure accept -y bob dev/ --reason mistake");
     as_root(node, "exposure reopen case:1 dev/level");
-    as_root(node, "exposure accept bob dev/ --reason harmless");
+    as_root(node, "exposure accept -y bob dev/ --reason harmless");
     assert!(as_root(node, "audit --changes --format {{.Detail}}").contains("mistake"));
     let closed = as_root(node, "exposure case:1");
     for text in ["Closed:", "root confirmed its revocation", "root accepted it", ": harmless"] {
@@ -127,7 +130,7 @@ fn admins_token_is_listed_frozen_and_adopted() {
     for (line, status) in [
         ("exposure ls", 200),
         ("exposure open -y alice", 403),
-        ("exposure adopt alice token:*", 200),
+        ("exposure adopt -y alice token:*", 200),
     ] {
         as_root(node, line);
         client.get("prod/data/db").expect(status);
@@ -149,7 +152,7 @@ fn clusters_keys_are_confirmed_only_after_their_replacement() {
     Receiver::start().subscribe(node);
     program(node, "alice", "admin", "*");
     run("exposure open -y alice");
-    let confirm = || node.coffer(&words("exposure confirm alice cluster:*"));
+    let confirm = || node.coffer(&words("exposure confirm -y alice cluster:*"));
     assert_eq!(confirm().stderr.matches("is still exposed").count(), 9);
     for line in [
         "cluster ca --rotate --compromised",
@@ -248,7 +251,7 @@ fn lead_sees_and_closes_only_the_teams_items() {
         assert!(!output.contains("case:") && !output.contains("/db"), "{line}: {output}");
     }
     assert_refused(lead.coffer("exposure accept bob bank/db --reason x"), "no open item matches");
-    lead.coffer("exposure accept bob * --reason x").assert_success();
+    lead.coffer("exposure accept -y bob * --reason x").assert_success();
     assert_eq!(item(node, "bob", "shop/db")["Closed"]["By"], "lead");
     assert_eq!(item(node, "bob", "bank/db")["State"], "exposed");
 }

@@ -35,6 +35,21 @@ pub struct Decided {
     pub problems: Vec<String>,
 }
 
+impl Decision {
+    /// Returns the names of the items that the decision would be about.
+    pub fn preview(
+        self,
+        state: &State,
+        rights: &Rights,
+        report: &Report,
+        patterns: &[String],
+    ) -> Result<Decided, CallError> {
+        let entries = select(state, rights, report, self, patterns)?;
+        let changed = entries.iter().map(|entry| entry.item.name().to_owned()).collect();
+        Ok(Decided { changed, problems: Vec::new() })
+    }
+}
+
 impl Manager {
     /// Brings a subject's open case up to date. Returns how long it took to read the state, and
     /// for how long there is no need to do so again.

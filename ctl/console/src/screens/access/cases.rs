@@ -141,6 +141,7 @@ impl DecisionForm {
             since: None,
             items: self.items.clone(),
             note: self.note.trim().to_owned(),
+            dry_run: false,
         };
         let v1::ChangeCaseResponse { changed, problems, .. } =
             call!(cluster, PolicyClient::change_case(request)).await?;

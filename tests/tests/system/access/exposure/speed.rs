@@ -80,9 +80,12 @@ fn large_report_is_quick_and_delays_no_write() {
         });
         assert!(took < Duration::from_secs(2) && slowest < Duration::from_millis(100));
     }
-    for line in
-        ["exposure open -y boss", "exposure boss", "status", "exposure accept boss * --reason test"]
-    {
+    for line in [
+        "exposure open -y boss",
+        "exposure boss",
+        "status",
+        "exposure accept -y boss * --reason test",
+    ] {
         time_writes(line, &|| assert_ne!(node.coffer(&words(line)).code, Some(1)));
     }
 }

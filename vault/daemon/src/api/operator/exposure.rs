@@ -152,7 +152,7 @@ pub(super) async fn change_case(
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let _slot = Slot::take(&rights)?;
     let change = request.get_ref().change();
-    let v1::ChangeCaseRequest { subject, since, items, note, .. } = request.into_inner();
+    let v1::ChangeCaseRequest { subject, since, items, note, dry_run, .. } = request.into_inner();
     if items.len() > PATTERNS_MAX {
         return Err(invalid(format_args!(
             "name at most {PATTERNS_MAX} items at a time, or use a pattern"
@@ -168,6 +168,10 @@ pub(super) async fn change_case(
             "accepting a risk needs a reason, which the auditor's report will show",
         ));
     }
+    if dry_run && matches!(change, Change::Open | Change::AcceptGap | Change::Remove) {
+        return Err(invalid("only a decision about items has a dry run"));
+    }
+
     let act = |action| manager.act_for(context.clone(), Action::Case(action));
     let mut response = v1::ChangeCaseResponse::default();
     let decision = match change {
@@ -212,8 +216,11 @@ pub(super) async fn change_case(
     let Some(decision) = decision else {
         return Ok(act(CaseAction::Remove(response.case)).await.map(|_| response)?);
     };
-    let Decided { mut changed, mut problems } =
-        manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?;
+    let Decided { mut changed, mut problems } = if dry_run {
+        decision.preview(&view.state, &rights, &report, &items)?
+    } else {
+        manager.decide_items(&context, &view.state, &report, decision, &items, &note).await?
+    };
     response.changed_count = count(changed.len());
     changed.truncate(PATTERNS_MAX);
     problems.dedup();
