@@ -200,6 +200,7 @@ pub const WARNINGS: &[Warning] = &[
     other("manager {name} has no unlock command", &["CofferWouldStayLocked"], UNLOCKING),
     urgent("the unlock command has not unlocked this manager", &["CofferLocked"], UNLOCKING),
     other("no backups are scheduled", &[], ALONE),
+    other("no backups are taken", &[], "restore_drill_leaves_the_shared_directory_alone"),
     other("the webhook is failing", &["CofferWebhookFails"], WEBHOOK),
     other("webhook notifications were dropped", &[], WEBHOOK),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),

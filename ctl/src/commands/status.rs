@@ -101,7 +101,7 @@ fn status_to_json(status: &StatusResponse) -> String {
         "LastVerifiedAt": backups.verified_at, "LastVerifiedNodeID": backups.verified_node_id,
         "LastVerifiedIndex": backups.verified_index, "LastVerifiedBytes": backups.verified_bytes,
         "FailedAt": backups.failed_at, "FailedNodeID": backups.failed_node_id, "Failure": backups.failure,
-        "ConsecutiveFailures": backups.consecutive_failures,
+        "ConsecutiveFailures": backups.consecutive_failures, "Paused": backups.is_paused,
     });
     let controllers: Vec<_> = status
         .controllers
@@ -269,6 +269,10 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
 
 /// Describes the backup schedule and the age of the latest backup.
 fn backups_text(backups: &BackupState, now: u64) -> String {
+    if backups.is_paused {
+        return format!("paused since the restore; the schedule writes to {}", backups.dir);
+    }
+
     let schedule = match backups.every_secs {
         0 => "not scheduled; see 'coffer cluster update --help'".to_owned(),
         secs => format!(

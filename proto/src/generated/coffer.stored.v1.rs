@@ -2463,6 +2463,10 @@ pub struct Backups {
     pub completed: ::core::option::Option<CompletedBackup>,
     #[prost(message, optional, tag = "5")]
     pub failed: ::core::option::Option<BackupFailed>,
+    #[prost(bool, tag = "6")]
+    pub is_paused: bool,
+    #[prost(string, optional, tag = "7")]
+    pub restored_on: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupSchedule {

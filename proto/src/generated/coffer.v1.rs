@@ -3094,6 +3094,9 @@ pub struct BackupState {
     pub failure: ::prost::alloc::string::String,
     #[prost(uint32, tag = "12")]
     pub consecutive_failures: u32,
+    /// Whether the schedule came from a backup, and no one has confirmed it.
+    #[prost(bool, tag = "13")]
+    pub is_paused: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupHeader {

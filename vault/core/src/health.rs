@@ -34,7 +34,7 @@ use crate::schedule::ServiceProblems;
 use crate::secret::canary::Failure;
 use crate::state::{CertificateProblems, DeliveryProblems, ExpiryProblems};
 use crate::time::Timestamp;
-use crate::time::format_approximate_duration;
+use crate::time::{format_approximate_duration, format_duration};
 use crate::webhook::DeliveryStatus;
 use crate::words::truncated_list;
 
@@ -417,6 +417,17 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
             "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path",
             Topic::for_cluster("no-backups"),
+        ));
+    }
+    if let Some(schedule) = facts.backups.schedule.as_ref().filter(|_| facts.backups.is_paused) {
+        warnings.push(warning(
+            false,
+            "no backups are taken: their schedule came from a backup, and is paused",
+            format!(
+                "unless this is a drill, confirm it: coffer cluster update --backup-every {}",
+                format_duration(schedule.every_secs)
+            ),
+            Topic::for_cluster("backups-paused"),
         ));
     }
     if let Some(late_secs) = facts.backups.late_secs(now) {

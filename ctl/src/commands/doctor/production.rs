@@ -71,7 +71,11 @@ fn backups(status: &StatusResponse) -> Finding {
             "none are scheduled: losing the managers' disks loses every secret",
             "coffer cluster update --backup-every 6h --backup-recipient KEY --backup-dir DIR",
         ),
-        Some(backups) if backups.verified_at == 0 || backups.consecutive_failures > 0 => {
+        Some(backups)
+            if backups.is_paused
+                || backups.verified_at == 0
+                || backups.consecutive_failures > 0 =>
+        {
             Finding::bad(
                 check,
                 "the latest has not succeeded, so a restore would lose secrets",

@@ -122,6 +122,34 @@ fn failed_backup_is_reported_and_retried() {
 }
 
 #[test]
+#[ignore = "slow: run .ci/run"]
+fn restore_drill_leaves_the_shared_directory_alone() {
+    let [production, drill] = &nodes();
+    let _production = production.start_cluster();
+    let dir = production.scratch().path("backups");
+    let flags = ["--backup-keep", "1", "--backup-dir", dir.to_str().unwrap()];
+    production.coffer(&[&UPDATE[..], &flags].concat()).assert_ok();
+    wait_until("a backup exists", || !files(&dir).is_empty());
+
+    // Stop production's schedule, so that only the drill could change the directory.
+    production.coffer(&["cluster", "update", "--backup-every", "1d"]).assert_ok();
+    let saved = production.scratch().path("saved").display().to_string();
+    production.coffer(&["backup", "save", "-r", RECIPIENT, &saved]).assert_ok();
+
+    let _drill = drill.start();
+    let key = write_file(drill, "key.txt", IDENTITY.as_bytes());
+    let restored = drill.coffer(&["backup", "restore", "-i", &key, &saved]);
+    assert!(restored.stderr.contains("coffer cluster update --backup-every 1d"), "{restored:?}");
+    assert!(has_warning(drill, "no backups are taken"));
+
+    drill.coffer(&["cluster", "update", "--backup-every", "2s"]).assert_ok();
+    let is_drills = |name: &String| name.contains(&id(drill));
+    let first = wait_for("the drill takes a backup", || files(&dir).into_iter().find(is_drills));
+    wait_until("the drill prunes its own", || !files(&dir).contains(&first));
+    assert!(!files(&dir).iter().all(is_drills), "production's backup should remain");
+}
+
+#[test]
 fn invalid_backup_schedule_is_rejected() {
     let node = Node::for_test();
     let daemon = node.start_cluster();

@@ -137,6 +137,12 @@ pub struct Backups {
     pub completed: Option<CompletedBackup>,
     /// The last failure, unless a backup has succeeded since.
     pub failed: Option<FailedBackup>,
+    /// Whether the schedule came from a backup, and no one has confirmed it. A restore may be only a
+    /// drill, with the directory of the cluster that is still running.
+    pub is_paused: bool,
+    /// The node on which this cluster was restored. A restore keeps the cluster's ID, so this tells
+    /// its files from those of the original, and of other restores.
+    pub restored_on: Option<NodeId>,
 }
 
 /// A change to the backup state.
@@ -151,16 +157,29 @@ pub enum BackupChange {
 }
 
 impl Backups {
+    /// Pauses the schedule of a cluster that is being restored on `node`.
+    pub(crate) fn restore_on(&mut self, node: NodeId) {
+        self.is_paused = self.schedule.is_some();
+        self.restored_on = Some(node);
+        self.pending = None;
+        self.failed = None;
+    }
+
+    /// Returns the schedule, unless it is paused.
+    pub fn active_schedule(&self) -> Option<&Schedule> {
+        self.schedule.as_ref().filter(|_| !self.is_paused)
+    }
+
     /// Applies a change, and returns whether it had any effect. A report about a backup that is no
     /// longer pending is ignored.
     pub(crate) fn apply(&mut self, now: Timestamp, change: BackupChange) -> bool {
         match change {
             BackupChange::Set(schedule) => {
-                *self =
-                    Self { schedule, set_at: now, completed: self.completed, ..Self::default() };
+                let Self { completed, restored_on, .. } = *self;
+                *self = Self { schedule, set_at: now, completed, restored_on, ..Self::default() };
             }
             BackupChange::Request(node) => {
-                if self.schedule.is_none() {
+                if self.active_schedule().is_none() {
                     return false;
                 }
                 self.pending = Some(PendingBackup { node, at: now });
@@ -189,7 +208,7 @@ impl Backups {
 
     /// Returns when the next backup is due, or `None` if there is no schedule.
     pub fn due_at(&self) -> Option<Timestamp> {
-        let every_ns = self.schedule.as_ref()?.every_secs.saturating_mul(NS);
+        let every_ns = self.active_schedule()?.every_secs.saturating_mul(NS);
         if let Some(failed) = &self.failed {
             // Back off exponentially, up to the normal backup interval.
             let factor =
@@ -203,7 +222,7 @@ impl Backups {
     /// Returns how many seconds overdue the next backup is, or `None` if it is not considered late
     /// yet.
     pub fn late_secs(&self, now: Timestamp) -> Option<u64> {
-        let every_secs = self.schedule.as_ref()?.every_secs;
+        let every_secs = self.active_schedule()?.every_secs;
         let since = self.completed.map_or(self.set_at, |completed| completed.at.max(self.set_at));
         let due = since.plus(every_secs.saturating_mul(NS));
         let late_secs = now.secs().saturating_sub(due.secs());
@@ -387,6 +406,18 @@ mod tests {
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600]);
         assert_eq!(backups.failed.as_ref().unwrap().consecutive, 9);
+    }
+
+    #[test]
+    fn restored_schedule_waits_for_a_confirmation() {
+        let mut backups = Backups::default();
+        backups.apply(at(0), BackupChange::Set(Some(schedule(100))));
+        backups.restore_on(node(9));
+        assert_eq!((backups.due_at(), backups.late_secs(at(9_000))), (None, None));
+        assert!(!backups.apply(at(9_000), BackupChange::Request(node(2))));
+
+        backups.apply(at(9_000), BackupChange::Set(Some(schedule(100))));
+        assert_eq!((backups.due_at(), backups.restored_on), (Some(at(9_000)), Some(node(9))));
     }
 
     #[test]

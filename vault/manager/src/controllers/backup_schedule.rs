@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::cluster::backups::{BackupChange, Candidate, PendingBackup, Schedule};
-use coffer_core::id::ClusterId;
+use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::node::NodeStatus;
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction};
@@ -35,7 +35,6 @@ const AGE: &[u8] = b"age-encryption.org/v1\n";
 const STANZA: &[u8] = b"\n-> X25519 ";
 /// The maximum size of a file's header, including all recipient stanzas.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
-const NAME_END: &str = ".age";
 
 /// An error from a scheduled backup.
 #[derive(Debug, thiserror::Error)]
@@ -176,7 +175,10 @@ fn write_backup_file(
 ) -> Result<BackupFile, ScheduledBackupError> {
     let dir = Path::new(&schedule.dir);
     prepare_dir(dir, needed)?;
-    let path = dir.join(backup_file_name(header.cluster, header.taken_at, header.index));
+
+    let restored_on = view.state.cluster().and_then(|cluster| cluster.backups.restored_on);
+    let series = Series::new(header.cluster, restored_on);
+    let path = dir.join(series.file_name(header.taken_at, header.index));
     // Include the node ID, because other managers may share the directory.
     let temp_path = dir.join(format!(".coffer-{}.part", header.node));
     let written = write_draft(&temp_path, lock, header, view, ring).and_then(|(bytes, digest)| {
@@ -191,7 +193,7 @@ fn write_backup_file(
         fs::remove_file(&temp_path).ok();
     })?;
     // Prune only after the new backup is complete.
-    prune(dir, header.cluster, schedule.keep, header.taken_at);
+    prune(dir, &series, schedule.keep, header.taken_at);
     Ok(BackupFile { path, index: header.index, bytes })
 }
 
@@ -285,13 +287,28 @@ fn verify(
     Err(ScheduledBackupError::Differs { path: temp_path.display().to_string() })
 }
 
-fn file_name_prefix(cluster: ClusterId) -> String {
-    format!("coffer-{cluster}-")
+/// The parts of a file name that mark it as one of this cluster's backups.
+struct Series {
+    prefix: String,
+    suffix: String,
 }
 
-/// Returns a backup's file name. Names sort in chronological order.
-fn backup_file_name(cluster: ClusterId, time: Timestamp, index: u64) -> String {
-    format!("{}{}-{index:012}{NAME_END}", file_name_prefix(cluster), format_timestamp(time))
+impl Series {
+    fn new(cluster: ClusterId, restored_on: Option<NodeId>) -> Self {
+        let origin = restored_on.map(|node| format!("-{node}")).unwrap_or_default();
+        Self { prefix: format!("coffer-{cluster}-"), suffix: format!("{origin}.age") }
+    }
+
+    /// Returns a backup's file name. Names sort in chronological order.
+    fn file_name(&self, time: Timestamp, index: u64) -> String {
+        format!("{}{}-{index:012}{}", self.prefix, format_timestamp(time), self.suffix)
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        name.len() == self.file_name(Timestamp::default(), 0).len()
+            && name.starts_with(&self.prefix)
+            && name.ends_with(&self.suffix)
+    }
 }
 
 /// Formats a time as, for example, `20260131T235959Z`.
@@ -301,17 +318,12 @@ fn format_timestamp(time: Timestamp) -> String {
 
 /// Removes all but the newest `keep` of this cluster's scheduled backups. A file dated after
 /// `newest` counts as the oldest: it was named by a wrong clock, and would otherwise never go.
-fn prune(dir: &Path, cluster: ClusterId, keep: u32, newest: Timestamp) {
+fn prune(dir: &Path, series: &Series, keep: u32, newest: Timestamp) {
     let Ok(entries) = fs::read_dir(dir) else { return };
-    let prefix = file_name_prefix(cluster);
-    let length = backup_file_name(cluster, Timestamp::default(), 0).len();
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut backups: Vec<_> = names
-        .filter(|name| {
-            name.len() == length && name.starts_with(&prefix) && name.ends_with(NAME_END)
-        })
-        .collect();
-    let latest_name = backup_file_name(cluster, newest.plus(1_000_000_000), 0);
+    let mut backups: Vec<_> = names.filter(|name| series.contains(name)).collect();
+
+    let latest_name = series.file_name(newest.plus(1_000_000_000), 0);
     backups.sort_by_key(|name| (*name < latest_name, name.clone()));
     let surplus = backups.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
     for name in &backups[..surplus] {
@@ -342,20 +354,22 @@ mod tests {
     #[test]
     fn pruning_removes_only_this_clusters_oldest_backups() {
         let dir = coffer_testkit::temp_dir();
-        let cluster_id = ClusterId::from_entropy([1; 17]);
-        let other = ClusterId::from_entropy([2; 17]);
-        let name =
-            |cluster, n| backup_file_name(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
-        let mut expected: Vec<_> = [3, 4].map(|n| name(cluster_id, n)).into();
-        expected.extend([
-            name(other, 1),
-            "mine.age".into(),
-            format!("{}note.age", file_name_prefix(cluster_id)),
-        ]);
-        for name in expected.iter().cloned().chain([1, 2, 999].map(|n| name(cluster_id, n))) {
+        let cluster = ClusterId::from_entropy([1; 17]);
+        let series = Series::new(cluster, None);
+        let restored = Series::new(cluster, Some(NodeId::from_entropy([3; 17])));
+        let other = Series::new(ClusterId::from_entropy([2; 17]), None);
+        let name = |series: &Series, n| series.file_name(Timestamp::from_secs(n), n);
+
+        let mut expected: Vec<_> = [3, 4].map(|n| name(&series, n)).into();
+        expected.extend([name(&other, 1), name(&restored, 2), "mine.age".into()]);
+        expected.push(format!("{}note.age", series.prefix));
+        let surplus = [1, 2, 999].map(|n| name(&series, n));
+        for name in expected.iter().chain(&surplus).chain([&name(&restored, 1)]) {
             fs::write(dir.path().join(name), b"x").unwrap();
         }
-        prune(dir.path(), cluster_id, 2, Timestamp::from_secs(4));
+
+        prune(dir.path(), &series, 2, Timestamp::from_secs(4));
+        prune(dir.path(), &restored, 1, Timestamp::from_secs(4));
         let remaining = fs::read_dir(dir.path()).unwrap().flatten();
         let mut remaining: Vec<_> =
             remaining.map(|entry| entry.file_name().into_string().unwrap()).collect();

@@ -61,6 +61,8 @@ pub(super) fn encode_backups(backups: &Backups) -> Option<stored::Backups> {
         pending: backups.pending.map(encode_pending),
         completed: backups.completed.map(encode_completed),
         failed: backups.failed.as_ref().map(encode_failed),
+        is_paused: backups.is_paused,
+        restored_on: backups.restored_on.map(|node| node.to_string()),
     })
 }
 
@@ -71,6 +73,8 @@ pub(super) fn decode_backups(backups: stored::Backups) -> Result<Backups, CodecE
         pending: backups.pending.map(decode_pending).transpose()?,
         completed: backups.completed.map(decode_completed).transpose()?,
         failed: backups.failed.map(decode_failed).transpose()?,
+        is_paused: backups.is_paused,
+        restored_on: backups.restored_on.as_deref().map(NodeId::parse).transpose()?,
     })
 }
 

@@ -59,6 +59,9 @@ impl State {
             self.restore.nodes.remove(&replaced.id);
             self.move_volumes(replaced.id, id);
         }
+        if let Some(cluster) = &mut self.cluster {
+            Arc::make_mut(cluster).backups.restore_on(id);
+        }
         self.block_acme_keys(KeyBlock::Restored, |_| true);
         let mut state = self.into_single_node(node);
         state.volume_reports.set(id, report);

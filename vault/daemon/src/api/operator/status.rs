@@ -178,7 +178,7 @@ fn controller((name, status): (&'static str, ControllerStatus)) -> v1::Controlle
 }
 
 fn backups(backups: &Backups) -> v1::BackupState {
-    let mut state = v1::BackupState::default();
+    let mut state = v1::BackupState { is_paused: backups.is_paused, ..Default::default() };
     if let Some(schedule) = &backups.schedule {
         (state.every_secs, state.keep) = (schedule.every_secs, schedule.keep);
         state.dir.clone_from(&schedule.dir);

@@ -54,6 +54,8 @@ fn backup_schedule_round_trips() {
     let PendingBackup { node, at: timestamp } = pending_backup();
     let failed = FailedBackup { node, at: timestamp, reason: "no room".into(), consecutive: 3 };
     let backups = Backups {
+        is_paused: false,
+        restored_on: None,
         schedule: Some(schedule()),
         set_at: timestamp,
         pending: Some(pending_backup()),
