@@ -254,7 +254,8 @@ impl Impostor {
     async fn channel(&self, to: &Node, path: &str) -> Result<Channel, Status> {
         let addr = to.address().expect("the node should have an address");
         if self.uses_key_only {
-            let connection = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
+            let connection =
+                dial_once(coffer_tls::by_key_only(&self.tls.client()), addr, "swarm-ca").await;
             return connection.map_err(|error| Status::unavailable(error.to_string()));
         }
         let is_for_peers = Call::from_path(path)

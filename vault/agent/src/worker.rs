@@ -298,6 +298,10 @@ impl Worker {
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
     pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
+        self.poll_managers(false).await
+    }
+
+    async fn poll_managers(&self, is_by_key: bool) -> io::Result<()> {
         let _guard = self.refreshing.lock().await;
         let before = self.trusted_managers();
         let known_peers = self.addresses().managers;
@@ -308,7 +312,7 @@ impl Worker {
             .chain(known_peers.into_iter().map(|peer| peer.addr))
             .chain(self.hints.addresses());
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
-        let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
+        let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster, is_by_key };
         let responses = poller.poll_known_managers(&before.candidates(), addrs).await;
         let after = before.clone().updated_from(&responses);
         let is_unchanged = after == before && self.addresses().managers == peers(&after.managers);
@@ -391,9 +395,20 @@ impl Worker {
 
     async fn request_certificate(&self) -> Result<Credentials, WorkerError> {
         let key_and_csr = KeyAndCsr::generate(&entropy::source())?;
+        if let Ok(credentials) = self.ask_known_managers(&key_and_csr).await {
+            return Ok(credentials);
+        }
+
+        // The managers may have replaced their keys while this node was away.
+        self.poll_managers(true).await?;
+        self.ask_known_managers(&key_and_csr).await
+    }
+
+    async fn ask_known_managers(&self, csr: &KeyAndCsr) -> Result<Credentials, WorkerError> {
+        let client = self.tls_client_config()?;
         let mut reason = "no managers are known".to_owned();
         for peer in self.managers() {
-            match certify(&peer.addr, &self.tls, self.node_id(), &key_and_csr).await {
+            match certify(&peer.addr, &self.tls, &client, self.node_id(), csr).await {
                 Ok((credentials, _)) => return Ok(credentials),
                 Err(error) => reason = coffer_os::error_chain::chain(&error),
             }

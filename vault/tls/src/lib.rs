@@ -75,9 +75,15 @@ struct TlsConfigs {
     returning_server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     /// The client configuration for when this node's own certificate is no longer valid.
-    returning_client: Arc<ClientConfig>,
     roots: Arc<str>,
     chain: Arc<str>,
+}
+
+/// Adapts a client configuration for a node whose certificate is no longer trusted.
+pub fn by_key_only(client: &ClientConfig) -> Arc<ClientConfig> {
+    let mut client = client.clone();
+    client.alpn_protocols = vec![ALPN_RETURN.to_vec()];
+    Arc::new(client)
 }
 
 impl Tls {
@@ -168,11 +174,6 @@ impl Tls {
         Arc::new(client)
     }
 
-    /// Returns the client configuration for a node whose certificate is no longer trusted.
-    pub fn returning_client(&self) -> Arc<ClientConfig> {
-        self.current().returning_client
-    }
-
     /// Returns the root bundle in PEM.
     pub fn roots(&self) -> Arc<str> {
         self.current().roots
@@ -205,16 +206,14 @@ impl TlsConfigs {
             server.alpn_protocols = vec![alpn.to_vec()];
             Ok::<_, TlsError>(Arc::new(server))
         };
-        let client = |alpn: &[u8]| {
-            let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
-                .with_protocol_versions(&[&TLS13])?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::clone(&server_verifier))
-                .with_client_auth_cert(chain.clone(), key())?;
-            client.resumption = Resumption::disabled();
-            client.alpn_protocols = vec![alpn.to_vec()];
-            Ok::<_, TlsError>(Arc::new(client))
-        };
+        let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(server_verifier)
+            .with_client_auth_cert(chain.clone(), key())?;
+        client.resumption = Resumption::disabled();
+        client.alpn_protocols = vec![ALPN.to_vec()];
+
         Ok(Self {
             server: server(provider(), Arc::clone(&client_verifier), ALPN)?,
             post_quantum_server: server(post_quantum_provider(), client_verifier, ALPN)?,
@@ -223,8 +222,7 @@ impl TlsConfigs {
                 Arc::new(KeyOnlyVerifier),
                 ALPN_RETURN,
             )?,
-            client: client(ALPN)?,
-            returning_client: client(ALPN_RETURN)?,
+            client: Arc::new(client),
             roots: credentials.roots.as_str().into(),
             chain: credentials.chain.as_str().into(),
         })
@@ -379,7 +377,7 @@ mod tests {
         };
         assert_eq!(handshake(&tls, old_client(&tls.client()), "node1").await, Some(true));
         let peer = tls.peer.read().clone().unwrap();
-        let clients = [tls.client(), tls.returning_client()];
+        let clients = [tls.client(), by_key_only(&tls.client())];
         let clients = clients.iter().chain([&peer.client]).map(|client| client.crypto_provider());
         for provider in clients.chain([peer.server.crypto_provider()]) {
             let groups = provider.kx_groups.iter().map(|group| group.name());

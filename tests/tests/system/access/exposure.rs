@@ -210,7 +210,9 @@ fn certificate_from_an_unadopted_binding_is_listed() {
 #[test]
 #[ignore = "slow: run .ci/run"]
 fn stolen_workers_join_token_stops_working() {
-    for create in ["cluster join-token -q worker", "cluster join-token create -q --role worker --uses 9"] {
+    for create in
+        ["cluster join-token -q worker", "cluster join-token create -q --role worker --uses 9"]
+    {
         let [manager, stolen, other, thief] = &cluster::nodes();
         let _manager = manager.start_cluster();
         let _workers = [stolen, other, thief].map(Node::start);

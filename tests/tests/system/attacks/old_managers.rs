@@ -171,6 +171,29 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     assert!(received.iter().all(|path| path == LIST), "{received:?} {worker_id:?}");
 }
 
+/// An answer from the attacker would make the worker discard the only key that the cluster knows.
+#[test]
+#[ignore = "slow: run .ci/run"]
+fn worker_renews_only_with_a_manager_whose_key_it_knows() {
+    let [manager, worker] = &nodes();
+    let daemon = manager.start_cluster();
+    let stolen = StolenRoot::install(manager);
+    let worker_daemon = worker.start();
+    join(worker, manager, &token(manager, "worker")).assert_ok();
+    let membership = membership(manager);
+    let forged = stolen.forge_manager(membership.cluster.as_str(), membership.node.as_str());
+    worker_daemon.stop();
+    daemon.stop();
+
+    let attacker = Impostor::serve(&forged, manager.address().unwrap(), &[]);
+    let worker = coffer_agent::worker::Worker::open(&worker.state_dir()).unwrap().unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let error = runtime.block_on(worker.renew()).unwrap_err().to_string();
+
+    assert!(error.contains("unknown key"), "{error}");
+    assert!(attacker.received().iter().all(|path| path == LIST), "{:?}", attacker.received());
+}
+
 /// The old root CA key is on every manager's disk, so it must become useless too.
 // Covers case C79 in docs/attacks.md.
 #[test]

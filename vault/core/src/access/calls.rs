@@ -295,7 +295,7 @@ calls! {
     ManagersRenew = 216, "/coffer.v1.Managers/Renew", CallRule::Managers;
     PeersProbe = 217, "/coffer.v1.Peers/Probe", CallRule::AnyPeer;
     ManagersHello = 213, "/coffer.v1.Managers/Hello", CallRule::Managers;
-    ManagersList = 215, "/coffer.v1.Managers/List", CallRule::Certified;
+    ManagersList = 215, "/coffer.v1.Managers/List", CallRule::AnyPeer;
     ManagersLogs = 214, "/coffer.v1.Managers/Logs", CallRule::Managers;
     ManagersAttach = 891, "/coffer.v1.Managers/Attach", CallRule::Managers;
     ManagersReport = 260, "/coffer.v1.Managers/Report", CallRule::Managers;
@@ -452,7 +452,10 @@ mod tests {
     fn unauthenticated_callers_can_only_probe_and_request_certificates() {
         let public_calls = CALLS.iter().filter(|(call, ..)| may_call(Caller::Stranger, *call));
         let public_calls: Vec<_> = public_calls.map(|(call, ..)| *call).collect();
-        assert_eq!(public_calls, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);
+        assert_eq!(
+            public_calls,
+            [Call::PeersProbe, Call::ManagersList, Call::CaRoot, Call::CaIssue, Call::CaStatus]
+        );
         assert_eq!(Call::from_path("/coffer.v1.Secrets/Reveal"), None);
     }
 }

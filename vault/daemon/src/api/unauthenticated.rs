@@ -1,5 +1,5 @@
 //! The node port's server for callers that have no valid certificate or recognized key. It offers
-//! four calls and uses little memory. The byte and time limits for these connections are in
+//! five calls and uses little memory. The byte and time limits for these connections are in
 //! `node_connection`.
 
 use std::io;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use coffer_core::limits::{STRANGER_CALLS_MAX, STRANGER_MESSAGE_BYTES_MAX};
 use coffer_proto::swarmkit::ca_server::CaServer;
 use coffer_proto::swarmkit::node_ca_server::NodeCaServer;
+use coffer_proto::v1::managers_server::ManagersServer;
 use coffer_proto::v1::peers_server::PeersServer;
 use tokio::sync::mpsc::Receiver;
 use tokio_stream::wrappers::ReceiverStream;
@@ -34,6 +35,7 @@ pub(super) async fn serve(
     let ca = CaServer::from_arc(Arc::clone(&daemon));
     let node_ca = NodeCaServer::from_arc(Arc::clone(&daemon));
     let peers = PeersServer::from_arc(Arc::clone(&daemon));
+    let managers = ManagersServer::from_arc(Arc::clone(&daemon));
     Server::builder()
         .max_concurrent_streams(STRANGER_CALLS_MAX)
         .http2_max_local_error_reset_streams(Some(REFUSED_CALLS_MAX))
@@ -44,6 +46,7 @@ pub(super) async fn serve(
         .add_service(ca.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
         .add_service(node_ca.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
         .add_service(peers.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
+        .add_service(managers.max_decoding_message_size(STRANGER_MESSAGE_BYTES_MAX))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop)
         .await
 }

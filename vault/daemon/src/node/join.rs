@@ -444,7 +444,7 @@ impl Contact {
     /// Returns the manager's current key: the one that it first presented, or a successor signed by
     /// that key.
     async fn fetch_current_key(&self, tls: &Tls, cluster: ClusterId) -> KeyDigest {
-        let poller = ManagerPoller { tls, cluster };
+        let poller = ManagerPoller { tls, cluster, is_by_key: false };
         let newer = poller.poll_address(self.addr.clone()).await.ok().filter(|response| {
             let node = (cluster.as_str(), self.node.as_str());
             let presented_key = response.presented.claim.key;

@@ -1,6 +1,8 @@
 //! Obtains a certificate for this node's new key from another manager. The node authenticates with
 //! its current certificate, or with just its key if the certificate is no longer trusted.
 
+use std::sync::Arc;
+
 use coffer_core::id::NodeId;
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::Availability;
@@ -9,7 +11,8 @@ use coffer_pki::Credentials;
 use coffer_pki::csr::KeyAndCsr;
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::pem::{PemError, pem_to_der};
-use coffer_tls::{Tls, dial_once, is_trusted_by_server};
+use coffer_tls::{Tls, by_key_only, dial_once, is_trusted_by_server};
+use rustls::ClientConfig;
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
@@ -34,22 +37,27 @@ pub enum CertifyError {
 }
 
 /// Requests a certificate from the manager at `addr`, and verifies it against this node's trusted
-/// roots.
+/// roots. `client` must pin the managers' keys. Otherwise anyone with the root CA key could answer,
+/// and the node would replace its key with one that the cluster does not know.
 pub async fn certify(
     addr: &str,
     tls: &Tls,
+    client: &Arc<ClientConfig>,
     node: NodeId,
     csr: &KeyAndCsr,
 ) -> Result<(Credentials, Claim), CertifyError> {
-    let result = request_certificate(addr, tls.client(), csr).await;
+    let result = request_certificate(addr, Arc::clone(client), csr).await;
     let chain = match result {
         // In TLS 1.3, a rejected client certificate is only reported after the handshake and can
         // look like any other error. So after any error, check whether the server still trusts this
         // node.
         Err(_)
-            if matches!(is_trusted_by_server(tls.client(), addr, ANY_MANAGER).await, Ok(false)) =>
+            if matches!(
+                is_trusted_by_server(Arc::clone(client), addr, ANY_MANAGER).await,
+                Ok(false)
+            ) =>
         {
-            request_certificate(addr, tls.returning_client(), csr).await?
+            request_certificate(addr, by_key_only(client), csr).await?
         }
         result => result?,
     };
@@ -66,7 +74,7 @@ pub async fn certify(
 
 async fn request_certificate(
     addr: &str,
-    config: std::sync::Arc<rustls::ClientConfig>,
+    config: Arc<ClientConfig>,
     csr: &KeyAndCsr,
 ) -> Result<String, CertifyError> {
     let call = async {

@@ -12,7 +12,7 @@ use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
-use coffer_tls::{PresentedChain, Tls, dial_with_chain};
+use coffer_tls::{PresentedChain, Tls, by_key_only, dial_with_chain};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
@@ -28,6 +28,8 @@ const TIMEOUT: Duration = Duration::from_millis(MANAGER_POLL_MS_MAX);
 pub struct ManagerPoller<'a> {
     pub tls: &'a Tls,
     pub cluster: ClusterId,
+    /// Whether to authenticate with only the key, because the certificate may be untrusted.
+    pub is_by_key: bool,
 }
 
 /// A manager's response to a poll.
@@ -44,6 +46,7 @@ impl ManagerPoller<'_> {
         addr: String,
     ) -> impl Future<Output = Result<PollResponse, Status>> + Send + use<> {
         let client = self.tls.unverified_client();
+        let client = if self.is_by_key { by_key_only(&client) } else { client };
         let call = async move {
             let dialed = dial_with_chain(client, &addr, ANY_MANAGER).await;
             let (channel, presented) =

@@ -17,6 +17,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::managers_server::Managers;
 use coffer_raft::{View, encode_data_keys};
 use coffer_storage::rollovers;
+use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::callers::{claim_of, manager_record, member};
@@ -65,12 +66,18 @@ impl Managers for Daemon {
         &self,
         request: Request<v1::ListManagersRequest>,
     ) -> Result<Response<v1::ListManagersResponse>, Status> {
+        // The key is enough, because a node needs this list to renew an expired certificate.
+        let unknown = || Status::permission_denied("this node's key is not recognized");
+        let Some(ProvenIdentity::Node(claim) | ProvenIdentity::Key(claim)) =
+            request.extensions().get()
+        else {
+            return Err(unknown());
+        };
+
         let manager = self.manager()?;
-        let key = claim_of(&request).map(|claim| KeyPin(*claim.key.bytes()));
         let state = manager.consensus().view().state;
-        if key.is_none_or(|key| state.node_with_key(key).is_none()) {
-            return Err(Status::permission_denied("this node's key is not recognized"));
-        }
+        state.node_with_key(KeyPin(*claim.key.bytes())).ok_or_else(unknown)?;
+
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
         let managers = managers.map(|listed| encode_listed(&listed)).collect();
         let rollovers = rollovers::read(manager.disk_lock().dir.as_ref());
