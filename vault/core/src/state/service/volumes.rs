@@ -184,6 +184,15 @@ impl State {
         let certificates = tasks().map(|task| task.service.object());
         let objects: BTreeSet<_> = objects.chain(certificates).collect();
         let mut report = report.bounded();
+
+        // Only a restore loses files. The cluster cannot check a volume whose placement it has lost,
+        // so it takes the node's word for that until an admin accepts the backup.
+        report.newer_files.retain(|entry| {
+            let (volume, path) = entry.split_once('/').unwrap_or_default();
+            let may_be_lost = self.restore.keeps_newer() || before.newer_files.contains(entry);
+            self.restore.epoch > 0 && (volumes.contains(volume) || path == "*" && may_be_lost)
+        });
+
         report.volumes.retain(|usage| volumes.remove(&usage.volume));
         for usage in &mut report.volumes {
             usage.shown.sort_unstable();

@@ -304,3 +304,24 @@ fn node_cannot_take_the_name_of_a_dormant_worker() {
     assert!(matches!(state.find_node_or_dormant("host-7"), Err(Refusal::AmbiguousNode { .. })));
     assert_eq!(state.find_node_or_dormant(node_id(7).as_str()), Ok(node_id(7)));
 }
+
+#[test]
+fn node_cannot_invent_newer_files() {
+    let accepted = |state: &State| {
+        let newer_files = ["bank/*", "bank/x", "shop/x"].map(str::to_owned).into();
+        let report = VolumeReport { newer_files, ..VolumeReport::default() };
+        let filtered =
+            state.filter_holder_report(node_id(2), HolderReport::Volumes(report), state.clock());
+        let Some(HolderReport::Volumes(report)) = filtered else { return Vec::new() };
+        report.newer_files
+    };
+
+    let mut state = state_after_rotation();
+    assert_eq!(accepted(&state), [""; 0]);
+
+    state.restore.epoch = 1;
+    assert_eq!(accepted(&state), ["bank/*", "shop/x"]);
+
+    run(&mut state, RestoreChange::AcceptVersions.into());
+    assert_eq!(accepted(&state), ["shop/x"]);
+}
