@@ -43,17 +43,20 @@ pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
     let registered = registered_program().await.map_err(|error| {
         Failure::from(error).with_note("Start Docker, and run this command as root.")
     })?;
+
+    if let Some(path) = program.ancestors().find(|path| is_open_to_others(path)) {
+        let text = format!(
+            "the engine runs this program as root, but another user can replace it through {}: install Coffer first",
+            path.display()
+        );
+        out::notice("warning: ", &text);
+    }
+
     if settings["runtimes"][RUNTIME] != entry || registered.as_ref() != Some(&program) {
         out::line(format_args!(
             "This adds to \"runtimes\" in {}:\n  \"{RUNTIME}\": {entry}\nThe engine then reloads its settings. Its default runtime stays, and no container restarts.",
             path.display()
         ))?;
-        if program.ancestors().any(|path| path.metadata().is_ok_and(|file| file.uid() != 0)) {
-            out::notice(
-                "warning: ",
-                "the engine runs this program as root, but another user can replace it: install Coffer first",
-            );
-        }
         if args.dry_run {
             return Ok(());
         }
@@ -76,6 +79,13 @@ pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         );
     }
     Ok(())
+}
+
+/// Returns whether a user other than root can change a file, or replace a directory's entries.
+fn is_open_to_others(path: &Path) -> bool {
+    let Ok(file) = path.metadata() else { return false };
+    let is_sticky = file.is_dir() && file.mode() & 0o1000 != 0;
+    file.uid() != 0 || file.mode() & 0o022 != 0 && !is_sticky
 }
 
 fn read_settings(path: &Path) -> Result<Value, Failure> {
@@ -122,4 +132,30 @@ async fn reload(engine: Pid, program: &Path) -> Result<(), Failure> {
     timeout(RELOAD_TIMEOUT, registered).await.map_err(|_| {
         Failure::new("the settings were saved, but Docker has not loaded them. Before it next restarts, check 'journalctl -u docker'; it may use another --config-file, or --add-runtime")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root: run .ci/run"]
+    fn writable_program_or_directory_is_open_to_others() {
+        let dir = coffer_testkit::temp_dir();
+        let program = dir.path().join("coffer");
+        fs::write(&program, "").unwrap();
+
+        for (path, mode, expected) in [
+            (&*program, 0o755, false),
+            (&program, 0o775, true),
+            (&program, 0o1757, true),
+            (dir.path(), 0o777, true),
+            (dir.path(), 0o1777, false),
+        ] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(is_open_to_others(path), expected, "{mode:o}");
+        }
+    }
 }
