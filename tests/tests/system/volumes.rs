@@ -1,5 +1,6 @@
 //! Tests that changes to volumes are checked, and that their files do not vanish by accident.
 
+mod isolation;
 mod random;
 pub(crate) mod restore;
 

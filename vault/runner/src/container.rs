@@ -13,6 +13,7 @@ mod monitor;
 mod networks;
 mod output;
 mod plan;
+mod pruner;
 mod replies;
 mod staging;
 

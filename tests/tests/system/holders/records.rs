@@ -52,7 +52,7 @@ fn inspect(engine: &Engine, node: &Node, name: &str) -> ContainerFacts {
     let client = coffer_runner::Engine::at(engine.socket());
     let mut facts = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let details = client.inspect(name).await.unwrap();
-        let requests = client.stop_requests(clock::now()).await.unwrap();
+        let requests = client.stop_requests(&[&details.id], clock::now()).await.unwrap();
         let request = requests.get(&details.id);
         assert!(!request.is_some_and(|request| request.is_of_inherited_run), "{name}");
         details.facts(request.map(|request| request.at), false)

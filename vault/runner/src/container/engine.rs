@@ -7,11 +7,14 @@ use std::time::Duration;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::{Keyword, Port, Protocol};
 use coffer_core::time::Timestamp;
-use coffer_http::next;
 use coffer_http::unix::{JSON, LocalError, UnixClient, percent_encode_for_docker};
+use coffer_http::{HttpError, next};
 use hyper::{Method, StatusCode};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
+use super::pruner::{OVERSIZED_LABEL, Pruner};
 use super::replies::{Event, InspectedContainer, ListedContainer, ListedPort, VolumeList};
 use crate::limits::UNPACK_MAX;
 
@@ -24,6 +27,9 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a container may take to stop and start, including its own grace period.
 const ACTION_TIMEOUT: Duration = Duration::from_mins(5);
+/// The limits for reading the description of one or all containers, without its oversized parts.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_mins(1);
+const DESCRIPTION_BYTES_MAX: usize = 256 << 20;
 /// The label that marks a container run by Docker Swarm.
 const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
 
@@ -46,6 +52,10 @@ impl ContainerHolder {
 
     pub fn belongs_to_swarm(&self) -> bool {
         self.labels.contains_key(SWARM_SERVICE)
+    }
+
+    pub fn has_oversized_labels(&self) -> bool {
+        self.labels.contains_key(OVERSIZED_LABEL)
     }
 }
 
@@ -171,7 +181,27 @@ impl Engine {
             "/containers/json?{options}filters={}",
             percent_encode_for_docker(&filters.to_string())
         );
-        Ok(self.local.call_as::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
+        Ok(self.describe::<Option<_>>(&path).await?.unwrap_or_default())
+    }
+
+    /// Reads a description of containers, whose images may have made parts of it arbitrarily large.
+    async fn describe<T: DeserializeOwned>(&self, path: &str) -> Result<T, LocalError> {
+        let result = timeout(DESCRIPTION_TIMEOUT, self.read_pruned(path)).await;
+        let json = result.map_err(|_| LocalError::Timeout(DESCRIPTION_TIMEOUT))??;
+        Ok(serde_json::from_slice(&json)?)
+    }
+
+    async fn read_pruned(&self, path: &str) -> Result<Vec<u8>, LocalError> {
+        let mut response = self.local.open(Method::GET, path, (JSON, String::new())).await?;
+
+        let mut pruner = Pruner::default();
+        while let Some(data) = next(&mut response).await? {
+            pruner.push(&data);
+            if pruner.output.len() > DESCRIPTION_BYTES_MAX {
+                return Err(HttpError::TooLarge(DESCRIPTION_BYTES_MAX).into());
+            }
+        }
+        Ok(pruner.output)
     }
 
     /// Kills a container, and removes it with its anonymous volumes.
@@ -186,7 +216,7 @@ impl Engine {
 
     /// Returns the engine's description of a container.
     pub async fn inspect(&self, container: &str) -> Result<InspectedContainer, LocalError> {
-        self.local.call_as(Method::GET, &format!("/containers/{container}/json"), None).await
+        self.describe(&format!("/containers/{container}/json")).await
     }
 
     /// Starts, stops or restarts a container, depending on `verb`, and waits until the engine has
@@ -200,18 +230,25 @@ impl Engine {
         }
     }
 
-    /// Returns when each container was last told to stop, as far as the engine remembers. It keeps
-    /// a few hundred events, and none across a restart.
+    /// Returns when these containers were last told to stop, as far as the engine remembers. It
+    /// keeps a few hundred events, and none across a restart.
     pub async fn stop_requests(
         &self,
+        containers: &[&str],
         now: Timestamp,
     ) -> Result<BTreeMap<String, StopRequest>, LocalError> {
         /// `SIGHUP`, `SIGUSR1` and `SIGUSR2`, with which people ask for a reload.
         const RELOADS: [&str; 3] = ["1", "10", "12"];
 
+        // Each event repeats its container's labels, so ask for no others. A short ID is enough.
+        let ids: Vec<_> = containers.iter().map(|id| id.get(..12).unwrap_or(id)).collect();
+        if ids.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
         // A `kill` comes first, but only if there is a process.
-        let filters =
-            json!({"type": ["container"], "event": ["start", "kill", "stop"]}).to_string();
+        let events = ["start", "kill", "stop"];
+        let filters = json!({"type": ["container"], "event": events, "container": ids}).to_string();
         let path = format!(
             "/events?since=1&until={}.{:09}&filters={}",
             now.secs(),

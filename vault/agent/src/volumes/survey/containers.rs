@@ -82,8 +82,10 @@ impl Surveyor {
 
         // This comes last, because a request to stop precedes the exit that it explains.
         if !active.is_empty() || listed.iter().any(has_opted_in) {
+            let readable = listed.iter().filter(|container| !container.has_oversized_labels());
+            let ids: Vec<_> = readable.map(|container| container.id.as_str()).collect();
             let requests =
-                timeout(EVENTS_TIMEOUT, volumes.engine.stop_requests(clock::now())).await;
+                timeout(EVENTS_TIMEOUT, volumes.engine.stop_requests(&ids, clock::now())).await;
             self.stop_requests.extend(requests.into_iter().flatten().flatten());
         }
 
