@@ -31,3 +31,35 @@ fn huge_labels_do_not_stop_other_restarts() {
         })
     });
 }
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn flood_of_opens_hides_no_other_volumes_reads() {
+    let engine = &Engine::for_test();
+    let node = &node_for_engine(engine);
+    let daemon = node.start_cluster();
+    let paths = ["shop", "bank"].map(|volume| {
+        let secret = format!("{volume}-pw");
+        node.create_secret(&secret, b"one");
+        run(node, &format!("volume create {volume} --secret source={secret},target=pw"));
+
+        let mount = format!("volume-driver=coffer,src={volume},dst=/run/secrets");
+        let line = format!("run -d --network=none --name {volume} --mount {mount} box:1 sleep 999");
+        docker(engine, &words(&line)).assert_ok();
+        let pid = docker(engine, &["inspect", "-f", "{{.State.Pid}}", volume]).assert_ok_trimmed();
+        format!("/proc/{pid}/root/run/secrets/pw")
+    });
+
+    // The kernel merges a process's opens of one file, so each open needs a process of its own.
+    let flood = "for i in $(seq 17000); do (: </run/secrets/pw); done";
+    daemon.signal(rustix::process::Signal::STOP);
+    docker(engine, &["exec", "shop", "sh", "-c", flood]).assert_ok();
+    fs::read(&paths[1]).unwrap();
+    daemon.signal(rustix::process::Signal::CONT);
+
+    let audit = |secret| node.coffer(&["audit", "reads", secret]);
+    wait_until("the flood leaves a gap", || audit("shop-pw").stderr.contains("did not report"));
+    let other = audit("bank-pw");
+    assert!(other.stdout.contains("host process"), "{other:?}");
+    assert!(!other.stderr.contains("did not report"), "{other:?}");
+}

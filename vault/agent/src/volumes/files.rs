@@ -59,6 +59,13 @@ impl Inner {
 
     /// Records which files the kernel has of a volume, and observes them if containers can.
     pub(super) fn record_files(&mut self, name: &str, opens: &OpenLog) {
+        let unwatched = self
+            .files
+            .volumes
+            .get(name)
+            .filter(|volume| volume.is_shared && volume.queue.is_none());
+        let queue = unwatched.and_then(|volume| self.watch_opens(name, volume.files.root()));
+
         let Some((source, volume)) =
             self.files.sources.get(name).zip(self.files.volumes.get_mut(name))
         else {
@@ -66,7 +73,8 @@ impl Inner {
         };
         self.ledger.manifests.insert(name.to_owned(), Manifest::of(source));
         if volume.is_shared {
-            volume.observe(source, self.opens.observer.as_ref(), opens);
+            volume.queue = volume.queue.take().or(queue);
+            volume.observe(source, opens);
             let versions = self.ledger.shown.entry(name.to_owned()).or_default();
             versions.change(source.held(), clock::now().secs());
         }

@@ -3,6 +3,8 @@
 //! The observer only receives notifications, so readers never wait for this daemon. The drawback is
 //! that a short-lived process may exit before it can be inspected. Its container is then identified
 //! by the mount it used.
+//!
+//! Each volume has a queue of its own, so a loop of opens can overflow only that one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
@@ -15,10 +17,12 @@ use coffer_audit::secret_access::{OpenDetails, program_of, sanitize_program_path
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
+use nix::errno::Errno;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::fs::Stat;
+use rustix::buffer::spare_capacity;
+use rustix::event::{PollFd, PollFlags, epoll, poll};
+use rustix::fs::{Stat, Timespec};
 use rustix::process::setpriority_process;
 use tokio::time::{sleep, timeout};
 
@@ -27,9 +31,11 @@ use super::source::ObservedFile;
 use super::{Inner, Volumes};
 use crate::opens::{TrackedFile, lineage};
 
-/// The maximum number of distinct opens awaiting a container name lookup. Further opens are counted
-/// without process details.
-const PENDING_MAX: usize = 4_096;
+/// The maximum number of a volume's distinct opens that await a container name lookup. Further opens
+/// are counted without process details.
+const PENDING_MAX: usize = 1_024;
+/// Linux allows each user 128 fanotify groups, and other programs need some too.
+const QUEUES_MAX: usize = 96;
 /// A pause limits how much CPU time readers can make the daemon use. It does not follow every open,
 /// because a short-lived reader can be identified only at once.
 const EVENTS_PER_PAUSE: usize = 16;
@@ -49,10 +55,14 @@ pub(super) struct OpenWatch {
     pub gaps: BTreeMap<String, (u64, Vec<TrackedFile>)>,
 }
 
-/// A fanotify group, and a thread that reads it.
+/// A fanotify group. Volumes share one only if there are too many of them.
+pub(super) type Queue = Arc<Fanotify>;
+
+/// A thread that reads the volumes' queues in turn.
 #[derive(Clone)]
 pub(super) struct Observer {
-    group: Arc<Fanotify>,
+    /// Each queue is registered under the number of its descriptor.
+    epoll: Arc<OwnedFd>,
     /// Held while events are read and handled.
     reading: Arc<Mutex<()>>,
 }
@@ -72,20 +82,39 @@ pub(super) struct PendingOpens {
     opens: BTreeMap<(Origin, OpenDetails), (Timestamp, u64)>,
     /// An open file on each mount in `opens`, which keeps the mount ID from being reused.
     pins: BTreeMap<u64, OwnedFd>,
+    /// The number of entries in `opens` for each volume.
+    counts: BTreeMap<String, usize>,
 }
 
 impl Inner {
-    fn record_gaps(&mut self) {
-        for (name, source) in
-            self.files.sources.iter().filter(|(name, _)| self.ledger.shown.contains_key(*name))
-        {
-            let gap = self
-                .opens
-                .gaps
-                .entry(name.clone())
-                .or_insert_with(|| (0, source.file_set().track_all()));
-            gap.0 = clock::now().secs();
-        }
+    fn record_gap(&mut self, name: &str) {
+        let is_observed = self.opens.observer.is_some() && self.ledger.shown.contains_key(name);
+        let Some(source) = self.files.sources.get(name).filter(|_| is_observed) else { return };
+
+        let gap = self.opens.gaps.entry(name.to_owned());
+        gap.or_insert_with(|| (0, source.file_set().track_all())).0 = clock::now().secs();
+    }
+
+    /// Starts reporting the opens of a volume's files, through any of its mounts.
+    pub(super) fn watch_opens(&self, name: &str, root: BorrowedFd<'_>) -> Option<Queue> {
+        let observer = self.opens.observer.as_ref()?;
+        let volumes = &self.files.volumes;
+
+        // The volume with the most similar name probably belongs to the same team.
+        let neighbor = || {
+            let others =
+                volumes.iter().filter_map(|(other, volume)| Some((other, volume.queue.as_ref()?)));
+            let similarity =
+                |other: &str| other.bytes().zip(name.bytes()).take_while(|(a, b)| a == b).count();
+            others.max_by_key(|(other, _)| similarity(other)).map(|(_, queue)| Arc::clone(queue))
+        };
+        let has_room =
+            volumes.values().filter(|volume| volume.queue.is_some()).count() < QUEUES_MAX;
+        let queue = has_room.then(|| observer.add_queue().ok()).flatten().or_else(neighbor)?;
+
+        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
+        queue.mark(flags, MaskFlags::FAN_OPEN, root, Some(".")).ok()?;
+        Some(queue)
     }
 }
 
@@ -97,10 +126,8 @@ impl Volumes {
             let result = Observer::start(Arc::downgrade(self));
             let warn = |error: &_| tracing::warn!(%error, "fanotify is unavailable: opens through volumes are not recorded");
             inner.opens.observer = result.inspect_err(warn).ok();
-            if inner.opens.observer.is_some() {
-                inner.record_gaps();
-            }
             for name in inner.names() {
+                inner.record_gap(&name);
                 inner.record_files(&name, &self.opens);
             }
         }
@@ -120,26 +147,55 @@ impl Volumes {
         Some((name.clone(), details?))
     }
 
-    fn record_lost_opens(&self) {
+    /// Records a gap for each volume that has this queue.
+    fn record_lost_opens(&self, queue: &Queue) {
         let mut inner = self.inner.lock();
-        inner.record_gaps();
-        for source in inner.ledger.shown.keys().filter_map(|name| inner.source(name)) {
-            source.record_audit_gap(
-                &self.opens,
-                "the kernel did not report all opens through volumes",
-            );
+        for name in inner.names() {
+            let theirs = inner.files.volumes.get(&name).and_then(|volume| volume.queue.as_ref());
+            if !theirs.is_some_and(|theirs| Arc::ptr_eq(theirs, queue)) {
+                continue;
+            }
+
+            inner.record_gap(&name);
+            if let Some(source) = inner.source(&name) {
+                let reason = "the kernel did not report all opens through volumes";
+                source.record_audit_gap(&self.opens, reason);
+            }
         }
     }
+
+    fn record_read_error(&self, queue: &Queue, errno: Errno) {
+        if !matches!(errno, Errno::EINTR | Errno::EAGAIN) {
+            self.record_lost_opens(queue);
+        }
+    }
+
+    fn find_queue(&self, key: u64) -> Option<Queue> {
+        let inner = self.inner.lock();
+        let mut queues = inner.files.volumes.values().filter_map(|volume| volume.queue.as_ref());
+        queues.find(|queue| key_of(queue) == key).cloned()
+    }
+}
+
+fn key_of(queue: &Fanotify) -> u64 {
+    queue.as_raw_fd().unsigned_abs().into()
+}
+
+fn new_queue() -> io::Result<Fanotify> {
+    let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
+    // The kernel opens the file for each event. Without `O_NONBLOCK`, that would block on a
+    // reader's lease.
+    let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
+    Ok(Fanotify::init(flags, file_flags)?)
 }
 
 impl Observer {
     pub(super) fn start(volumes: Weak<Volumes>) -> io::Result<Self> {
-        let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC | InitFlags::FAN_NONBLOCK;
-        // The kernel opens the file for each event. Without `O_NONBLOCK`, that would block on a
-        // reader's lease.
-        let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
-        let group = Arc::new(Fanotify::init(flags, file_flags)?);
-        let observer = Self { group, reading: Arc::default() };
+        // Fail now if fanotify is unavailable.
+        new_queue()?;
+
+        let epoll = Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?);
+        let observer = Self { epoll, reading: Arc::default() };
         let listener = observer.clone();
         thread::Builder::new()
             .name("volume-opens".to_owned())
@@ -147,17 +203,18 @@ impl Observer {
         Ok(observer)
     }
 
-    /// Starts reporting opens on a file system, through any of its mounts.
-    pub(super) fn observe(&self, root: BorrowedFd<'_>) -> io::Result<()> {
-        let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
-        Ok(self.group.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
+    fn add_queue(&self) -> io::Result<Queue> {
+        let queue = new_queue()?;
+        let key = epoll::EventData::new_u64(key_of(&queue));
+        epoll::add(&self.epoll, &queue, key, epoll::EventFlags::IN)?;
+        Ok(Arc::new(queue))
     }
 
     fn listen(&self, volumes: &Weak<Volumes>) {
         setpriority_process(None, NICENESS).ok();
         let mut handled = 0;
         loop {
-            poll(&mut [PollFd::new(&self.group, PollFlags::IN)], None).ok();
+            poll(&mut [PollFd::new(&self.epoll, PollFlags::IN)], None).ok();
             let Some(volumes) = volumes.upgrade() else { return };
             handled += self.read_batch(&volumes).max(1);
             drop(volumes);
@@ -168,20 +225,25 @@ impl Observer {
         }
     }
 
-    /// Returns the number of events.
+    /// Reads once from each queue that has events, and returns the number of events.
     fn read_batch(&self, volumes: &Volumes) -> usize {
         let _turn = self.reading.lock();
-        match self.group.read_events() {
-            Ok(events) => {
-                for event in &events {
-                    handle_event(volumes, event);
-                }
-                return events.len();
+        let mut ready = Vec::with_capacity(QUEUES_MAX);
+        epoll::wait(&self.epoll, spare_capacity(&mut ready), Some(&Timespec::default())).ok();
+
+        let mut count = 0;
+        for queue in ready.iter().filter_map(|event| volumes.find_queue(event.data.u64())) {
+            let events = queue.read_events().unwrap_or_else(|errno| {
+                volumes.record_read_error(&queue, errno);
+                Vec::new()
+            });
+
+            for event in &events {
+                handle_event(volumes, &queue, event);
             }
-            Err(nix::errno::Errno::EINTR | nix::errno::Errno::EAGAIN) => {}
-            Err(_) => volumes.record_lost_opens(),
+            count += events.len();
         }
-        0
+        count
     }
 }
 
@@ -195,9 +257,9 @@ pub(super) fn catch_up(volumes: &Volumes) {
     }
 }
 
-fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
+fn handle_event(volumes: &Volumes, queue: &Queue, event: &FanotifyEvent) {
     // An event without a file means that the kernel's queue overflowed.
-    let Some(file) = event.fd() else { return volumes.record_lost_opens() };
+    let Some(file) = event.fd() else { return volumes.record_lost_opens(queue) };
     let pid = event.pid().cast_unsigned();
     if pid == std::process::id() {
         return;
@@ -213,9 +275,9 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     let Ok(stat) = rustix::fs::fstat(file) else { return };
     let Some((volume, (details, tracked))) = volumes.find_open_details(&stat) else { return };
     let inode = (stat.st_dev, stat.st_ino);
-    if tracked
-        .is_some_and(|tracked| volumes.reads.lock().add(lineage, (file, inode), volume, tracked))
-    {
+    if tracked.is_some_and(|tracked| {
+        volumes.reads.lock().add(lineage, (file, inode), volume.clone(), tracked)
+    }) {
         volumes.changed.notify_one();
     }
     let origin = match parse_container_id(&groups) {
@@ -228,9 +290,13 @@ fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     if let (Origin::Mount(mount), Ok(pin)) = (&origin, file.try_clone_to_owned()) {
         pending.pins.entry(*mount).or_insert(pin);
     }
-    let details = if pending.opens.len() < PENDING_MAX { detailed } else { details };
+
+    let count = pending.counts.entry(volume).or_default();
+    let details = if *count < PENDING_MAX { detailed } else { details };
+    let (_, repeats) = pending.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0));
+    *count += usize::from(*repeats == 0);
+    *repeats += 1;
     volumes.opened.notify_one();
-    pending.opens.entry((origin, details)).or_insert_with(|| (clock::now(), 0)).1 += 1;
 }
 
 /// Writes the observed opens to the audit log in batches. Never returns.
@@ -255,7 +321,7 @@ pub(super) async fn flush(volumes: Arc<Volumes>) {
 async fn record_pending(volumes: &Volumes) {
     // This also waits for a batch that is already being recorded.
     let mut names = volumes.container_names.lock().await;
-    let PendingOpens { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
+    let PendingOpens { opens, pins, .. } = std::mem::take(&mut *volumes.pending.lock());
     if opens.is_empty() {
         return;
     }

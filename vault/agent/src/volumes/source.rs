@@ -13,7 +13,7 @@ use coffer_fusefs::File;
 use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
 
-use super::observer::Observer;
+use super::observer::Queue;
 use super::restored::{RestoreState, is_certified};
 use crate::opens::{FileSet, TemplateInputs, TrackedFile};
 
@@ -50,6 +50,7 @@ pub(super) struct Volume {
     pub is_shared: bool,
     /// Whether opens are recorded. `None` until this daemon has tried to observe them.
     pub is_observed: Option<bool>,
+    pub queue: Option<Queue>,
     device: u64,
     /// The recent revisions, newest first. Each maps a file's device and inode numbers to the audit
     /// record for opening that file.
@@ -166,6 +167,7 @@ impl Volume {
             files,
             is_shared: false,
             is_observed: None,
+            queue: None,
             revisions: VecDeque::new(),
         })
     }
@@ -181,16 +183,8 @@ impl Volume {
     }
 
     /// Records opens of the current files, which are those of `source`.
-    pub(super) fn observe(
-        &mut self,
-        source: &Source,
-        observer: Option<&Observer>,
-        opens: &OpenLog,
-    ) {
-        if self.is_observed != Some(true) {
-            let result = observer.map(|observer| observer.observe(self.files.root()));
-            self.is_observed = Some(matches!(result, Some(Ok(()))));
-        }
+    pub(super) fn observe(&mut self, source: &Source, opens: &OpenLog) {
+        self.is_observed = Some(self.queue.is_some());
         if self.is_observed == Some(false) {
             source.record_audit_gap(opens, "this node cannot watch its volumes with fanotify");
         }
