@@ -4,9 +4,9 @@
 //! A file `token` links to `..data/token`, a directory `tls` links to `..data/tls`, and `..data`
 //! links to the current revision's directory. A single rename replaces all files, and is visible to
 //! inotify watchers of the directory. Opens are not audited, and open descriptors cannot be
-//! revoked.
+//! revoked. A file that has not changed is a hard link to its previous revision.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
@@ -37,14 +37,27 @@ pub struct RamFiles {
 struct Revisions {
     /// The current revision.
     current: u64,
+    /// Its files, if this process wrote them.
+    files: Vec<File>,
     /// Earlier revisions and when each was replaced. They are kept because a process may have just
     /// followed the old symlink.
     replaced: VecDeque<(u64, Instant)>,
     /// The size of the largest revision so far.
     bytes_max: usize,
-    /// The total size of the files that were still open when they were removed.
-    pinned_bytes: usize,
+    /// The removed revisions that are still open, by the ID of a watch on their directory.
+    pinned: BTreeMap<i32, Sizes>,
 }
+
+/// The memory that each of some files needs, by inode number.
+type Sizes = BTreeMap<u64, usize>;
+
+/// A ramfs does not report its usage, but we can tell when a revision is freed. A file that is open
+/// keeps its directory alive, and the kernel removes a directory's watches only with the directory.
+static WATCHER: LazyLock<Option<OwnedFd>> =
+    LazyLock::new(|| inotify::init(inotify::CreateFlags::CLOEXEC).ok());
+
+/// What an open revision costs apart from its files. This also limits the number of watches.
+const PINNED_REVISION_BYTES: usize = 64 << 10;
 
 /// How long a replaced revision is kept, and the maximum number kept.
 const REPLACED_RETENTION: Duration = Duration::from_secs(1);
@@ -58,7 +71,13 @@ impl RamFiles {
     /// If the user namespace does not map a file's owner or group, the file keeps the caller's
     /// owner and group. Its mode is still set.
     pub fn publish(files: &[File]) -> io::Result<Self> {
-        let published = Self { root: create_writable_mount()?, revisions: Mutex::default() };
+        Self::publish_within(files, None)
+    }
+
+    /// Like [`RamFiles::publish`], with a limit on the file system's size. A ramfs ignores it.
+    pub fn publish_within(files: &[File], bytes_max: Option<u64>) -> io::Result<Self> {
+        let root = create_writable_mount(bytes_max)?;
+        let published = Self { root, revisions: Mutex::default() };
         published.replace(files)?;
         Ok(published)
     }
@@ -96,7 +115,7 @@ impl RamFiles {
     pub fn replace(&self, files: &[File]) -> io::Result<()> {
         let mut revisions = self.revisions.lock();
         let next = revisions.current + 1;
-        let written = self.write(next, files).and_then(|()| {
+        let written = self.write(next, files, &revisions.files).and_then(|()| {
             rustix::fs::symlinkat(revision_directory(next), &self.root, NEXT_SET)?;
             Ok(rustix::fs::renameat(&self.root, NEXT_SET, &self.root, SET_DIRECTORY)?)
         });
@@ -106,6 +125,7 @@ impl RamFiles {
             return Err(error);
         }
         let previous = std::mem::replace(&mut revisions.current, next);
+        revisions.files = files.to_vec();
         revisions.replaced.push_back((previous, Instant::now()));
         let bytes = files.iter().map(|file| round_up_to_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
@@ -123,11 +143,22 @@ impl RamFiles {
             || revisions.replaced.front().is_some_and(is_expired)
         {
             let oldest = revisions.replaced.pop_front();
-            // Count the files that stay in memory because they are open. A revision that is already
-            // missing counts as zero.
-            revisions.pinned_bytes +=
-                oldest.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
+            revisions.pinned.extend(oldest.and_then(|(number, _)| self.remove_and_watch(number)));
         }
+    }
+
+    /// Removes a revision. If it stays in memory because it is open, returns a watch on it.
+    fn remove_and_watch(&self, number: u64) -> Option<(i32, Sizes)> {
+        let name = revision_directory(number);
+        let sizes = sizes(self.root(), &name).ok()?;
+
+        let path = format!("/proc/self/fd/{}/{name}", self.root.as_raw_fd());
+        let watch = WATCHER.as_ref().and_then(|watcher| {
+            inotify::add_watch(watcher, path, inotify::WatchFlags::DELETE_SELF).ok()
+        });
+        self.remove(number).ok();
+
+        watch.filter(|watch| live_watches().contains(watch)).map(|watch| (watch, sizes))
     }
 
     /// Empties and removes a file in all replaced revisions.
@@ -141,8 +172,27 @@ impl RamFiles {
 
     /// Returns an upper bound on the memory used by revisions older than the previous one.
     pub fn old_bytes(&self) -> usize {
+        let pinned = self.pinned_bytes();
         let revisions = self.revisions.lock();
-        revisions.replaced.len().saturating_sub(1) * revisions.bytes_max + revisions.pinned_bytes
+        revisions.replaced.len().saturating_sub(1) * revisions.bytes_max + pinned
+    }
+
+    /// Returns an upper bound on the memory used by removed revisions that are still open.
+    pub fn pinned_bytes(&self) -> usize {
+        let mut revisions = self.revisions.lock();
+        if revisions.pinned.is_empty() {
+            return 0;
+        }
+        let live = live_watches();
+        revisions.pinned.retain(|watch, _| live.contains(watch));
+
+        // Revisions share their unchanged files, with each other and with the current one.
+        let mut files: Sizes = revisions.pinned.values().flat_map(Sizes::clone).collect();
+        let current = sizes(self.root(), &revision_directory(revisions.current));
+        for inode in current.unwrap_or_default().keys() {
+            files.remove(inode);
+        }
+        files.values().sum::<usize>() + revisions.pinned.len() * PINNED_REVISION_BYTES
     }
 
     /// Returns whether there are no visible files.
@@ -153,7 +203,8 @@ impl RamFiles {
     /// Truncates the files after the task has stopped, so that open descriptors read nothing.
     /// Descriptors into revisions that were already removed are not affected.
     pub fn truncate_all(&self) {
-        let revisions = self.revisions.lock();
+        let mut revisions = self.revisions.lock();
+        revisions.files.clear();
         let replaced = revisions.replaced.iter().map(|(number, _)| *number);
         for number in replaced.chain([revisions.current]) {
             // Ignore errors, because the revision may already have been removed.
@@ -161,7 +212,7 @@ impl RamFiles {
         }
     }
 
-    fn write(&self, number: u64, files: &[File]) -> io::Result<()> {
+    fn write(&self, number: u64, files: &[File], previous: &[File]) -> io::Result<()> {
         let name = revision_directory(number);
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
         let directory = open_directory(self.root.as_fd(), &name)?;
@@ -172,9 +223,20 @@ impl RamFiles {
             rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
             rustix::fs::chmodat(&directory, name, DIRECTORY_MODE, AtFlags::empty())?;
         }
+
+        let previous: BTreeMap<_, _> = previous.iter().map(|file| (&file.name, file)).collect();
         for file in files {
-            write(&directory, file)?;
+            let name = file.name.as_str();
+            let is_unchanged = previous.get(&file.name).is_some_and(|old| old.is_identical(file));
+            let source = format!("{}/{name}", revision_directory(number - 1));
+            let is_linked = is_unchanged
+                && rustix::fs::linkat(&self.root, source, &directory, name, AtFlags::empty())
+                    .is_ok();
+            if !is_linked {
+                write(&directory, file)?;
+            }
         }
+
         // Set the mode explicitly, so that the umask has no effect.
         Ok(rustix::fs::fchmod(&directory, DIRECTORY_MODE)?)
     }
@@ -211,9 +273,7 @@ impl RamFiles {
         truncate(self.root.as_fd(), &revision_directory(number))
     }
 
-    /// Removes a revision. Returns the size of the files that stay in memory because they are still
-    /// open.
-    fn remove(&self, number: u64) -> io::Result<usize> {
+    fn remove(&self, number: u64) -> io::Result<()> {
         remove(self.root.as_fd(), &revision_directory(number))
     }
 }
@@ -230,32 +290,40 @@ fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
         Err(Errno::ISDIR) => for_each_in(parent, name, truncate).map(drop),
         // A reader holds a lease on the file, so opening it could block this process for 45
         // seconds. Remove the file instead.
-        Err(Errno::WOULDBLOCK) => remove(parent, name).map(drop),
+        Err(Errno::WOULDBLOCK) => remove(parent, name),
         result => Ok(result.map(drop)?),
     }
 }
 
-/// Removes a file or a directory tree. Returns the size of the files that stay in memory because
-/// they are still open.
-fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<usize> {
-    // A ramfs does not report its usage, but we can detect that a file was freed because the kernel
-    // then removes its inotify watch.
-    static WATCHER: LazyLock<Option<OwnedFd>> =
-        LazyLock::new(|| inotify::init(inotify::CreateFlags::CLOEXEC).ok());
+/// Removes a file or a directory tree.
+fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
+    match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
+        Err(Errno::ISDIR) => {
+            for_each_in(parent, name, remove)?;
+            Ok(rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Returns the size of a file, or of all files below a directory.
+fn sizes(parent: BorrowedFd<'_>, name: &str) -> io::Result<Sizes> {
     let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode).is_dir() {
-        let pinned = for_each_in(parent, name, remove)?.into_iter().sum();
-        rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?;
-        return Ok(pinned);
+        return Ok(for_each_in(parent, name, sizes)?.into_iter().flatten().collect());
     }
-    let path = format!("/proc/self/fd/{}/{name}", parent.as_raw_fd());
-    let watch = WATCHER.as_ref().and_then(|watcher| {
-        Some((watcher, inotify::add_watch(watcher, path, inotify::WatchFlags::DELETE_SELF).ok()?))
-    });
-    let removed = rustix::fs::unlinkat(parent, name, AtFlags::empty());
-    let is_pinned = watch.is_some_and(|(watcher, id)| inotify::remove_watch(watcher, id).is_ok());
-    removed?;
-    Ok(if is_pinned { round_up_to_pages(stat.st_size.try_into().unwrap_or(0)) } else { 0 })
+    Ok([(stat.st_ino, round_up_to_pages(stat.st_size.try_into().unwrap_or(0)))].into())
+}
+
+/// Returns the IDs of the watches whose directories still exist.
+fn live_watches() -> BTreeSet<i32> {
+    let Some(watcher) = WATCHER.as_ref() else { return BTreeSet::new() };
+    let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", watcher.as_raw_fd()));
+
+    // Each watch has a line such as `inotify wd:1f ino:9e7e`.
+    let info = info.unwrap_or_default();
+    let ids = info.split_whitespace().filter_map(|word| word.strip_prefix("wd:"));
+    ids.filter_map(|id| i32::from_str_radix(id, 16).ok()).collect()
 }
 
 fn for_each_in<T>(
@@ -287,7 +355,7 @@ fn list_names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
 /// Creates an unlinked file that contains `bytes` and is never swapped.
 pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
     // On Linux 5.10, ramfs does not support `O_TMPFILE`.
-    let root = create_writable_mount()?;
+    let root = create_writable_mount(None)?;
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC;
     let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
     rustix::fs::unlinkat(&root, "file", AtFlags::empty())?;
@@ -296,22 +364,25 @@ pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
 }
 
 /// Creates a new, detached file system.
-fn create_writable_mount() -> io::Result<OwnedFd> {
-    let context = match create_superblock("tmpfs", &["noswap"]) {
+fn create_writable_mount(bytes_max: Option<u64>) -> io::Result<OwnedFd> {
+    let context = match create_superblock("tmpfs", &["noswap"], bytes_max) {
         Ok(context) => context,
         // Older kernels do not support `noswap`, and it is not allowed in a user namespace.
-        Err(Errno::INVAL | Errno::PERM) => create_superblock("ramfs", &[])?,
+        Err(Errno::INVAL | Errno::PERM) => create_superblock("ramfs", &[], None)?,
         Err(errno) => return Err(errno.into()),
     };
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, RESTRICTED)?)
 }
 
-fn create_superblock(kind: &str, flags: &[&str]) -> Result<OwnedFd, Errno> {
+fn create_superblock(kind: &str, flags: &[&str], size: Option<u64>) -> Result<OwnedFd, Errno> {
     let context = rustix::mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_set_string(context.as_fd(), "source", "fusefs")?;
     rustix::mount::fsconfig_set_string(context.as_fd(), "mode", "0755")?;
     for flag in flags {
         rustix::mount::fsconfig_set_flag(context.as_fd(), *flag)?;
+    }
+    if let Some(size) = size {
+        rustix::mount::fsconfig_set_string(context.as_fd(), "size", size.to_string())?;
     }
     rustix::mount::fsconfig_create(context.as_fd())?;
     Ok(context)
@@ -391,19 +462,29 @@ mod tests {
             modified_ns: 0,
             content: std::sync::Arc::clone(&content),
         };
-        let files: Vec<_> = (0..8).map(file).collect();
+        let mut files: Vec<_> = (0..8).map(file).collect();
         let ram_files = RamFiles::publish(&files).unwrap();
         (0..3).for_each(|_| ram_files.replace(&files).unwrap());
         assert_eq!(ram_files.revisions.lock().replaced.len(), 1);
         assert_eq!(ram_files.old_bytes(), 0);
+
+        // A file that has not changed costs nothing more.
         let open =
             |name, flags| rustix::fs::openat(&ram_files.root, name, flags, Mode::empty()).unwrap();
-        let _open_files = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
-        (0..3).for_each(|_| ram_files.replace(&files).unwrap());
-        assert_eq!(ram_files.old_bytes(), 2 * content.len());
-        drop(open("..6", OFlags::PATH));
+        let open_files = [open("0", OFlags::RDONLY), open("1", OFlags::PATH)];
+        (0..2).for_each(|_| ram_files.replace(&files).unwrap());
+        assert_eq!(ram_files.old_bytes(), PINNED_REVISION_BYTES);
+
+        // It counts once it changes, although it was opened through an earlier revision.
+        files.iter_mut().take(2).for_each(|file| file.modified_ns = 1);
+        (0..2).for_each(|_| ram_files.replace(&files).unwrap());
+        assert_eq!(ram_files.old_bytes(), PINNED_REVISION_BYTES + 2 * content.len());
+        drop(open_files);
+        assert_eq!(ram_files.old_bytes(), 0);
+
+        drop(open("..7", OFlags::PATH));
         ram_files.remove_replaced(Duration::ZERO);
-        assert_eq!(open_directory(ram_files.root(), "..6").unwrap_err(), Errno::NOENT);
+        assert_eq!(open_directory(ram_files.root(), "..7").unwrap_err(), Errno::NOENT);
     }
 
     #[test]

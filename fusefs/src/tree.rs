@@ -75,6 +75,15 @@ pub struct File {
     pub content: Arc<Guarded>,
 }
 
+impl File {
+    /// Returns whether a reader could not tell the two files apart.
+    pub fn is_identical(&self, other: &Self) -> bool {
+        (&self.name, self.uid, self.gid, self.mode, self.modified_ns)
+            == (&other.name, other.uid, other.gid, other.mode, other.modified_ns)
+            && self.content.expose() == other.content.expose()
+    }
+}
+
 /// An error from publishing or replacing a set of files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {

@@ -20,6 +20,10 @@ const ENDED_SHARE: usize = 8;
 /// Services that share a prefix (their team, or the first word of their name) may together use at
 /// most `1 / PREFIX_SHARE` of the budget.
 const PREFIX_SHARE: usize = 2;
+/// The old files that a volume's holders keep open may use `1 / PINNED_SHARE` of the budget, and no
+/// more than `PINNED_BYTES_MAX`.
+const PINNED_SHARE: usize = 8;
+const PINNED_BYTES_MAX: usize = 64 << 20;
 /// The number of copies of a task's spec to charge for. This daemon, its supervisor and the task's
 /// helpers each hold the spec, in several forms.
 const SPEC_COPIES: usize = 8;
@@ -134,6 +138,19 @@ impl Charge {
         }
         self.add(used, extra);
         Ok(())
+    }
+
+    /// Returns a separate charge to the same team for the old files that a volume's holders keep
+    /// open, and whether they are within the limit.
+    pub(super) fn for_pinned_files(&self, bytes: usize) -> (Self, bool) {
+        let charge = self.budget.new_charge(&self.prefix, "");
+        let limit = (self.budget.bytes / PINNED_SHARE).min(PINNED_BYTES_MAX);
+
+        let fits = bytes <= limit && charge.raise(bytes).is_ok();
+        if !fits {
+            charge.force_charge(bytes);
+        }
+        (charge, fits)
     }
 
     /// Charges for a task that is already running, even if that exceeds the budget.

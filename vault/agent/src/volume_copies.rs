@@ -55,6 +55,8 @@ struct Updater {
     reports: Reports,
     client: Arc<CertificateClient>,
     charge: Charge,
+    /// The charge for the old files that holders keep open.
+    pinned: Option<Charge>,
     versions: TaskVersions,
     /// The grants of `versions.certificates`, once they have been fetched.
     certified: Option<Vec<CertificateGrant>>,
@@ -155,6 +157,7 @@ impl Agent {
             reports: self.reports.clone(),
             client: Arc::clone(&self.certificates),
             charge: self.setup.budget.new_charge(&facts.team, &facts.service_name),
+            pinned: None,
             versions: TaskVersions { seen, changed_at, ..TaskVersions::default() },
             certified: None,
             renewals: None,
@@ -248,8 +251,13 @@ impl Updater {
             self.publish(source)?;
             return self.fetch_certificates().await.map_err(|error| chain(&error));
         }
-        // Certificates are renewed even while a template is broken.
+
+        // Old files must not take the memory that a rollback needs, so they are charged last.
+        self.pinned = None;
         let rendered = self.render(work, assignment).await;
+        let over_limit = self.charge_for_pinned_files().await.err();
+
+        // Certificates are renewed even while a template is broken.
         let certified = self.fetch_certificates().await;
         let source = certified.and(rendered).and_then(|(files, inputs)| {
             self.with_certificates(Source {
@@ -269,6 +277,11 @@ impl Updater {
                 source.keep_ungranted(previous, &volume);
             }
             source.add_index(&spec, self.published.as_ref())?;
+            if let Some((error, published)) = over_limit.zip(self.published.as_mut())
+                && published.take_rollbacks(&source)
+            {
+                return Err(error);
+            }
             self.publish(source)
         });
         if result.is_ok() {
@@ -281,6 +294,18 @@ impl Updater {
         self.versions.files.iter_mut().for_each(|file| file.previous = None);
         self.versions.drop_unused();
         result
+    }
+
+    /// Fails if the old files that holders keep open have reached the limit.
+    async fn charge_for_pinned_files(&mut self) -> Result<(), String> {
+        let Some(volumes) = &self.volumes else { return Ok(()) };
+        let name = &self.facts.service_name;
+
+        let bytes = volumes.pinned_bytes(name);
+        let (charge, fits) = self.charge.for_pinned_files(bytes);
+        self.pinned = Some(charge);
+
+        if fits { Ok(()) } else { Err(volumes.describe_pinned(name, bytes).await) }
     }
 
     /// Builds all files but the certificates.

@@ -12,6 +12,7 @@ mod ledger;
 mod manifest;
 mod mount_points;
 mod observer;
+mod pinned;
 mod placement;
 mod plugin;
 mod reads;

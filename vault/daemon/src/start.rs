@@ -271,9 +271,14 @@ fn config(
     let ports = ports.filter(|port| *port != 0).collect();
     let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, ports);
     let task_data_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
+    let task_data_bytes = args.task_data_memory.unwrap_or(task_data_bytes);
+    if let Some(volumes) = &volumes {
+        volumes.limit_size(task_data_bytes);
+    }
+
     Config {
         confiner,
-        task_data_bytes: args.task_data_memory.unwrap_or(task_data_bytes),
+        task_data_bytes,
         starts_tasks: !args.no_tasks,
         network_pool: args.network_pool,
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),

@@ -63,3 +63,62 @@ fn flood_of_opens_hides_no_other_volumes_reads() {
     assert!(other.stdout.contains("host process"), "{other:?}");
     assert!(!other.stderr.contains("did not report"), "{other:?}");
 }
+
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn open_old_files_stop_new_versions_but_no_rollback_or_removal() {
+    let engine = &Engine::for_test();
+    let budget = ("COFFERD_TASK_DATA_MEMORY".to_owned(), (32 << 20).to_string());
+    let node = &node_for_engine(engine).with_environment(vec![budget]);
+    let _daemon = node.start_cluster();
+    let big = |number: usize| format!("{number}\n{}", "x".repeat(400 << 10));
+    node.create_secret("big", big(0).as_bytes());
+    node.create_secret("pw", b"one");
+    node.create_secret("spare", b"one");
+    write(node, "secret rotate pw -", "two");
+    run(node, "volume create shop --secret big --secret pw --secret spare");
+    run(node, "volume create bank --secret big --secret pw");
+    start_reader(engine, "bank", "");
+
+    for name in ["hoarder", "bystander"] {
+        let mount = "volume-driver=coffer,src=shop,dst=/run/secrets";
+        let line = format!("run -d --network=none --name {name} --mount {mount} box:1 sleep 999");
+        docker(engine, &words(&line)).assert_ok();
+    }
+    let read = |container, file: &str| {
+        let path = format!("/run/secrets/{file}");
+        docker(engine, &["exec", container, "busybox", "head", "-n1", &path])
+            .stdout
+            .trim()
+            .to_owned()
+    };
+    let refusal = || warning(node, "cannot be updated");
+
+    // The limit is 4 MiB, and up to as much again is kept for a moment in any case.
+    let mut version = 0;
+    while refusal().is_none() {
+        assert!(version < 25, "old files are not limited");
+        let hold = "exec 3</run/secrets/big; sleep 999 >/dev/null 2>&1 &";
+        docker(engine, &["exec", "hoarder", "sh", "-c", hold]).assert_ok();
+
+        version += 1;
+        write(node, "secret rotate big -", &big(version));
+        wait_until("the volume has the version, or refuses it", || {
+            read("bystander", "big") == version.to_string() || refusal().is_some()
+        });
+    }
+
+    let status = node.coffer(&["status"]).stdout;
+    assert!(status.contains("container hoarder keeps"), "{status}");
+    assert_eq!(read("bystander", "big"), (version - 1).to_string());
+    wait_until("another volume has the version", || read("bank", "big") == version.to_string());
+
+    node.coffer(&words("secret rollback pw")).assert_ok();
+    wait_until("the rollback arrives", || read("bystander", "pw") == "one");
+    node.coffer(&words("volume update --detach --secret-rm spare shop")).assert_ok();
+    wait_until("the file is gone", || read("bystander", "spare").is_empty());
+
+    docker(engine, &words("rm -f hoarder")).assert_ok();
+    write(node, "secret rotate big -", &big(99));
+    wait_until("the volume gets versions again", || read("bystander", "big") == "99");
+}

@@ -30,6 +30,8 @@ pub(super) struct Files {
     pub volumes: BTreeMap<String, Volume>,
     /// The sources from the previous daemon that the cluster may be about to replace.
     pub inherited: BTreeSet<String>,
+    /// The size of each volume's file system.
+    pub bytes_max: Option<u64>,
 }
 
 /// A predicate that checks whether the named volume's files are available.
@@ -221,7 +223,7 @@ impl Volumes {
         else {
             return Ok(());
         };
-        let files = RamFiles::publish(&source.files)?;
+        let files = RamFiles::publish_within(&source.files, inner.files.bytes_max)?;
         mount_points::mount_for_daemon(&self.mount_dir, name, files.root())?;
         inner.files.volumes.insert(name.to_owned(), Volume::new(files)?);
         inner.record_files(name, &self.opens);

@@ -193,6 +193,7 @@ impl Rights {
         delivery.newer_files.retain(|(volume, _)| {
             self.may(Verb::Read, Kind::Service, volume) && self.may(Verb::See, Kind::Secret, "*")
         });
+        delivery.volume_errors.retain(|(volume, _)| self.may(Verb::Read, Kind::Service, volume));
         let delivery_lists = [
             &mut delivery.failed_restarts,
             &mut delivery.slow_to_stop,

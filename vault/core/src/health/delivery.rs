@@ -227,10 +227,12 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     }
     if let Some(first) = problems.failed_volumes.first() {
         let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
+        let error = problems.volume_errors.iter().find(|(volume, _)| volume == first);
+        let error = error.map(|(_, error)| format!(". {error}")).unwrap_or_default();
         warnings.push(warning(
             false,
             format!("these volumes cannot be updated, and would not survive a reboot: {list}"),
-            format!("see why: coffer volume inspect --pretty {first}; until then, the files stay as they were"),
+            format!("see why: coffer volume inspect --pretty {first}; until then, the files stay as they were{error}"),
             Topic::for_objects("volumes-failed", &problems.failed_volumes),
         ));
     }

@@ -66,8 +66,9 @@ impl State {
             });
         }
         for secret in self.scheduled_secrets() {
-            let authors =
-                secret.rotation().map(|rotation| rotation.author.iter().chain(&rotation.set_by));
+            let authors = secret.rotation().map(|rotation| {
+                rotation.author.iter().map(|author| &author.name).chain(&rotation.set_by)
+            });
             if authors.into_iter().flatten().any(|author| author == name) {
                 leftovers.push(Leftover {
                     creation: Creation::Schedule(secret.id),

@@ -45,6 +45,8 @@ pub struct DeliveryProblems {
     pub slow_to_stop: Vec<String>,
     pub unplaced_volumes: Vec<String>,
     pub failed_volumes: Vec<String>,
+    /// What a node reports about each failed volume, by the volume's name.
+    pub volume_errors: Vec<(String, String)>,
     pub retained_volumes: Vec<String>,
     /// The volumes and the services that do not have everything in their folders.
     pub incomplete_volumes: Vec<String>,
@@ -324,6 +326,12 @@ impl State {
             problems.unplaced_volumes.extend((!is_placed).then(name));
             problems.failed_volumes.extend(has(CopyState::Failed).then(name));
             problems.retained_volumes.extend(has(CopyState::Retained).then(name));
+
+            let failed = copies.iter().find(|(state, ..)| *state == CopyState::Failed);
+            if let Some((_, node, Some(copy))) = failed {
+                let error = format!("{} reports: {}", self.node_name(*node), copy.status.error);
+                problems.volume_errors.push((name(), error));
+            }
         }
         problems.dormant_workers =
             self.restore.dormant_workers().map(|node| node.hostname.clone()).collect();

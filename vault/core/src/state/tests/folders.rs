@@ -84,7 +84,7 @@ fn canary_cannot_deliver_a_command_in_env() {
     follow(&mut state, 0, "prod/");
 
     let command = crate::keys::seal::Plaintext::new(b"$(id)".to_vec());
-    let form = crate::secret::fields::Form::of(id(5), false, &command).unwrap();
+    let form = Form::of(id(5), false, &command).unwrap();
     let canary = NewVersion { form, activate: false, canary: 1, ..new_version(5, 2) };
     run(&mut state, rotate(vec![canary]));
 
