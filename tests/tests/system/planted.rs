@@ -72,7 +72,7 @@ fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&NodeFactory) 
 /// Maps each planted bug to the check that detects it. This must match the table in
 /// `docs/notes/faults.md`.
 #[cfg(feature = "planted")]
-const FOUND_BY: [(&str, &str); 28] = [
+const FOUND_BY: [(&str, &str); 32] = [
     ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
     ("flush-error-ignored", "nothing_is_acknowledged_after_a_failed_flush"),
     ("vote-sent-before-persisted", "unpersisted_vote_cannot_elect_a_leader"),
@@ -101,6 +101,10 @@ const FOUND_BY: [(&str, &str); 28] = [
     ("failed-start-taken-for-stop", "simulation_finds_planted_restart_bugs"),
     ("intent-lost-at-restart", "simulation_finds_planted_restart_bugs"),
     ("dependencies-ignored", "simulation_finds_planted_restart_bugs"),
+    ("former-login-forgotten", "subject_of_a_closed_case_gets_no_later_value"),
+    ("join-token-forgotten", "subject_of_a_closed_case_gets_no_later_value"),
+    ("vacated-name-approves", "no_workload_gets_what_its_approver_could_never_use"),
+    ("left-group-remembered", "no_workload_gets_what_its_approver_could_never_use"),
 ];
 
 #[cfg(feature = "planted")]

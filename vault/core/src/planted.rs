@@ -40,11 +40,15 @@ pub enum Bug {
     FailedStartTakenForStop,
     IntentLostAtRestart,
     DependenciesIgnored,
+    FormerLoginForgotten,
+    JoinTokenForgotten,
+    VacatedNameApproves,
+    LeftGroupRemembered,
 }
 
 impl Bug {
     /// Every bug, with the name that selects it.
-    pub const ALL: [(Self, &'static str); 28] = [
+    pub const ALL: [(Self, &'static str); 32] = [
         (Self::AcknowledgedBeforeFlush, "acknowledged-before-flush"),
         (Self::FlushErrorIgnored, "flush-error-ignored"),
         (Self::VoteSentBeforePersisted, "vote-sent-before-persisted"),
@@ -73,6 +77,10 @@ impl Bug {
         (Self::FailedStartTakenForStop, "failed-start-taken-for-stop"),
         (Self::IntentLostAtRestart, "intent-lost-at-restart"),
         (Self::DependenciesIgnored, "dependencies-ignored"),
+        (Self::FormerLoginForgotten, "former-login-forgotten"),
+        (Self::JoinTokenForgotten, "join-token-forgotten"),
+        (Self::VacatedNameApproves, "vacated-name-approves"),
+        (Self::LeftGroupRemembered, "left-group-remembered"),
     ];
 
     /// Looks up a bug by name.

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{AccessRefusal, Credential, Login, Policy, RefusalKind, SubjectName, add_authors};
+use super::{
+    AccessRefusal, Credential, Identity, Login, Policy, RefusalKind, SubjectName, add_authors,
+};
 use crate::limits::FORMER_LOGINS_MAX;
 use crate::words::quoted;
 
@@ -31,26 +33,35 @@ impl Policy {
 
     /// Records the logins that identities have lost since `before`.
     pub(crate) fn record_former_logins(&mut self, before: &Self) {
-        for name in self.changed_subjects(before) {
-            let Some(old) = before.identity(name.as_str()) else { continue };
-            let new = self.identity(name.as_str()).cloned();
-
-            for login in &old.logins {
-                if new.as_ref().is_some_and(|new| new.logins.contains(login)) {
-                    continue;
-                }
-
-                let former = self.former_logins.entry(login.clone()).or_default();
-                if !login.identifies_one_holder() {
-                    former.owners.clear();
-                }
-                add_authors(&mut former.owners, [&name]);
-                former.index = self.index;
-                former.is_blocked = new.as_ref().unwrap_or(old).is_suspended;
-            }
+        #[cfg(any(test, feature = "planted"))]
+        if crate::planted::on(crate::planted::Bug::FormerLoginForgotten) {
+            return;
         }
 
+        for name in self.changed_subjects(before) {
+            if let Some(old) = before.identity(name.as_str()) {
+                self.record_lost_logins(&name, old);
+            }
+        }
         self.forget_oldest_logins();
+    }
+
+    fn record_lost_logins(&mut self, name: &SubjectName, old: &Identity) {
+        let new = self.identity(name.as_str()).cloned();
+
+        for login in &old.logins {
+            if new.as_ref().is_some_and(|new| new.logins.contains(login)) {
+                continue;
+            }
+
+            let former = self.former_logins.entry(login.clone()).or_default();
+            if !login.identifies_one_holder() {
+                former.owners.clear();
+            }
+            add_authors(&mut former.owners, [name]);
+            former.index = self.index;
+            former.is_blocked = new.as_deref().unwrap_or(old).is_suspended;
+        }
     }
 
     /// Keeps the former logins within their limit. Blocked ones go last.
@@ -103,10 +114,9 @@ impl Policy {
             let count = names.len();
             for (login, former) in &self.former_logins {
                 let owners = former.owners.iter().chain(self.owner_name(login));
-                if login.identifies_one_holder() && owners.clone().any(|name| names.contains(name))
-                {
-                    names.extend(owners.cloned());
-                }
+                let is_shared = login.identifies_one_holder()
+                    && owners.clone().any(|name| names.contains(name));
+                names.extend(owners.filter(|_| is_shared).cloned());
             }
 
             if names.len() == count {

@@ -93,6 +93,13 @@ impl Identity {
 
     /// Replaces its groups at a provider. Its earlier sessions lose those that it has left.
     pub(super) fn set_provider_groups(&mut self, issuer: &IssuerName, groups: &[SubjectName]) {
+        #[cfg(any(test, feature = "planted"))]
+        let groups = &if crate::planted::on(crate::planted::Bug::LeftGroupRemembered) {
+            self.provider_groups.iter().chain(groups).cloned().collect()
+        } else {
+            groups.to_vec()
+        };
+
         self.provider_groups.retain(|group| group.issuer() != Some(issuer.as_str()));
         self.provider_groups.extend(groups.iter().cloned());
 

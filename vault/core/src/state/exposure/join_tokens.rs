@@ -11,6 +11,11 @@ const SHARERS_NAMED: usize = 5;
 impl State {
     /// Notes the token with which a node has joined, or joined again.
     pub(in crate::state) fn track_join(&mut self, node: NodeId, token: Option<TokenId>) {
+        #[cfg(any(test, feature = "planted"))]
+        if crate::planted::on(crate::planted::Bug::JoinTokenForgotten) {
+            return;
+        }
+
         let used = self.exposure.join_tokens.entry(node).or_default();
         used.retain(|id| id.is_none_or(|id| self.tokens.get(id).is_some()));
         used.insert(token);
@@ -18,7 +23,10 @@ impl State {
 
     /// Returns whether a node has had a token. Without a record, it may have had a default one.
     pub(super) fn has_joined_with(&self, node: NodeId, token: Option<TokenId>) -> bool {
-        self.exposure.join_tokens.get(&node).map_or(token.is_none(), |used| used.contains(&token))
+        self.exposure
+            .join_tokens
+            .get(&node)
+            .map_or_else(|| token.is_none(), |used| used.contains(&token))
     }
 
     /// Returns the join tokens other than the default ones that a node has had, and that still work.

@@ -143,7 +143,11 @@ impl State {
         named.task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
         self.name_variables(&mut named);
         let mut selection = Selection::new(self, &named, present);
-        if additions == Additions::None {
+        let is_unapproved = additions == Additions::None;
+        #[cfg(any(test, feature = "planted"))]
+        let is_unapproved =
+            is_unapproved && !crate::planted::on(crate::planted::Bug::VacatedNameApproves);
+        if is_unapproved {
             // A name that an approved secret once had approves nothing.
             selection.vacated.clear();
         }

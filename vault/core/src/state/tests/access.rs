@@ -1,6 +1,7 @@
 //! Tests for the authorization of commands as they are applied. They cover vulnerabilities found in
 //! other secret managers, and rights that could be used to escalate privileges.
 
+mod aftermath;
 mod certificates;
 mod consul_kv;
 mod exposure;
@@ -362,6 +363,10 @@ fn removing_a_subject_removes_its_bindings() {
     );
     let mut untouched = World::with_bindings(&[]).state.policy().clone();
     untouched.set_index(world.state.index());
+
+    // Only his SSH key is remembered, so that a case can block it.
+    let (login, former) = world.state.policy().former_logins().next().unwrap();
+    untouched.put_former_login(login.clone(), former.clone());
     assert_eq!(world.state.policy(), &untouched);
     assert!(world.error_for("boss", grant_role("bob admin *", FOREVER)).contains("not logged in"));
     assert!(

@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    fn store(&mut self, name: &str, value: &str) {
+    pub(super) fn store(&mut self, name: &str, value: &str) {
         self.in_turn([self.writing(name, value)]);
     }
 

@@ -128,6 +128,7 @@ fn access_queries() -> impl Iterator<Item = (Verb, Of, &'static str)> {
 
 /// An action that one of the colluding users attempts.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a test has only a few")]
 enum Attempt {
     Single(Action),
     /// Requests a temporary role, which each of the users then tries to approve.
@@ -282,7 +283,7 @@ fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
 }
 
 /// Runs a property on the same cases every time. Set `PROPTEST_CASES` to run more.
-fn check<S: Strategy>(
+pub(super) fn check<S: Strategy>(
     bug: Option<Bug>,
     cases: S,
     property: impl Fn(S::Value) -> Verdict,
