@@ -1,6 +1,8 @@
 //! Runs the nodes' restart machines and the managers' state against a fake engine, with random
 //! faults (`docs/notes/simulation.md`).
 
+#![expect(clippy::excessive_nesting, reason = "the checks loop over hosts, containers and volumes")]
+
 mod checks;
 mod engine;
 mod host;
@@ -22,7 +24,8 @@ fn simulate(seeds: Range<u64>) -> BTreeSet<&'static str> {
 
 fn simulate_with_coverage(seeds: Range<u64>) {
     let coverage = simulate(seeds);
-    let missing = Vec::from_iter(random::KINDS.into_iter().filter(|kind| !coverage.contains(kind)));
+    let missing: Vec<_> =
+        random::KINDS.into_iter().filter(|kind| !coverage.contains(kind)).collect();
     assert!(missing.is_empty(), "never occurred: {missing:?}");
 }
 
@@ -49,8 +52,6 @@ fn restarts_keep_their_promises_for_10000_seeds_second_half() {
 fn simulation_finds_planted_restart_bugs() {
     for bug in [Bug::FailedStartTakenForStop, Bug::IntentLostAtRestart, Bug::DependenciesIgnored] {
         IN_THIS_TEST.set(Some(bug));
-        let log = (0..200).find_map(|seed| random::run(seed).err());
-        let log = log.unwrap_or_else(|| panic!("{bug:?} was not found"));
-        println!("{bug:?}: {}", log.lines().find(|line| line.starts_with("seed")).unwrap());
+        assert!((0..200).any(|seed| random::run(seed).is_err()), "{bug:?} was not found");
     }
 }

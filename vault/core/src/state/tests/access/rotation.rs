@@ -538,8 +538,9 @@ fn rounds_disable_only_what_the_job_manages() {
         world.in_turn([request_rounds(false)]);
         for _ in 0..5 {
             world.item_state("shop-db");
-            if world.take_steps().iter().any(|step| step.starts_with("runs job")) {
-                while world.run_job(0).iter().any(|step| step.starts_with("runs job")) {}
+            let mut steps = world.take_steps();
+            while steps.iter().any(|step| step.starts_with("runs job")) {
+                steps = world.run_job(0);
             }
         }
         assert!(world.rotation().rounds >= 2, "{row}");

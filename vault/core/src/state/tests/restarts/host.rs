@@ -9,7 +9,6 @@ use crate::service::volume::{HolderKind, OnRotation, ReportedHolder, VolumeRepor
 
 /// The real history of a container, for the checks to compare with Coffer's actions.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct History {
     /// The run that Coffer has decided to end, until there is another.
     pub interrupted_run: Option<u64>,

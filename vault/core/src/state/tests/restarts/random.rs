@@ -65,7 +65,7 @@ pub(super) fn run(seed: u64) -> Result<BTreeSet<&'static str>, Violation> {
 
 impl World {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[usize::try_from(self.below(choices.len() as u64)).unwrap()]
+        choices[usize::try_from(self.below(choices.len().try_into().unwrap())).unwrap()]
     }
 
     /// Returns the apps of each host. Most hosts run most of the same project.
@@ -146,7 +146,7 @@ impl World {
     }
 
     fn inject_fault(&mut self) {
-        let host = usize::try_from(self.below(self.hosts.len() as u64)).unwrap();
+        let host = usize::try_from(self.below(self.hosts.len().try_into().unwrap())).unwrap();
         let names: Vec<_> =
             self.hosts[host].containers.iter().map(|(container, _)| container.app.name).collect();
         if names.is_empty() {

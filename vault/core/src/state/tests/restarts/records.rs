@@ -33,20 +33,18 @@ fn simulate(situation: &str, policy: &'static str, code: i64) -> ContainerFacts 
     container.start(0, Some(&files)).unwrap();
 
     match situation {
-        "running" => {}
         "exited" => container.crash(0),
         "stopped-while-looping" => {
             container.crash(0);
             container.stop(0, false);
             container.tick(1, None);
         }
-        "stopping" => container.stop(0, false),
+        "stopping" | "rebooted-while-stopping" => container.stop(0, false),
         "stopped" | "restarted-without-volume" | "stopped-and-rebooted" => {
             container.stop(0, situation.starts_with("restarted"));
             container.tick(1, Some(&no_files));
         }
-        "rebooted" | "rebooted-without-volume" | "rebooted-without-daemon" => {}
-        "rebooted-while-stopping" => container.stop(0, false),
+        "running" | "rebooted" | "rebooted-without-volume" | "rebooted-without-daemon" => {}
         _ => panic!("unknown situation {situation}"),
     }
 

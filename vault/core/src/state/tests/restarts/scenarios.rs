@@ -229,7 +229,7 @@ fn failure_does_not_block_a_holder_of_another_volume() {
     world.rotate("shop", None);
     world.wait(10);
     assert_eq!(
-        Vec::from_iter(world.hosts[1].containers.iter().map(|(container, _)| container.runs)),
+        world.hosts[1].containers.iter().map(|(container, _)| container.runs).collect::<Vec<_>>(),
         [1, 2]
     );
 }

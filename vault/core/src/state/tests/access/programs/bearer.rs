@@ -224,7 +224,7 @@ fn only_a_lasting_admin_without_networks_lists_load_balancers() {
     let balancers = Balancers::parse(&["192.0.2.1=x-forwarded-for".to_owned()]).ok();
     let api = ApiChange { balancers, ..ApiChange::default() };
     let change = SettingsChange { api, ..SettingsChange::default() };
-    let list = || Action::Cluster(ClusterAction::Configure(change.clone().into()));
+    let list = || Action::Cluster(ClusterAction::Configure(change.clone()));
     assert!(world.error_for("temp", list()).contains("only until"));
     assert!(world.error_for("t", list()).contains("cannot list load balancers"));
     assert_eq!(world.error_for("ann", list()), "");
