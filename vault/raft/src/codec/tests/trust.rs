@@ -110,6 +110,16 @@ fn session_steps(parent: SessionKey, key: SessionKey) -> [(&'static str, PolicyC
     ]
 }
 
+/// Removes a field that was added after the vector was written.
+fn without_provider_groups(
+    mut record: stored::snapshot_record::Record,
+) -> stored::snapshot_record::Record {
+    if let stored::snapshot_record::Record::Identity(identity) = &mut record {
+        identity.provider_groups.clear();
+    }
+    record
+}
+
 #[test]
 fn trust_commands_round_trip_and_match_golden_bytes() {
     let mut policy = Policy::empty();
@@ -132,6 +142,7 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
         assert_eq!(*builder.policy(), policy, "{name}");
         if count == SNAPSHOT_STEPS {
             let bytes = records()
+                .map(without_provider_groups)
                 .flat_map(|record| stored::SnapshotRecord { record: Some(record) }.encode_to_vec());
             assert_golden("snapshot-programs", &bytes.collect::<Vec<_>>());
         }
