@@ -13,6 +13,9 @@ use coffer_runner::{Engine, InspectedContainer};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 const CONTAINER_ID_BYTES: usize = 64;
+/// An image can set Compose's labels too, and the project's name is copied for each dependency.
+const PROJECT_BYTES_MAX: usize = 256;
+const DEPENDENCIES_MAX: usize = 256;
 
 /// The label with which a container opts in to an action when its secrets are rotated. The value is
 /// `restart` or the name of a signal.
@@ -43,10 +46,12 @@ pub(super) fn label_settings(labels: &Labels) -> Settings {
     }
 
     // Each entry of `depends_on` is `SERVICE:CONDITION:RESTART`.
-    if let Some(project) = compose("project").filter(|_| !is_one_off) {
+    if let Some(project) =
+        compose("project").filter(|project| !is_one_off && project.len() <= PROJECT_BYTES_MAX)
+    {
         settings.service = compose("service").map(|service| format!("{project}/{service}"));
         let entries = compose("depends_on").into_iter().flat_map(|list| list.split(','));
-        let services = entries.filter_map(|entry| entry.split(':').next());
+        let services = entries.take(DEPENDENCIES_MAX).filter_map(|entry| entry.split(':').next());
         settings.depends_on = services.map(|service| format!("{project}/{service}")).collect();
     }
     settings
@@ -149,6 +154,18 @@ mod tests {
         for (value, expected) in [("True", OnRotation::Nothing), ("False", OnRotation::Restart)] {
             let labels = format!("coffer.on-rotation=restart com.docker.compose.oneoff={value}");
             assert_eq!(settings(&labels).on_rotation, expected);
+        }
+    }
+
+    #[test]
+    fn labels_cannot_multiply_their_size() {
+        for (project, expected) in [(PROJECT_BYTES_MAX, DEPENDENCIES_MAX), (20_000, 0)] {
+            let labels = format!(
+                "com.docker.compose.project={} com.docker.compose.depends_on={}",
+                "p".repeat(project),
+                "a,".repeat(5_000)
+            );
+            assert_eq!(settings(&labels).depends_on.len(), expected);
         }
     }
 
