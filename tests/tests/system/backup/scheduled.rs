@@ -139,8 +139,10 @@ fn restore_drill_leaves_the_shared_directory_alone() {
     let _drill = drill.start();
     let key = write_file(drill, "key.txt", IDENTITY.as_bytes());
     let restored = drill.coffer(&["backup", "restore", "-i", &key, &saved]);
-    assert!(restored.stderr.contains("coffer cluster update --backup-every 1d"), "{restored:?}");
+    assert!(restored.stdout.contains("coffer cluster update --backup-every 1d"), "{restored:?}");
     assert!(has_warning(drill, "no backups are taken"));
+    let unconfirmed = drill.coffer(&["cluster", "update", "--backup-keep", "2"]);
+    assert!(unconfirmed.stderr.contains("add --backup-every"), "{unconfirmed:?}");
 
     drill.coffer(&["cluster", "update", "--backup-every", "2s"]).assert_ok();
     let is_drills = |name: &String| name.contains(&id(drill));

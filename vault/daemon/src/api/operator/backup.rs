@@ -174,6 +174,14 @@ impl Backup for Daemon {
         let before = view.state.cluster().and_then(|cluster| cluster.backups.schedule.clone());
         let v1::ScheduleBackupsRequest { every_secs, keep, recipients, dir, dry_run } =
             request.into_inner();
+
+        let is_paused = view.state.cluster().is_some_and(|cluster| cluster.backups.is_paused);
+        if is_paused && every_secs.is_none() {
+            return Err(Status::failed_precondition(
+                "the schedule came from a backup, and is paused. To change and confirm it, add --backup-every",
+            ));
+        }
+
         let schedule = ScheduleChange { every_secs, keep, recipients, dir }.apply_to(before);
         let schedule = schedule.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(schedule) = &schedule {
