@@ -133,13 +133,16 @@ fn backup_from_0_10_restores_access_and_cases() {
         "removed service:bob-removed",
         "developer over bob-* from 2025-03-03T12:00:40Z to 2025-03-03T12:00:57Z",
         "exposed prod/shop/API_KEY v1",
-        "replaced prod/shop/SMS_KEY v1",
-        "confirmed prod/shop/MAIL_KEY v1",
-        "ticket 142",
+        // Version 0.10 did not see that his variables could have taken the replacements.
+        "active variables:prod/shop/*",
+        "exposed prod/shop/SMS_KEY v1-v2",
+        "exposed prod/shop/MAIL_KEY v1-v2",
+        "replaced bob-key v1",
         "accepted prod/shop/LOG_LEVEL v1",
         "certs:service:bob-removed",
     ];
     assert_prints(&node, "exposure case:1", &items);
+    assert_prints(&node, "exposure case:2", &["confirmed leaked v1", "root confirmed"]);
     assert_prints(&node, "exposure case:4", &["exposed cluster:root-ca", "active cluster:nodes"]);
     let items = ["adopted binding:alice:reader:team-a-*", "active binding:member:reader:team-b-*"];
     assert_prints(&node, "exposure case:5", &items);
@@ -202,7 +205,7 @@ fn backup_from_0_10_has_every_kind_of_record() {
         [(165, "AcmePart"), (180, "WorkloadPart"), (880, "ExposurePart")];
     // Links are merged only once a team has 8,192 of them, and are then stored like other links.
     // Add the kinds that are newer than 0.10 here.
-    const ABSENT: [&str; 1] = ["merged_link"];
+    const ABSENT: [&str; 3] = ["former_login", "merged_link", "joined_with"];
 
     let key = Key::new(&Zeroizing::new(IDENTITY.into()), &Zeroizing::default()).unwrap();
     let file = File::open(fixture("backup.age")).unwrap();
