@@ -254,6 +254,13 @@ impl Node {
         claim.is_some_and(|claim| claim.role == coffer_pki::leaf::Role::Manager)
     }
 
+    /// Returns whether the node reports this hostname, or was confirmed under it. A stolen node thus
+    /// cannot pass its name to a decoy.
+    pub fn has_name(&self, name: &str) -> bool {
+        let confirmed = self.confirmed.as_ref().map(|confirmed| confirmed.hostname.as_str());
+        !name.is_empty() && (self.hostname == name || confirmed == Some(name))
+    }
+
     /// Returns whether the node's hostname is confirmed.
     pub fn has_confirmed_hostname(&self) -> bool {
         let is_current = |confirmed: &ConfirmedAttributes| {

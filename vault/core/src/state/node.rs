@@ -473,7 +473,7 @@ impl State {
             return Ok(node);
         }
         let is_match = |node: &&Arc<Node>| {
-            let matches = node.hostname == reference || node.id.as_str().starts_with(reference);
+            let matches = node.has_name(reference) || node.id.as_str().starts_with(reference);
             matches && !reference.is_empty()
         };
         let candidates: Vec<_> =

@@ -60,7 +60,14 @@ impl State {
             CaseAction::Adopt(case, key) => {
                 [on_item(case, key), self.rights_to_adopt(*case, key, now)].concat()
             }
-            CaseAction::Reopen(case, key) => on_item(case, key),
+            CaseAction::Reopen(number, key) => {
+                // Whether a case closes again shows whether a guess has made a duplicate.
+                let case = self.exposure.cases.get(number);
+                let is_over =
+                    case.is_some_and(|case| case.closed_at.is_some() && !case.is_by_tenant);
+                let on_case = is_over.then(|| RequiredRight::on_all(Verb::Write, Kind::Access));
+                on_item(number, key).into_iter().chain(on_case).collect()
+            }
             CaseAction::Rotate { case, key, .. } => {
                 let id = self.open_item(*case, key).ok().and_then(|(_, item)| item.secret());
                 let start = id.map(|id| RotationAction::Change(id, RotationChange::Start));

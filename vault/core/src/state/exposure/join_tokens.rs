@@ -22,7 +22,7 @@ impl State {
     }
 
     /// Returns whether a node has had a token. Without a record, it may have had a default one.
-    pub(super) fn has_joined_with(&self, node: NodeId, token: Option<TokenId>) -> bool {
+    fn has_joined_with(&self, node: NodeId, token: Option<TokenId>) -> bool {
         self.exposure
             .join_tokens
             .get(&node)
@@ -37,12 +37,13 @@ impl State {
     }
 
     /// Returns whether the subject is a node that may have the present default token for workers.
+    /// Its host may have used that token in an earlier membership, so the records do not matter.
     pub fn has_default_token(&self, subject: &Subject) -> bool {
         let Subject::Node(id) = *subject else { return false };
 
         let removed_at = self.exposure.removed_nodes.get(&id).map(|node| node.at);
         let replaced_at = self.exposure.replaced_keys.get(&ClusterKey::WorkerToken).copied();
-        self.has_joined_with(id, None) && (self.is_member(id) || replaced_at <= removed_at)
+        self.is_member(id) || replaced_at <= removed_at
     }
 
     /// Says what a case would do to a node's join tokens, and which other nodes share each of them.
@@ -65,7 +66,7 @@ impl State {
                 cuts.push(cut);
             } else {
                 let list = truncated_list(&names, SHARERS_NAMED);
-                cuts.push(format!("{cut} (also used by {list}, which can stay)"));
+                cuts.push(format!("{cut} (also used by {list}: check that each is yours)"));
             }
         }
         cuts

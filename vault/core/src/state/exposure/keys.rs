@@ -60,11 +60,8 @@ impl State {
         let cluster = self.cluster.as_ref()?;
         let exists = match key {
             ClusterKey::WorkerToken | ClusterKey::Nodes => {
-                let routes = [
-                    reach.cluster.clone(),
-                    reach.could_add_workers(),
-                    self.route_on_host(subject, key),
-                ];
+                let routes =
+                    [reach.cluster.clone(), reach.could_add_workers(), self.route_on_host(subject)];
                 return routes.into_iter().flatten().max_by_key(|route| route.span.until);
             }
             ClusterKey::UnlockKey => cluster.unlock_key.is_some(),
@@ -80,12 +77,8 @@ impl State {
     }
 
     /// Returns a node's route to the default token, or to the nodes that any of its tokens admitted.
-    fn route_on_host(&self, subject: &Subject, key: ClusterKey) -> Option<Route> {
+    fn route_on_host(&self, subject: &Subject) -> Option<Route> {
         let Subject::Node(id) = subject else { return None };
-        if key == ClusterKey::WorkerToken && !self.has_joined_with(*id, None) {
-            return None;
-        }
-
         let until = self.exposure.removed_nodes.get(id).map_or(FOREVER, |node| node.at);
         let reason = Reason::plain("the join token may still be on the host");
         Some(Route { span: Span::new(Timestamp::default(), until), reason })

@@ -57,11 +57,11 @@ impl Rights {
                 .extend(state.token_identity(name).map(|owner| Subject::Token(name.into(), owner)));
         }
         if ["", "node"].contains(&kind) && self.may(Verb::See, Kind::Node, "") {
-            let nodes = state.nodes().map(|node| (node.id, &node.hostname));
+            let nodes = state.nodes().map(|node| (node.id, node.has_name(name)));
             let removed =
-                state.exposure.removed_nodes.iter().map(|(id, node)| (*id, &node.hostname));
-            let matching = nodes.chain(removed).filter(|(id, hostname)| {
-                *hostname == name || name.len() >= 8 && id.as_str().starts_with(name)
+                state.exposure.removed_nodes.iter().map(|(id, node)| (*id, node.hostname == name));
+            let matching = nodes.chain(removed).filter(|(id, has_name)| {
+                *has_name || name.len() >= 8 && id.as_str().starts_with(name)
             });
             let by_id = NodeId::parse(name).ok().filter(|_| typed.is_some());
             found.extend(

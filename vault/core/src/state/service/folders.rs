@@ -196,7 +196,7 @@ impl State {
     /// Returns whether a workload may get secrets from a spec's folders that it does not have yet.
     fn is_approved(&self, service: &Service, spec: &ServiceSpec) -> bool {
         if self.is_frozen(service.id) {
-            return spec.live_folders().is_empty();
+            return false;
         }
 
         let rights = self.policy.rights_of_approver(service.approver.as_ref(), self.clock);

@@ -38,7 +38,7 @@ fn spec_following_version(name: &str, version: &str) -> ServiceSpec {
     spec_with_grants(name, vec![Grant { version, ..grant(id_of("shop-db"), "shop-db", "db") }])
 }
 
-fn job() -> ServiceSpec {
+pub(super) fn job() -> ServiceSpec {
     ServiceSpec { mode: Mode::ReplicatedJob, ..spec_following_version("shop-job", "standby") }
 }
 

@@ -6,7 +6,7 @@ use super::programs::{corp, jwt_login, set};
 use super::*;
 use crate::access::Login;
 use crate::environment::{Environment, Folder};
-use crate::exposure::{ItemState, Subject};
+use crate::exposure::{CaseAction, ItemState, Subject};
 use crate::service::Mode;
 
 /// Returns a cluster in which the provider's group `corp:dev` may change everything.
@@ -180,9 +180,63 @@ fn case_revokes_the_token_that_a_node_joined_with() {
     world.in_turn([Action::Node(NodeAction::Remove(id, true))]);
 
     let cuts = world.state.join_token_cuts(&Subject::Node(id), world.now);
-    assert!(cuts.len() == 1 && cuts[0].contains("also used by"), "{cuts:?}");
+    assert!(cuts[0].contains("also used by"), "{cuts:?}");
+    assert_eq!(cuts[1..], ["replaces the default join token for workers"]);
 
     world.in_turn([open_case(Subject::Node(id))]);
     world.apply(None, join_with(9, 40)).unwrap_err();
     world.apply(None, join_with(9, 41)).unwrap();
+}
+
+#[test]
+fn renamed_node_cannot_pass_its_name_to_a_decoy() {
+    let mut world = company();
+    world.in_turn([join_token(40), join_with(7, 40), join_with(8, 40)]);
+
+    // The thief has renamed node 7, and given its confirmed name to node 8.
+    let [stolen, decoy] = [7, 8].map(|number| nodes::node(number, Role::Worker).id);
+    let confirmed = Some(world.state.node(stolen).unwrap().reported());
+    let name = world.state.node(stolen).unwrap().hostname.clone();
+    for (id, hostname, confirmed) in [(stolen, "other", confirmed), (decoy, name.as_str(), None)] {
+        let node = Node::clone(world.state.node(id).unwrap());
+        world.state.nodes.insert(Node { hostname: hostname.into(), confirmed, ..node });
+    }
+
+    assert!(matches!(world.state.find_node(&name), Err(Refusal::AmbiguousNode { .. })));
+    let error = Rights::root().find_subject(&world.state, &format!("node:{name}")).unwrap_err();
+    assert!(error.to_string().contains("ambiguous"), "{error}");
+}
+
+#[test]
+fn restart_of_a_frozen_job_adds_no_secret() {
+    let mut world = World::with_bindings(&["ann developer *"]);
+    world.in_turn([secret("prod/DB")]);
+    let folders = vec![Folder::parse("prod/").unwrap()];
+    let environment = Environment { folders, ..Environment::default() };
+    let task = crate::service::TaskSpec { environment, ..Arc::unwrap_or_clone(spec("job").task) };
+    let job = ServiceSpec { task: Arc::new(task), name: spec("job").name, ..rotation::job() };
+    world.apply_as("ann", create(job.clone())).unwrap();
+
+    world.in_turn([open_case(person("ann")), secret("prod/NEW"), update(job)]);
+    assert_eq!(world.granted("job"), ["prod/DB"]);
+}
+
+#[test]
+fn lead_cannot_reopen_a_closed_case_of_the_cluster() {
+    let mut world =
+        World::with_bindings(&["bob reader shop-*", "lead admin shop-*", "boss admin *"]);
+    world.in_turn([secret("shop-db"), open_case(person("bob"))]);
+    world.item_state("shop-db");
+
+    let key = id_of("shop-db").to_string();
+    let keys = vec![key.clone()];
+    let accept = CaseAction::Settle { case: 1, keys, is_accepted: true, note: "why".to_owned() };
+    let reopen = Action::Case(CaseAction::Reopen(1, key));
+    world.in_turn([Action::Case(accept)]);
+    assert_eq!(world.error_for("lead", reopen.clone()), "");
+
+    world.item_state("shop-db");
+    let error = world.error_for("lead", reopen.clone());
+    assert!(error.contains("Only root or an admin over '*'"), "{error}");
+    assert_eq!(world.error_for("boss", reopen), "");
 }
