@@ -325,3 +325,16 @@ fn node_cannot_invent_newer_files() {
     run(&mut state, RestoreChange::AcceptVersions.into());
     assert_eq!(accepted(&state), ["shop/x"]);
 }
+
+#[test]
+fn accepting_the_backup_ends_claims_about_its_volumes() {
+    let mut state = state_after_rotation();
+    state.restore.epoch = 1;
+    let newer_files = ["lost/*", "shop/*"].map(str::to_owned).into();
+    let report = HolderReport::Volumes(VolumeReport { newer_files, ..VolumeReport::default() });
+    state.report_holders(vec![(node_id(2), report)], state.clock());
+    assert_eq!(state.newer_files().count(), 2);
+
+    run(&mut state, RestoreChange::AcceptVersions.into());
+    assert_eq!(Vec::from_iter(state.newer_files().map(|(volume, _)| volume)), ["lost"]);
+}
