@@ -144,13 +144,15 @@ impl Charge {
     /// open, and whether they are within the limit.
     pub(super) fn for_pinned_files(&self, bytes: usize) -> (Self, bool) {
         let charge = self.budget.new_charge(&self.prefix, "");
-        let limit = (self.budget.bytes / PINNED_SHARE).min(PINNED_BYTES_MAX);
-
-        let fits = bytes <= limit && charge.raise(bytes).is_ok();
+        let fits = bytes <= self.pinned_limit() && charge.raise(bytes).is_ok();
         if !fits {
             charge.force_charge(bytes);
         }
         (charge, fits)
+    }
+
+    pub(super) fn pinned_limit(&self) -> usize {
+        (self.budget.bytes / PINNED_SHARE).min(PINNED_BYTES_MAX)
     }
 
     /// Charges for a task that is already running, even if that exceeds the budget.

@@ -256,6 +256,7 @@ impl Updater {
         self.pinned = None;
         let rendered = self.render(work, assignment).await;
         let over_limit = self.charge_for_pinned_files().await.err();
+        let has_reserve = self.pinned_bytes() <= 2 * self.charge.pinned_limit();
 
         // Certificates are renewed even while a template is broken.
         let certified = self.fetch_certificates().await;
@@ -278,6 +279,7 @@ impl Updater {
             }
             source.add_index(&spec, self.published.as_ref())?;
             if let Some((error, published)) = over_limit.zip(self.published.as_mut())
+                && !(has_reserve && published.has_mixed_rollback(&source))
                 && published.take_rollbacks(&source)
             {
                 return Err(error);
@@ -294,6 +296,10 @@ impl Updater {
         self.versions.files.iter_mut().for_each(|file| file.previous = None);
         self.versions.drop_unused();
         result
+    }
+
+    fn pinned_bytes(&self) -> usize {
+        self.volumes.as_ref().map_or(0, |volumes| volumes.pinned_bytes(&self.facts.service_name))
     }
 
     /// Fails if the old files that holders keep open have reached the limit.

@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 
 #[test]
-#[ignore = "needs Docker: run .ci/run"]
+#[ignore = "needs Docker: run .ci/long neighbor"]
 fn huge_labels_do_not_stop_other_restarts() {
     let engine = &Engine::for_test();
     let node = &node_for_engine(engine);
@@ -33,7 +33,7 @@ fn huge_labels_do_not_stop_other_restarts() {
 }
 
 #[test]
-#[ignore = "needs Docker: run .ci/run"]
+#[ignore = "needs Docker: run .ci/long neighbor"]
 fn flood_of_opens_hides_no_other_volumes_reads() {
     let engine = &Engine::for_test();
     let node = &node_for_engine(engine);
@@ -76,7 +76,15 @@ fn open_old_files_stop_new_versions_but_no_rollback_or_removal() {
     node.create_secret("pw", b"one");
     node.create_secret("spare", b"one");
     write(node, "secret rotate pw -", "two");
-    run(node, "volume create shop --secret big --secret pw --secret spare");
+    node.create_secret("mode", b"one");
+    write(node, "secret rotate mode -", "two");
+    write(
+        node,
+        "config create --template-driver golang both -",
+        r#"{{secret "mode"}} {{secret "big"}}"#,
+    );
+    let template = "--secret mode --config source=both,target=both";
+    run(node, &format!("volume create shop --secret big --secret pw --secret spare {template}"));
     run(node, "volume create bank --secret big --secret pw");
     start_reader(engine, "bank", "");
 
@@ -117,6 +125,10 @@ fn open_old_files_stop_new_versions_but_no_rollback_or_removal() {
     wait_until("the rollback arrives", || read("bystander", "pw") == "one");
     node.coffer(&words("volume update --detach --secret-rm spare shop")).assert_ok();
     wait_until("the file is gone", || read("bystander", "spare").is_empty());
+
+    // This template's other input has a version that was refused.
+    node.coffer(&words("secret rollback mode")).assert_ok();
+    wait_until("the template is rolled back", || read("bystander", "both").starts_with("one"));
 
     docker(engine, &words("rm -f hoarder")).assert_ok();
     write(node, "secret rotate big -", &big(99));

@@ -98,6 +98,19 @@ impl Source {
         has_other_changes
     }
 
+    /// Returns whether a template in `next` has an older version of one input, and other changes
+    /// too. The volume can then go back only as a whole. Unlike a plain rollback, that can be
+    /// repeated without end, so it needs a limit of its own.
+    pub(crate) fn has_mixed_rollback(&self, next: &Self) -> bool {
+        for file in next.files.iter().filter(|file| !next.is_certificate(file)) {
+            let Some(old) = self.files.iter().find(|old| old.name == file.name) else { continue };
+            if is_mixed_rollback(&self.numbers(old), &next.numbers(file)) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns the version of each secret or config that a file was built from.
     fn numbers(&self, file: &File) -> BTreeMap<ObjectId, u32> {
         let versions = self.file_set().track(file).into_iter().flat_map(|file| file.versions);
@@ -109,4 +122,9 @@ fn is_rollback(old: &BTreeMap<ObjectId, u32>, new: &BTreeMap<ObjectId, u32>) -> 
     old != new
         && old.keys().eq(new.keys())
         && old.values().zip(new.values()).all(|(old, new)| new <= old)
+}
+
+fn is_mixed_rollback(old: &BTreeMap<ObjectId, u32>, new: &BTreeMap<ObjectId, u32>) -> bool {
+    let has_older = new.iter().any(|(object, new)| old.get(object).is_some_and(|old| new < old));
+    has_older && !is_rollback(old, new)
 }
