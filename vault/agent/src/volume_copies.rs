@@ -264,6 +264,7 @@ impl Updater {
             self.with_certificates(Source {
                 task: self.recipient.task,
                 service: self.facts.service,
+                team: self.facts.team.clone(),
                 files,
                 inputs,
                 standby_files: task_files::standby_files(&spec),

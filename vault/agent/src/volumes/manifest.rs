@@ -21,6 +21,8 @@ use crate::opens::TemplateInputs;
 pub(super) struct Manifest {
     task: String,
     volume: String,
+    #[serde(default)]
+    team: String,
     last_change: (u64, u64),
     files: Vec<Entry>,
     restore: RestoreState,
@@ -51,6 +53,7 @@ impl Manifest {
         Self {
             task: source.task.to_string(),
             volume: source.service.to_string(),
+            team: source.team.clone(),
             last_change: (index, time.nanos()),
             restore: source.restore.clone(),
             inputs: source.inputs.clone(),
@@ -68,6 +71,7 @@ impl Manifest {
         Some(Source {
             task: TaskId::parse(&self.task).ok()?,
             service: ServiceId::parse(&self.volume).ok()?,
+            team: self.team.clone(),
             files: self.files.iter().filter_map(|entry| entry.read(root)).collect(),
             standby_files: standby.collect(),
             previous_certificates: Vec::new(),

@@ -29,6 +29,7 @@ pub(super) type ObservedFile = (OpenDetails, Option<Arc<TrackedFile>>);
 pub(crate) struct Source {
     pub task: TaskId,
     pub service: ServiceId,
+    pub team: String,
     pub files: Vec<File>,
     pub inputs: TemplateInputs,
     /// The object and name of each file that follows the `standby` label.

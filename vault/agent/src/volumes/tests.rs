@@ -23,6 +23,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
     Source {
         task: TaskId::from_entropy([task; 17]),
         service,
+        team: String::new(),
         files,
         inputs: BTreeMap::new(),
         standby_files: BTreeSet::new(),

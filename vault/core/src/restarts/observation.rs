@@ -65,6 +65,8 @@ pub struct Mount {
     /// The versions that it would get if it started now, or `None` if it could not start.
     #[serde(skip)]
     pub next: Option<Vec<HeldVersion>>,
+    /// The team that owns the volume.
+    pub team: String,
     /// This and the remaining fields are reported as they are.
     pub opened: Vec<HeldVersion>,
     pub is_unobserved: bool,
@@ -182,6 +184,10 @@ impl Mount {
 impl Observation {
     pub(super) fn is_outdated(&self) -> bool {
         self.mounts.values().any(Mount::is_outdated)
+    }
+
+    pub(super) fn shares_team_with(&self, other: &Self) -> bool {
+        self.mounts.values().any(|ours| other.mounts.values().any(|mount| mount.team == ours.team))
     }
 
     /// Returns a volume without which it could not start.

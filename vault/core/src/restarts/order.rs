@@ -56,7 +56,12 @@ fn direct_dependencies(holders: &BTreeMap<String, Progress>) -> Graph<'_> {
     for (key, holder) in holders {
         let settings = &holder.seen.settings;
         let services = settings.depends_on.iter().filter_map(|name| by_service.get(name.as_str()));
-        let needed = services.flatten().copied().chain(settings.network_owner.as_deref());
+
+        // An image can claim to be any project's service, but cannot choose its volumes.
+        let servers = services.flatten().copied().filter(|server| {
+            holders.get(*server).is_some_and(|server| server.seen.shares_team_with(&holder.seen))
+        });
+        let needed = servers.chain(settings.network_owner.as_deref());
         direct.insert(key, needed.collect());
     }
     direct

@@ -300,10 +300,11 @@ impl Surveyor {
         let can_start =
             inner.has(volume) && (launch.is_none() || index.is_some() || !container.is_alive());
         let next = can_start.then(|| inner.visible_versions(volume));
+        let team = source.map(|source| source.team.clone()).unwrap_or_default();
 
         let Some(record) = inner.ledger.containers.get(&key) else {
             let held = versions_at_start(&inner.ledger, volume, container, details);
-            return Mount { held, next, ..Mount::default() };
+            return Mount { held, next, team, ..Mount::default() };
         };
 
         let has_assumptions = record.opened.has_assumptions();
@@ -325,6 +326,7 @@ impl Surveyor {
         Mount {
             held: record.held.clone(),
             next,
+            team,
             opened: Vec::from_iter(opened),
             is_unobserved: has_assumptions || !is_observed,
             lacks_variables: !has_variables

@@ -17,6 +17,7 @@ const POWER_CUT: i64 = 255;
 pub(super) struct App {
     pub name: &'static str,
     pub volumes: Vec<&'static str>,
+    pub team: &'static str,
     pub policy: &'static str,
     pub has_opted_in: bool,
     pub has_health_check: bool,
@@ -68,6 +69,7 @@ impl App {
         Self {
             name,
             volumes: vec!["shop"],
+            team: "",
             policy: "unless-stopped",
             has_opted_in: true,
             has_health_check: false,

@@ -157,7 +157,9 @@ impl Host {
         let mounts = container.app.volumes.iter().map(|volume| {
             let held = container.held.get(*volume).cloned().unwrap_or_default();
             let next = self.files.get(*volume).cloned();
-            ((*volume).to_owned(), Mount { opened: held.clone(), held, next, ..Mount::default() })
+            let team = container.app.team.to_owned();
+            let mount = Mount { opened: held.clone(), held, next, team, ..Mount::default() };
+            ((*volume).to_owned(), mount)
         });
         let settings = Settings {
             on_rotation: if has_opted_in { OnRotation::Restart } else { OnRotation::Nothing },

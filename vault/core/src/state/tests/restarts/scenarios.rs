@@ -204,6 +204,19 @@ fn cycle_delays_no_one() {
 }
 
 #[test]
+fn another_teams_container_is_no_dependency() {
+    for (team, expected) in [("", 1), ("other", 2)] {
+        let web = App { server: Some("db"), ..App::new("web") };
+        let db = App { team, volumes: vec!["bank"], ..App::new("db") };
+        let mut world = hosts_with(1, &[web, db]);
+        world.rotate("bank", None);
+        world.rotate("shop", None);
+        world.wait(4);
+        assert_eq!(world.restarted(), expected, "{team}");
+    }
+}
+
+#[test]
 fn container_follows_the_owner_of_its_network() {
     let guest = App {
         server: Some("vpn"),
