@@ -183,20 +183,18 @@ impl State {
 
     /// Lists the files that nodes have but the cluster has lost, each with its volume's name.
     pub fn newer_files(&self) -> impl Iterator<Item = (String, String)> {
-        let mut files = Vec::new();
-        for (node, report) in self.volume_reports() {
-            for entry in &report.newer_files {
-                let (volume, path) = entry.split_once('/').unwrap_or_default();
+        let entries = self
+            .volume_reports()
+            .flat_map(|(node, report)| report.newer_files.iter().map(move |entry| (node, entry)));
 
-                // Accepting the backup also accepts its placement of the volumes that it has.
-                let is_settled =
-                    !self.restore.keeps_newer() && self.service_named(volume).is_some();
-                if path != "*" || !is_settled {
-                    files.push((volume.to_owned(), format!("{entry} on {}", self.node_name(node))));
-                }
-            }
-        }
-        files.into_iter()
+        entries.filter_map(|(node, entry)| {
+            let (volume, path) = entry.split_once('/').unwrap_or_default();
+
+            // Accepting the backup also accepts its placement of the volumes that it has.
+            let is_settled = !self.restore.keeps_newer() && self.service_named(volume).is_some();
+            (path != "*" || !is_settled)
+                .then(|| (volume.to_owned(), format!("{entry} on {}", self.node_name(node))))
+        })
     }
 
     /// Returns the state with `node` as its only node, and the others marked as removed. Services

@@ -336,5 +336,5 @@ fn accepting_the_backup_ends_claims_about_its_volumes() {
     assert_eq!(state.newer_files().count(), 2);
 
     run(&mut state, RestoreChange::AcceptVersions.into());
-    assert_eq!(Vec::from_iter(state.newer_files().map(|(volume, _)| volume)), ["lost"]);
+    assert_eq!(state.newer_files().map(|(volume, _)| volume).collect::<Vec<_>>(), ["lost"]);
 }
