@@ -566,6 +566,12 @@ pub struct Consumer {
     pub missing_volume: ::prost::alloc::string::String,
     #[prost(string, tag = "18")]
     pub mistake: ::prost::alloc::string::String,
+    #[prost(string, tag = "19")]
+    pub missing_value: ::prost::alloc::string::String,
+    #[prost(string, tag = "20")]
+    pub overridden: ::prost::alloc::string::String,
+    #[prost(bool, tag = "21")]
+    pub has_copies: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerFailure {

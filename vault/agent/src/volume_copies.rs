@@ -265,6 +265,7 @@ impl Updater {
                 task: self.recipient.task,
                 service: self.facts.service,
                 team: self.facts.team.clone(),
+                tag: spec.environment.tag.clone(),
                 files,
                 inputs,
                 standby_files: task_files::standby_files(&spec),

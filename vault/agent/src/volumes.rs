@@ -13,6 +13,7 @@ mod manifest;
 mod mount_points;
 mod observer;
 mod pinned;
+mod placeholders;
 mod placement;
 mod plugin;
 mod reads;
@@ -75,6 +76,10 @@ pub(crate) enum VolumeError {
         "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or cannot build the files (see `coffer status` and `coffer volume inspect --pretty {0}`). A container with a restart policy will start once the volume is ready"
     )]
     NotYet(String),
+    #[error(
+        "volume {volume} has no value for the placeholder {path:?}: restore that secret, or correct its line in the app's env file (see `coffer volume inspect --pretty {volume}`)"
+    )]
+    NoValue { volume: String, path: String },
     #[error("secrets volume {0} not found")]
     NotFound(String),
     #[error("a volume takes no options: `coffer volume create` defines its contents")]
@@ -172,7 +177,7 @@ impl Volumes {
             else {
                 continue;
             };
-            if volume.is_shared {
+            if volume.is_shared && source.tag.is_none() {
                 source.record_audit_gap(
                     &opens,
                     "the volume stayed readable while cofferd was not running",

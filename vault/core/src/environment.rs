@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use crate::name::{Folded, SecretName, VariableName};
+use crate::placeholder::Tag;
 
 /// The file in a volume that lists its variables, each as a line `NAME=PATH`. It holds no values.
 pub const INDEX_FILE: &str = ".coffer-variables";
@@ -65,6 +66,8 @@ pub struct Environment {
     pub allowed: BTreeSet<VariableName>,
     /// Unless it is empty, the full names of the only secrets that are followed.
     pub fixed_names: BTreeSet<Folded>,
+    /// Set for a volume whose secrets only fill in placeholders. It shows no files.
+    pub tag: Option<Tag>,
 }
 
 /// The reason that a value cannot be a variable.
@@ -134,6 +137,11 @@ impl fmt::Display for Folder {
 }
 
 impl Environment {
+    /// Returns whether the folders' values end up in variables or arguments.
+    pub fn sets_variables(&self) -> bool {
+        self.has_variables || self.tag.is_some()
+    }
+
     pub(crate) fn memory_bytes(&self) -> usize {
         let folders = self.folders.iter().map(Folder::as_str);
         let allowed = self.allowed.iter().map(VariableName::as_str);

@@ -99,6 +99,10 @@ pub enum SpecError {
     NotAFile { name: SecretName },
     #[error("{name} is granted with env=, but the volume is not meant for variables: add --env")]
     NoVariables { name: SecretName },
+    #[error(
+        "this volume fills in a Compose app's placeholders and shows no files, so it can only follow one folder: create another volume for files or variables"
+    )]
+    Placeholders,
     #[error("the target {INDEX_FILE} is reserved for the list of a volume's variables")]
     ReservedTarget,
     #[error("too many folders: the limit is {FOLDERS_MAX}")]

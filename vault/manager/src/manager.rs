@@ -499,6 +499,7 @@ impl Manager {
         let rights = self.rights_now(context.actor.as_ref());
         self.require_audit_space(&context, &rights, &action)?;
         self.protect_from_exposed(&context, &rights, &action)?;
+        self.protect_placeholders(&context, &action)?;
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
         let slot = self.take_queue_slot(&context, &rights, &action).await;

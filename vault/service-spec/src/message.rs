@@ -6,6 +6,7 @@ use coffer_core::environment::{Environment, Folder};
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
+use coffer_core::placeholder::Tag;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::volume::VolumeSpec;
@@ -181,11 +182,18 @@ fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
         has_variables: environment.has_variables,
         allowed: environment.allowed.iter().map(ToString::to_string).collect(),
         fixed_names: environment.fixed_names.iter().map(|name| name.as_str().to_owned()).collect(),
+        placeholder_tag: environment.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
     })
 }
 
 fn decode_environment(message: &spec::Environment) -> Result<Environment, MessageError> {
+    let tag = Tag::parse(&message.placeholder_tag);
+    if tag.is_none() && !message.placeholder_tag.is_empty() {
+        return Err(MessageError::Range { field: "placeholder_tag" });
+    }
+
     Ok(Environment {
+        tag,
         folders: message
             .folders
             .iter()

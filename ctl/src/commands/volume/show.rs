@@ -48,11 +48,11 @@ const NODES_NAMED_MAX: usize = 5;
 /// The width beyond which a list in a table is replaced by a count.
 const CELL_WIDTH_MAX: usize = 24;
 
-pub(super) fn name_of(volume: &Volume) -> &str {
+pub(crate) fn name_of(volume: &Volume) -> &str {
     volume.spec.as_ref().map_or("", |spec| &spec.name)
 }
 
-fn environment(volume: &Volume) -> Environment {
+pub(crate) fn environment(volume: &Volume) -> Environment {
     volume.spec.as_ref().and_then(|spec| spec.environment.clone()).unwrap_or_default()
 }
 
@@ -67,7 +67,7 @@ pub(super) fn usage(volume: &Volume) -> String {
     }
     let mut paragraphs = vec![format!(
         "Each of its hosts needs 'coffer volume setup-docker' once.
-With Compose, replace env_file: in compose.yml with these lines:
+If the folder is a Compose service's whole environment, replace its env_file: with:
 
     runtime: coffer
     volumes: [\"{name}:/run/secrets\"]
@@ -78,7 +78,8 @@ Add this at the top level:
 volumes:
   {name}: {{driver: coffer, name: {name}}}
 
-These variables override environment: and -e. For Swarm and systemd, see
+These variables override environment: and -e, and never reach ${{NAME}} in the Compose
+file. For such an app, use 'coffer import compose' instead. For Swarm and systemd, see
 'coffer volume create --help'."
     )];
     let only_files: Vec<_> = files(volume)
@@ -424,7 +425,8 @@ fn to_json(volume: &Volume) -> Value {
             "Certificates": holder.certificates,
         })
     };
-    let Environment { folders, has_variables, allowed, fixed_names } = environment(volume);
+    let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag } =
+        environment(volume);
     json!({
         "ID": volume.id,
         "Name": name_of(volume),
@@ -435,6 +437,7 @@ fn to_json(volume: &Volume) -> Value {
         "Placement": { "Nodes": placement.nodes, "Constraints": placement.constraints },
         "Folders": folders,
         "Env": has_variables,
+        "Placeholders": !placeholder_tag.is_empty(),
         "Allowed": allowed,
         "FixedNames": fixed_names,
         "Files": (!volume.is_hidden).then(|| files(volume).into_iter().map(file).collect::<Value>()),
@@ -469,11 +472,13 @@ fn pretty(volume: &Volume) -> String {
         format!("State:     {}", volume.state),
         format!("Placement: {}", placement(volume).0.join(", ")),
     ];
-    let Environment { folders, allowed, fixed_names, .. } = environment(volume);
+    let Environment { folders, allowed, fixed_names, placeholder_tag, .. } = environment(volume);
+    let files_title =
+        if placeholder_tag.is_empty() { "Files:" } else { "Values for placeholders:" };
     let sections = [
         (if fixed_names.is_empty() { "Folders:" } else { "Folders, with fixed names:" }, folders),
         ("Allowed:", allowed),
-        ("Files:", files(volume).into_iter().map(file).collect()),
+        (files_title, files(volume).into_iter().map(file).collect()),
         ("Nodes:", volume.nodes.iter().map(describe_node).collect()),
         ("Holders:", volume.holders.iter().map(holder).collect()),
         ("Warnings:", warnings(volume)),

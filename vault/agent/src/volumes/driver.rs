@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coffer_core::name::ServiceName;
 use coffer_core::restarts::docker::DRIVER;
+use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
 use coffer_runner::ContainerHolder;
 
@@ -41,10 +42,16 @@ impl Volumes {
     pub(super) fn open_tree(&self, name: &str) -> Result<OwnedFd, VolumeError> {
         let inner = &mut *self.inner.lock();
         self.copy_to_kernel(inner, name)?;
-        // A container must never start with an empty directory.
+        let is_hidden = inner.source(name).is_some_and(|source| source.tag.is_some());
+
+        // A container must never start with an empty directory by accident.
         let volume = inner.files.volumes.get_mut(name).filter(|volume| !volume.is_empty);
         let volume = volume.ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
-        let tree = volume.files.tree()?;
+        if is_hidden && volume.blank.is_none() {
+            volume.blank = Some(RamFiles::publish(&[])?);
+        }
+        let tree = volume.blank.as_ref().filter(|_| is_hidden).unwrap_or(&volume.files).tree()?;
+
         if !std::mem::replace(&mut volume.is_shared, true) {
             inner.record_files(name, &self.opens);
         }

@@ -132,6 +132,16 @@ impl Volumes {
         name: &str,
         source: Source,
     ) -> io::Result<()> {
+        // Containers may still see the files of an earlier volume with this name.
+        let was_hidden = inner.source(name).is_some_and(|previous| previous.tag.is_some());
+        if let Some(volume) = inner.files.volumes.get_mut(name)
+            && source.tag.is_some()
+            && !was_hidden
+        {
+            volume.is_shared = false;
+            self.remove_files(inner, name);
+        }
+
         let previous = inner.files.sources.get(name);
         let is_unchanged = previous.is_some_and(|previous| previous.has_same_files(&source));
         let has_newer = previous

@@ -62,6 +62,9 @@ pub(super) struct Record {
     pub has_opted_in: bool,
     /// The files that a container has opened, or the certificate that a unit has loaded.
     pub opened: Opened,
+    /// The references of the placeholders that were filled in for a container.
+    #[serde(default)]
+    pub references: BTreeSet<String>,
 }
 
 /// The certificate files loaded during one start of a unit. systemd loads all of them from one

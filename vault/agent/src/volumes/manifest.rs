@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::placeholder::Tag;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::{File, FileName};
 use coffer_memory::Guarded;
@@ -23,6 +24,7 @@ pub(super) struct Manifest {
     volume: String,
     #[serde(default)]
     team: String,
+    tag: Option<Tag>,
     last_change: (u64, u64),
     files: Vec<Entry>,
     restore: RestoreState,
@@ -54,6 +56,7 @@ impl Manifest {
             task: source.task.to_string(),
             volume: source.service.to_string(),
             team: source.team.clone(),
+            tag: source.tag.clone(),
             last_change: (index, time.nanos()),
             restore: source.restore.clone(),
             inputs: source.inputs.clone(),
@@ -72,6 +75,7 @@ impl Manifest {
             task: TaskId::parse(&self.task).ok()?,
             service: ServiceId::parse(&self.volume).ok()?,
             team: self.team.clone(),
+            tag: self.tag.clone(),
             files: self.files.iter().filter_map(|entry| entry.read(root)).collect(),
             standby_files: standby.collect(),
             previous_certificates: Vec::new(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
+use coffer_core::placeholder::Tag;
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::time::Timestamp;
@@ -30,6 +31,8 @@ pub(crate) struct Source {
     pub task: TaskId,
     pub service: ServiceId,
     pub team: String,
+    /// Set if the files only fill in placeholders, and no holder may see them.
+    pub tag: Option<Tag>,
     pub files: Vec<File>,
     pub inputs: TemplateInputs,
     /// The object and name of each file that follows the `standby` label.
@@ -46,6 +49,8 @@ pub(crate) struct Source {
 /// The in-memory files that containers mount, and that outlive the daemon.
 pub(super) struct Volume {
     pub files: RamFiles,
+    /// What containers mount instead, if the source has a tag.
+    pub blank: Option<RamFiles>,
     pub is_empty: bool,
     /// Whether the engine has the volume. Otherwise only the next daemon reads these files.
     pub is_shared: bool,
@@ -119,7 +124,7 @@ impl Source {
 
     /// Returns a file and the versions it was built from.
     pub(super) fn credential(&self, id: &str) -> Option<(&File, Vec<HeldVersion>)> {
-        let file = self.files.iter().find(|file| self.has_id(file, id))?;
+        let file = self.files.iter().find(|file| self.tag.is_none() && self.has_id(file, id))?;
         if file.inputs_hash == 0 || self.is_certificate(file) {
             return Some((file, vec![self.version_of(file)?]));
         }
@@ -166,6 +171,7 @@ impl Volume {
             is_empty: files.is_empty()?,
             device: rustix::fs::fstat(files.root())?.st_dev,
             files,
+            blank: None,
             is_shared: false,
             is_observed: None,
             queue: None,
@@ -186,7 +192,7 @@ impl Volume {
     /// Records opens of the current files, which are those of `source`.
     pub(super) fn observe(&mut self, source: &Source, opens: &OpenLog) {
         self.is_observed = Some(self.queue.is_some());
-        if self.is_observed == Some(false) {
+        if self.is_observed == Some(false) && source.tag.is_none() {
             source.record_audit_gap(opens, "this node cannot watch its volumes with fanotify");
         }
         let find_open_details = |file: &File| {

@@ -21,6 +21,8 @@ pub(super) struct Surveyor {
     /// The containers with volumes, running or not, and their details, by ID.
     pub containers: BTreeMap<String, ContainerHolder>,
     inspected: BTreeMap<String, InspectedContainer>,
+    /// The variables of each image whose containers get variables from a volume.
+    image_variables: BTreeMap<String, Vec<String>>,
     /// When each container was last told to stop.
     stop_requests: BTreeMap<String, StopRequest>,
     /// The containers that have been signaled, or have reopened a changed file.

@@ -24,6 +24,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
         task: TaskId::from_entropy([task; 17]),
         service,
         team: String::new(),
+        tag: None,
         files,
         inputs: BTreeMap::new(),
         standby_files: BTreeSet::new(),

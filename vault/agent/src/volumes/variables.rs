@@ -1,7 +1,8 @@
 //! Makes a volume's files into variables, at the moment that a container or unit starts.
 //!
-//! The container runtime sends a line `CONTAINER_ID VOLUME` to a root-only socket. The response, like
-//! the systemd credential, is JSON: `{"Ok": {NAME: VALUE}}`, `{"Ok": null}` or `{"Err": REASON}`.
+//! The container runtime sends a line `CONTAINER_ID VOLUME REFERENCE...` to a root-only socket. The
+//! response, like the systemd credential, is JSON: `{"Ok": {NAME: VALUE}}`, `{"Ok": null}` or
+//! `{"Err": REASON}`. For a volume with a tag, the names are the references of placeholders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -15,6 +16,7 @@ use coffer_core::restarts::docker::DRIVER;
 use coffer_core::service::TaskSpec;
 use coffer_core::service::task::HeldVersion;
 use coffer_fusefs::File;
+use coffer_runner::InspectedContainer;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -28,7 +30,9 @@ use crate::certificates::{public_file, version_of};
 use crate::opens::Opened;
 
 const CONNECTIONS_MAX: usize = 64;
-const REQUEST_BYTES_MAX: u64 = 256;
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
+/// A shorter value would turn up inside other settings by chance.
+const COPY_BYTES_MIN: usize = 6;
 
 /// The variables that one start of a program gets.
 pub(super) struct Launch {
@@ -50,7 +54,7 @@ impl Source {
         self.version_of(self.index()?)
     }
 
-    fn files_by_path(&self) -> BTreeMap<&str, &File> {
+    pub(super) fn files_by_path(&self) -> BTreeMap<&str, &File> {
         self.files.iter().map(|file| (file.name.as_str(), file)).collect()
     }
 
@@ -128,8 +132,41 @@ impl Source {
         Some(Vec::from_iter(versions.collect::<BTreeSet<_>>()))
     }
 
+    /// Compares the variables with a container's own settings. Returns the names that they override,
+    /// and the versions whose values are inside its other variables or its arguments.
+    pub(super) fn compare_with(
+        &self,
+        details: &InspectedContainer,
+        from_image: &[String],
+    ) -> (String, Vec<HeldVersion>) {
+        let variables = self.variables().unwrap_or_default();
+        let local =
+            details.variables().filter(|entry| !from_image.iter().any(|other| other == entry));
+
+        let mut overridden = Vec::new();
+        let mut texts: Vec<_> = details.command().collect();
+        for (name, value) in local.filter_map(|entry| entry.split_once('=')) {
+            match variables.get(name) {
+                Some(file) if file.content.expose() != value.as_bytes() => overridden.push(name),
+                Some(_) => {}
+                None => texts.push(value),
+            }
+        }
+
+        let mut copied = variables;
+        copied.retain(|_, file| {
+            let value = str::from_utf8(file.content.expose()).unwrap_or_default();
+            value.len() >= COPY_BYTES_MIN && texts.iter().any(|text| text.contains(value))
+        });
+        overridden.sort_unstable();
+        (overridden.join(", "), self.versions_of(&copied))
+    }
+
     pub(super) fn launch(&self) -> Launch {
-        let variables = self.variables();
+        self.launch_with(self.variables())
+    }
+
+    fn launch_with(&self, variables: Option<BTreeMap<&str, &File>>) -> Launch {
         let files = || variables.iter().flat_map(BTreeMap::values);
         let values = variables.as_ref().map(|variables| {
             let values = variables.iter().map(|(name, file)| {
@@ -169,17 +206,19 @@ async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
     let mut line = String::new();
     let mut reader = BufReader::new((&mut stream).take(REQUEST_BYTES_MAX));
     timeout(ENGINE_RESPONSE_TIMEOUT, reader.read_line(&mut line)).await??;
-    let request =
-        line.trim_end().split_once(' ').filter(|(id, _)| parse_container_id(id) == Some(id));
-    let (id, volume) = request.ok_or(io::ErrorKind::InvalidData)?;
-    let json = match volumes.launch_container(id, volume) {
-        Some(launch) => {
+
+    let mut words = line.trim_end().split(' ');
+    let id = words.next().filter(|id| parse_container_id(id) == Some(id));
+    let (id, volume) = id.zip(words.next()).ok_or(io::ErrorKind::InvalidData)?;
+
+    let json = match volumes.launch_container(id, volume, words) {
+        Ok(launch) => {
             volumes
                 .audit_launch(id, volume, peer.pid().unwrap_or(0).cast_unsigned(), launch.opens)
                 .await;
             launch.json
         }
-        None => encode(&Err(VolumeError::NotYet(volume.to_owned()).to_string())),
+        Err(error) => encode(&Err(error.to_string())),
     };
     volumes.save_ledger();
     volumes.changed.notify_one();
@@ -188,19 +227,37 @@ async fn respond(mut stream: UnixStream, volumes: &Volumes) -> io::Result<()> {
 
 impl Volumes {
     /// Returns a container's variables. It holds these versions until its next start.
-    fn launch_container(&self, id: &str, volume: &str) -> Option<Launch> {
+    fn launch_container<'a>(
+        &self,
+        id: &str,
+        volume: &str,
+        references: impl Iterator<Item = &'a str>,
+    ) -> Result<Launch, VolumeError> {
         let inner = &mut *self.inner.lock();
-        let source = inner.files.sources.get(volume)?;
-        let launch = source.launch();
+        let source = inner.files.sources.get(volume);
+        let source = source.ok_or_else(|| VolumeError::NotYet(volume.to_owned()))?;
+
+        let references = source.own_references(references);
+        let (launch, held) = if source.tag.is_some() {
+            let files = source.resolve(&references).map_err(|path| VolumeError::NoValue {
+                volume: volume.to_owned(),
+                path: path.to_owned(),
+            })?;
+            let held = source.versions_of(&files);
+            (source.launch_with(Some(files)), held)
+        } else {
+            (source.launch(), source.held())
+        };
+
         let key = (id.to_owned(), volume.to_owned());
-        if source.index().is_some() {
+        if source.tag.is_some() || source.index().is_some() {
             let record =
-                Record { held: source.held(), opened: launch.opened.clone(), ..Record::default() };
+                Record { held, references, opened: launch.opened.clone(), ..Record::default() };
             inner.ledger.launches.insert(key, record);
         } else {
             inner.ledger.launches.remove(&key);
         }
-        Some(launch)
+        Ok(launch)
     }
 
     /// Records the opens before the container starts, because it may be gone soon after. Unlike an

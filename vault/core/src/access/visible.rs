@@ -184,6 +184,16 @@ impl Rights {
         ] {
             holders.retain(|holder| self.may(Verb::See, Kind::Service, &holder.volume));
         }
+        // These name secrets, as the volume's list of files does.
+        for holders in
+            [&mut facts.delivery.holders_without_values, &mut facts.delivery.overridden_holders]
+        {
+            holders.retain(|holder| {
+                state
+                    .service_named(&holder.volume)
+                    .is_some_and(|volume| self.may_see_contents(volume))
+            });
+        }
         for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
             failure.reason = self.visible_reason(failure).to_owned();
         }

@@ -11,10 +11,11 @@ use crate::words::quoted;
 /// The maximum number of names listed in one warning.
 const NAMES_SHOWN: usize = 10;
 
-/// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
-/// of the managers.
+/// Adds the delivery warnings. A broken application must not mask a failure of the managers, so the
+/// only urgent one is about a value that the store itself lacks.
 pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     warn_about_containers(problems, warnings);
+    warn_about_variables(problems, warnings);
     warn_about_holders(problems, warnings);
     warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
@@ -126,6 +127,30 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
                 "{first} reports: {reason}. If Docker is gone for good, turn the volume driver off"
             ),
             Topic::for_objects("holders-unknown", &nodes),
+        ));
+    }
+}
+
+fn warn_about_variables(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
+    if !problems.holders_without_values.is_empty() {
+        let holders = descriptions(&problems.holders_without_values);
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        warnings.push(warning(
+            true,
+            format!("these containers could not start again, because a value is gone: {list}"),
+            "bring it back with 'coffer secret undelete', or remove its line from the app's env file and run: docker compose up -d",
+            Topic::for_objects("values-missing", &holders),
+        ));
+    }
+
+    if !problems.overridden_holders.is_empty() {
+        let holders = descriptions(&problems.overridden_holders);
+        let list = truncated_list(&holders, NAMES_SHOWN);
+        warnings.push(warning(
+            false,
+            format!("a volume overrides variables that these containers set themselves: {list}"),
+            "remove each from the container's settings or from the folder. To keep Compose's precedence, see: coffer import compose --help",
+            Topic::for_objects("variables-overridden", &holders),
         ));
     }
 }

@@ -59,6 +59,7 @@ pub struct Observation {
 /// A holder's use of one volume.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Mount {
     /// The versions that it was last started or signaled with.
     pub held: Vec<HeldVersion>,
@@ -67,11 +68,18 @@ pub struct Mount {
     pub next: Option<Vec<HeldVersion>>,
     /// The team that owns the volume.
     pub team: String,
+    /// Whether it gets only the values that its placeholders name.
+    pub is_partial: bool,
+    /// The versions whose values are in the engine's settings for it. It has them until it is
+    /// recreated.
+    pub copied: Vec<HeldVersion>,
     /// This and the remaining fields are reported as they are.
     pub opened: Vec<HeldVersion>,
     pub is_unobserved: bool,
     pub lacks_variables: bool,
     pub has_old_variables: bool,
+    pub missing_value: String,
+    pub overridden: String,
 }
 
 /// A container's labels and options, or a unit's settings.
@@ -174,6 +182,25 @@ impl Condition {
 }
 
 impl Mount {
+    /// Returns those of a volume's versions that this holder can get.
+    pub(super) fn share_of(&self, shown: &[HeldVersion]) -> Vec<HeldVersion> {
+        if !self.is_partial {
+            return shown.to_vec();
+        }
+
+        let named = self.held.iter().chain(self.next.iter().flatten());
+        let objects: BTreeSet<_> = named.map(|held| held.object).collect();
+        shown.iter().filter(|held| objects.contains(&held.object)).copied().collect()
+    }
+
+    /// Keeps the copies that the same container was seen to have. The node cannot find a value that
+    /// has been replaced.
+    pub(super) fn remember_copies(&mut self, previous: &Self) {
+        let found: BTreeSet<_> = self.copied.iter().map(|held| held.object).collect();
+        self.copied.extend(previous.copied.iter().filter(|held| !found.contains(&held.object)));
+        self.copied.sort_unstable();
+    }
+
     /// Returns whether a start would give the holder other versions. An empty volume is no reason
     /// for a restart.
     pub(super) fn is_outdated(&self) -> bool {
@@ -213,7 +240,7 @@ impl Observation {
     pub(super) fn gone(&self, survey: &Survey) -> Self {
         let mut gone = Self { probe: None, has_reloaded: false, ..self.clone() };
         for (volume, mount) in &mut gone.mounts {
-            mount.next = survey.shown.get(volume).cloned();
+            mount.next = survey.shown.get(volume).map(|shown| mount.share_of(shown));
         }
 
         let was_stopped = survey.killed.contains(&self.id)

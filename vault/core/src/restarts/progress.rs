@@ -300,6 +300,9 @@ impl Progress {
             if !is_known || mount.held.is_empty() {
                 mount.held.clone_from(&previous.held);
             }
+            if seen.id == self.seen.id {
+                mount.remember_copies(previous);
+            }
             has_new_values |= !previous.held.is_empty() && mount.held != previous.held;
         }
 

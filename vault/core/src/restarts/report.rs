@@ -108,13 +108,16 @@ impl Restarts {
         let is_silent = !self.survey.answering.contains(&seen.kind);
         let awaits_restart =
             holder.awaits_restart() && (mount.is_outdated() || holder.lacks_network);
-        let missing_volume = seen.missing_volume().filter(|_| awaits_restart && !is_silent);
+        let missing_volume = seen
+            .missing_volume()
+            .filter(|_| awaits_restart && !is_silent && mount.missing_value.is_empty());
 
         let mut reported = ReportedHolder {
             awaits_restart,
             dependency: dependency.map(|other| other.seen.name.clone()).unwrap_or_default(),
             missing_volume: missing_volume.unwrap_or_default().to_owned(),
             mistake: seen.settings.mistake.clone(),
+            missing_value: mount.missing_value.clone(),
             is_delivery_only: seen.settings.is_delivery_only,
             ..ReportedHolder::new(seen.kind, &seen.name, mount.held.clone(), on_rotation)
         };
@@ -123,7 +126,7 @@ impl Restarts {
         if let Some(mut failure) = self.describe_failure(holder, dependency.is_some()) {
             // It counts as having tried the newest files if it never will.
             if !failure.is_recovering && !shown.is_empty() || reported.held.is_empty() {
-                reported.held = mount.next.clone().unwrap_or_else(|| shown.to_vec());
+                reported.held = mount.next.clone().unwrap_or_else(|| mount.share_of(shown));
             }
             failure.worked_with = replaced_versions(holder);
 
@@ -136,7 +139,7 @@ impl Restarts {
         let is_unnotified =
             seen.kind == HolderKind::Container && on_rotation == OnRotation::Nothing;
         if is_unnotified && !(is_silent && shown.is_empty()) {
-            reported.held = shown.to_vec();
+            reported.held = mount.share_of(shown);
         }
 
         reported.proof = match holder.phase {
@@ -153,8 +156,11 @@ impl Restarts {
             reported.image.clone_from(&seen.settings.image);
         }
 
+        let opened: BTreeSet<_> = mount.opened.iter().chain(&mount.copied).copied().collect();
         ReportedHolder {
-            opened: mount.opened.clone(),
+            opened: Vec::from_iter(opened),
+            has_copies: !mount.copied.is_empty(),
+            overridden: mount.overridden.clone(),
             is_unobserved: mount.is_unobserved,
             lacks_variables: mount.lacks_variables,
             has_old_variables: mount.has_old_variables,

@@ -39,6 +39,8 @@ pub enum Cause {
     AwaitsDependency(String),
     /// It is left running, because it could not start again without this volume.
     LacksVolume(String),
+    /// The same, without the value that one of its placeholders names.
+    LacksValue(String),
     /// It has just been restarted or signaled, or has reopened a file, and may yet fail.
     Settling,
     /// It failed with another version, and has yet to stay up with this one.
@@ -58,6 +60,8 @@ pub enum Cause {
     /// Nothing tells the program about a new version.
     NotNotified,
     IgnoredSignal,
+    /// The engine's settings for a container contain the old value.
+    Copied,
     /// It may have opened the old version during a gap in observation.
     Assumed,
     Unobserved,
@@ -108,6 +112,7 @@ impl Cause {
             self,
             Self::NotNotified
                 | Self::IgnoredSignal
+                | Self::Copied
                 | Self::Assumed
                 | Self::Unobserved
                 | Self::DeliveryOnly
@@ -117,7 +122,10 @@ impl Cause {
 
     /// Returns whether the new version has failed, so that waiting will not help.
     pub fn has_failed(&self) -> bool {
-        matches!(self, Self::Failed(_) | Self::RestartsPaused | Self::LacksVolume(_))
+        matches!(
+            self,
+            Self::Failed(_) | Self::RestartsPaused | Self::LacksVolume(_) | Self::LacksValue(_)
+        )
     }
 
     /// Returns whether Coffer cannot finish without an operator.
@@ -160,6 +168,12 @@ impl fmt::Display for Cause {
                     f,
                     "it is not restarted, because it could not start again without volume {name}"
                 );
+            }
+            Self::LacksValue(path) => {
+                return write!(f, "it is not restarted, because its folder no longer has {path}");
+            }
+            Self::Copied => {
+                "Docker's settings for it contain an old value, inside another variable or an argument; change them and recreate it, or see 'coffer import compose'"
             }
             Self::NotNotified => "it has not opened the new version",
             Self::IgnoredSignal => "it was notified, but has not opened the new version",

@@ -58,7 +58,9 @@ impl TaskSpec {
 
     pub(super) fn validate_variables(&self, is_volume: bool) -> Result<(), VariableError> {
         let is_live = !is_volume && matches!(self.follow, Follow::Live(_));
-        if self.environment.has_variables && (is_live || self.image.is_some()) {
+        if self.environment.has_variables && (is_live || self.image.is_some())
+            || self.environment.tag.is_some() && !is_volume
+        {
             return Err(VariableError::Folders);
         }
         let env_names = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));

@@ -122,6 +122,12 @@ pub struct ReportedHolder {
     pub missing_volume: String,
     /// Describes a label or setting that was ignored. Usually empty.
     pub mistake: String,
+    /// The path in one of its placeholders that the volume cannot fill in. Usually empty.
+    pub missing_value: String,
+    /// The variables in which the volume overrides its own setting, separated by commas.
+    pub overridden: String,
+    /// Whether its settings in the engine contain a value, which only recreating it changes.
+    pub has_copies: bool,
     /// Whether it mounts a volume that is meant for variables, but started without them.
     pub lacks_variables: bool,
     /// Whether a restart would give it other variables, even if only by adding or removing one.
@@ -184,6 +190,9 @@ impl ReportedHolder {
             dependency: String::new(),
             missing_volume: String::new(),
             mistake: String::new(),
+            missing_value: String::new(),
+            overridden: String::new(),
+            has_copies: false,
             lacks_variables: false,
             has_old_variables: false,
             failure: None,
@@ -208,6 +217,7 @@ impl ReportedHolder {
     fn sanitize(&mut self) {
         let Self { name, image, dependency, missing_volume, mistake, .. } = self;
         [name, image, dependency, missing_volume, mistake].into_iter().for_each(sanitize);
+        [&mut self.missing_value, &mut self.overridden].into_iter().for_each(sanitize);
 
         if let Some(failure) = &mut self.failure {
             sanitize(&mut failure.reason);
@@ -309,6 +319,9 @@ impl ServiceSpec {
         if let Some(grant) = variable.filter(|_| !self.task.environment.has_variables) {
             return Err(SpecError::NoVariables { name: grant.name.clone() });
         }
+        if self.task.environment.tag.is_some() && !self.task.only_follows_one_folder() {
+            return Err(SpecError::Placeholders);
+        }
         if self.paths().any(|path| path.split('/').next() == Some(INDEX_FILE)) {
             return Err(SpecError::ReservedTarget);
         }
@@ -318,6 +331,16 @@ impl ServiceSpec {
             next.strip_prefix(**path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         });
         conflict.map_or(Ok(()), |(path, _)| Err(SpecError::PathTwice { path: (*path).to_owned() }))
+    }
+}
+
+impl TaskSpec {
+    fn only_follows_one_folder(&self) -> bool {
+        let has_certificates = self.has_roots || !self.certificates.is_empty();
+        let has_named_files = !self.grants.iter().all(Grant::is_followed);
+
+        let Environment { folders, has_variables, .. } = &self.environment;
+        folders.len() == 1 && !has_variables && !has_certificates && !has_named_files
     }
 }
 

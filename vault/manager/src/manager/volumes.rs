@@ -118,6 +118,18 @@ impl Manager {
         self.change(context, vec![volume.id.object()], action).await
     }
 
+    /// Refuses to take a value from a Compose app's containers, unless that is forced.
+    pub(super) fn protect_placeholders(
+        &self,
+        context: &RequestContext,
+        action: &Action,
+    ) -> Result<(), Refusal> {
+        if context.is_forced || context.actor.is_none() {
+            return Ok(());
+        }
+        self.consensus.with_state(|state| state.protect_placeholders(action))
+    }
+
     /// Returns whether `protect_volumes` could refuse an action. It never refuses a rollback or a
     /// scheduled rotation.
     pub(super) fn may_affect_volumes(&self, action: &Action) -> bool {

@@ -15,7 +15,9 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::pruner::{OVERSIZED_LABEL, Pruner};
-use super::replies::{Event, InspectedContainer, ListedContainer, ListedPort, VolumeList};
+use super::replies::{
+    Event, InspectedContainer, InspectedImage, ListedContainer, ListedPort, VolumeList,
+};
 use crate::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
@@ -217,6 +219,12 @@ impl Engine {
     /// Returns the engine's description of a container.
     pub async fn inspect(&self, container: &str) -> Result<InspectedContainer, LocalError> {
         self.describe(&format!("/containers/{container}/json")).await
+    }
+
+    /// Returns the variables that an image sets, as `NAME=VALUE`.
+    pub async fn image_variables(&self, id: &str) -> Result<Vec<String>, LocalError> {
+        let image: InspectedImage = self.describe(&format!("/images/{id}/json")).await?;
+        Ok(image.config.and_then(|config| config.env).unwrap_or_default())
     }
 
     /// Starts, stops or restarts a container, depending on `verb`, and waits until the engine has

@@ -72,6 +72,22 @@ pub struct InspectedContainer {
     /// How often its restart policy has restarted it since it was last started on request.
     pub restart_count: u64,
     mounts: Option<Vec<MountPoint>>,
+    path: String,
+    args: Option<Vec<String>>,
+    config: Config,
+}
+
+/// The engine's description of an image.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct InspectedImage {
+    pub config: Option<Config>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Config {
+    pub env: Option<Vec<String>>,
 }
 
 /// The state of a container's current or most recent run.
@@ -123,6 +139,20 @@ impl InspectedContainer {
         self.host_config.init == Some(true)
             && self.host_config.pid_mode.is_empty()
             && self.mounts.iter().flatten().any(|mount| mount.destination == "/sbin/docker-init")
+    }
+
+    /// Returns the variables that the engine has for it, as `NAME=VALUE`.
+    pub fn variables(&self) -> impl Iterator<Item = &str> {
+        self.config.env.iter().flatten().map(String::as_str)
+    }
+
+    /// Returns its program and arguments.
+    pub fn command(&self) -> impl Iterator<Item = &str> {
+        [&self.path].into_iter().chain(self.args.iter().flatten()).map(String::as_str)
+    }
+
+    pub fn settings(&self) -> impl Iterator<Item = &str> {
+        self.variables().chain(self.command())
     }
 
     pub fn pid(&self) -> Option<u64> {

@@ -123,8 +123,13 @@ impl VolumePage {
             _ => "All nodes".to_owned(),
         };
         let environment = self.summary.spec.environment.as_ref();
-        let has_variables = environment.is_some_and(|environment| environment.has_variables);
-        let delivery = if has_variables { "Variables and files" } else { "Files" };
+        let delivery = match environment {
+            Some(environment) if environment.has_variables => "Variables and files",
+            Some(environment) if !environment.placeholder_tag.is_empty() => {
+                "Values of a Compose app"
+            }
+            _ => "Files",
+        };
         [("Placement", text), ("Delivered as", delivery.to_owned())]
     }
 

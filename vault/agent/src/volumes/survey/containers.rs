@@ -92,6 +92,7 @@ impl Surveyor {
         self.mounts = mounts;
         self.inspected.extend(inspected);
         self.remember(listed, survey);
+        self.inspect_images(volumes).await;
 
         for removed in launched.iter().filter(|(id, _)| !self.containers.contains_key(id)) {
             volumes.inner.lock().ledger.launches.remove(removed);
@@ -124,6 +125,26 @@ impl Surveyor {
             .filter_map(|(id, details)| Some((id.clone(), containers::init_pid(details)?)))
             .collect();
         self.sees_processes |= !self.inits.is_empty();
+    }
+
+    /// Finds the variables that containers have only from their images. A volume is meant to
+    /// override those.
+    async fn inspect_images(&mut self, volumes: &Volumes) {
+        let mut images = BTreeSet::new();
+        for (id, container) in &self.containers {
+            let inner = volumes.inner.lock();
+            let mut sources = container.volumes.iter().filter_map(|volume| inner.source(volume));
+            if sources.any(|source| source.index_version().is_some()) {
+                images.extend(self.inspected.get(id).map(|details| details.image.clone()));
+            }
+        }
+
+        self.image_variables.retain(|image, _| images.remove(image));
+        for image in images {
+            if let Ok(variables) = volumes.engine.image_variables(&image).await {
+                self.image_variables.insert(image, variables);
+            }
+        }
     }
 
     /// Notes the containers that have reopened a changed file. This uses the previous survey,
@@ -296,16 +317,23 @@ impl Surveyor {
         let source = inner.source(volume);
         let index = source.and_then(Source::index_version);
 
+        let record = inner.ledger.containers.get(&key);
+        let held = match record {
+            Some(record) => record.held.clone(),
+            None => versions_at_start(&inner.ledger, volume, container, details),
+        };
+        if let Some(source) = source.filter(|source| source.tag.is_some()) {
+            return source.placeholder_mount(details, launch, held);
+        }
+
         // The runtime refuses to start a container whose volume no longer has variables.
-        let can_start =
-            inner.has(volume) && (launch.is_none() || index.is_some() || !container.is_alive());
+        let has_lost_variables =
+            launch.is_some_and(|launch| index.is_none() || !launch.references.is_empty());
+        let can_start = inner.has(volume) && !(has_lost_variables && container.is_alive());
         let next = can_start.then(|| inner.visible_versions(volume));
         let team = source.map(|source| source.team.clone()).unwrap_or_default();
 
-        let Some(record) = inner.ledger.containers.get(&key) else {
-            let held = versions_at_start(&inner.ledger, volume, container, details);
-            return Mount { held, next, team, ..Mount::default() };
-        };
+        let Some(record) = record else { return Mount { held, next, team, ..Mount::default() } };
 
         let has_assumptions = record.opened.has_assumptions();
         let files = source.filter(|_| has_assumptions).map(|source| source.file_set().track_all());
@@ -323,8 +351,15 @@ impl Surveyor {
         let has_variables = launch.is_some() || details.has_own_init();
         let at_start = launch.map_or(&record.held, |launch| &launch.held);
 
+        let from_image = self.image_variables.get(&details.image).filter(|_| has_variables);
+        let comparison =
+            source.zip(from_image).map(|(source, image)| source.compare_with(details, image));
+        let (overridden, copied) = comparison.unwrap_or_default();
+
         Mount {
-            held: record.held.clone(),
+            held,
+            overridden,
+            copied,
             next,
             team,
             opened: Vec::from_iter(opened),
@@ -334,6 +369,7 @@ impl Surveyor {
                 && !containers::declines_variables(&container.labels),
             has_old_variables: has_variables
                 && index.is_some_and(|index| !at_start.is_empty() && !at_start.contains(&index)),
+            ..Mount::default()
         }
     }
 

@@ -19,7 +19,7 @@ pub const VARIABLES_PREFIX: &str = "variables:";
 
 /// Returns the patterns of the secrets from which a spec takes variables.
 pub(super) fn variable_sources(spec: &TaskSpec) -> impl Iterator<Item = Names> {
-    let folders = spec.environment.folders.iter().filter(|_| spec.environment.has_variables);
+    let folders = spec.environment.folders.iter().filter(|_| spec.environment.sets_variables());
     let named = spec.grants.iter().filter(|grant| {
         grant.variable.is_some() && grant.class.is_secret() && !grant.is_followed()
     });

@@ -55,6 +55,7 @@ struct Desired {
 type Copies = BTreeMap<(ServiceId, NodeId), (Desired, Option<Cause>)>;
 
 /// A node's report on one holder and one object.
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Evidence<'a> {
     kind: HolderKind,
     name: String,
@@ -68,6 +69,7 @@ struct Evidence<'a> {
     delay: Option<Cause>,
     /// The restart or signal that is still outstanding.
     action: Option<Cause>,
+    has_copies: bool,
     is_notified: bool,
     is_observed: bool,
     is_delivery_only: bool,
@@ -84,6 +86,7 @@ impl Evidence<'_> {
             (HolderState::Behind, self.delay)
         } else if has_opened_other && !is_delivery_only {
             let cause = match (self.is_observed, self.is_notified) {
+                _ if self.has_copies => Cause::Copied,
                 (false, _) => Cause::Assumed,
                 (true, true) => Cause::IgnoredSignal,
                 (true, false) => Cause::NotNotified,
@@ -201,7 +204,7 @@ impl Holder {
     /// Returns the reason for its state and, if it is stale, what to do about it.
     pub fn reason(&self) -> String {
         let Some(cause) = &self.cause else { return String::new() };
-        if self.state != HolderState::Stale || cause.is_pending() {
+        if self.state != HolderState::Stale || cause.is_pending() || *cause == Cause::Copied {
             return cause.to_string();
         }
         let name = quoted(&self.name);
@@ -471,6 +474,7 @@ impl State {
             failure: None,
             delay: None,
             action: None,
+            has_copies: false,
             is_notified: spec.is_some_and(|spec| matches!(spec.follow, Follow::Live(Some(_)))),
             is_observed: is_volume || !is_unobserved,
             is_delivery_only: false,
@@ -501,6 +505,9 @@ impl State {
         });
 
         let action = match reported.on_rotation {
+            OnRotation::Restart if !reported.missing_value.is_empty() => {
+                Some(Cause::LacksValue(reported.missing_value.clone()))
+            }
             OnRotation::Restart if !reported.missing_volume.is_empty() => {
                 Some(Cause::LacksVolume(reported.missing_volume.clone()))
             }
@@ -523,6 +530,7 @@ impl State {
             action: action
                 .filter(|_| is_outdated)
                 .or_else(|| (reported.proof == Proof::Pending).then_some(Cause::Settling)),
+            has_copies: reported.has_copies,
             is_notified: reported.on_rotation == OnRotation::Signal,
             is_observed: !reported.is_unobserved,
             is_delivery_only: reported.is_delivery_only,

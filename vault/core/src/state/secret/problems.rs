@@ -36,6 +36,10 @@ pub struct DeliveryProblems {
     pub mistyped_holders: Vec<HolderProblem>,
     /// The containers that are not restarted, because they could not start again.
     pub unrestartable_holders: Vec<HolderProblem>,
+    /// The containers with a placeholder that their volume cannot fill in.
+    pub holders_without_values: Vec<HolderProblem>,
+    /// The containers that set a variable themselves, and get another value from their volume.
+    pub overridden_holders: Vec<HolderProblem>,
     /// The nodes that cannot query Docker or systemd, each with the reason.
     pub blind_nodes: Vec<(String, String)>,
     /// The volumes whose rolling restart stopped because of a failure.
@@ -296,6 +300,12 @@ impl State {
         }
         if !mistake.is_empty() {
             problems.mistyped_holders.push(problem(format!(" ({mistake})")));
+        }
+        if !holder.missing_value.is_empty() {
+            problems.holders_without_values.push(problem(format!(" ({})", holder.missing_value)));
+        }
+        if !holder.overridden.is_empty() {
+            problems.overridden_holders.push(problem(format!(" ({})", holder.overridden)));
         }
         if !missing_volume.is_empty() {
             problems.unrestartable_holders.push(problem(format!(" (volume {missing_volume})")));

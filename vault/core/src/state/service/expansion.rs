@@ -296,7 +296,7 @@ impl<'a> Selection<'a> {
         let is_free = self.has_room_for(path)
             && (is_delivered || !self.conflicts_with_earlier_folder(state, secret, path));
         let target = Target::parse(path).ok().filter(|_| is_free);
-        let mut grant = Grant {
+        let grant = Grant {
             class: Class::Secret,
             object: secret.id,
             version: VersionRef::Label(VersionLabel::current()),
@@ -311,6 +311,10 @@ impl<'a> Selection<'a> {
             is_delivery_only: false,
         };
         let environment = &self.spec.task.environment;
+        if environment.tag.is_some() {
+            // Only a placeholder can use the secret, so its name needs no approval.
+            return self.hold_back_unfit(state, secret, grant, false).map(Some);
+        }
         if !environment.has_variables {
             return Ok(Some(grant));
         }
@@ -326,15 +330,27 @@ impl<'a> Selection<'a> {
             return Err(Omission::Dangerous(variable));
         }
         let needs_word = !is_allowed && variable.as_str() == STAGE;
-        let unfit = delivered_forms(secret).find_map(|form| unfit_reason(form, needs_word));
-        if let Some(reason) = unfit {
-            let Some(number) = self.last_good_version(state, secret, path, needs_word) else {
-                return Err(reason);
-            };
-            grant.version = VersionRef::Number(number);
-            self.problems.push(FolderProblem::HeldBack(secret.name.clone(), number, reason));
-        }
+        let grant = self.hold_back_unfit(state, secret, grant, needs_word)?;
         Ok(Some(Grant { variable: Some(variable), ..grant }))
+    }
+
+    /// Pins a grant to an earlier version, if its secret's value cannot be a variable.
+    fn hold_back_unfit(
+        &mut self,
+        state: &State,
+        secret: &Secret,
+        grant: Grant,
+        needs_word: bool,
+    ) -> Result<Grant, Omission> {
+        let unfit = delivered_forms(secret).find_map(|form| unfit_reason(form, needs_word));
+        let Some(reason) = unfit else { return Ok(grant) };
+
+        let Some(number) = self.last_good_version(state, secret, grant.target.as_str(), needs_word)
+        else {
+            return Err(reason);
+        };
+        self.problems.push(FolderProblem::HeldBack(secret.name.clone(), number, reason));
+        Ok(Grant { version: VersionRef::Number(number), ..grant })
     }
 
     /// Returns the version that a delivered variable keeps while its current one is unfit.
@@ -342,10 +358,11 @@ impl<'a> Selection<'a> {
         &self,
         state: &State,
         secret: &Secret,
-        path: &'a str,
+        path: &str,
         needs_word: bool,
     ) -> Option<u32> {
-        let delivered = self.delivered.get(&(secret.id, path))?;
+        let delivered: &BTreeMap<(ObjectId, &str), &Grant> = &self.delivered;
+        let delivered = delivered.get(&(secret.id, path))?;
         let previous = VersionRef::Label(VersionLabel::previous());
         let recent = [&delivered.version, &previous]
             .into_iter()

@@ -8,13 +8,14 @@ use super::expansion::{Expansion, FolderProblem, Omission, delivered_forms};
 use crate::access::{FOREVER, Kind, RefusalKind, RequiredRight, Rights, Verb};
 use crate::environment::{Environment, FOLLOWERS_MAX, Folder, STAGE};
 use crate::id::{ObjectId, ServiceId};
+use crate::name::Folded;
 use crate::secret::Meta;
 use crate::secret::fields::Form;
 use crate::service::{Cause, Follow, Grant, Service, ServiceSpec, TaskSpec};
-use crate::state::command::{Action, ObjectKind, Refusal, ServiceAction};
+use crate::state::command::{Action, ObjectKind, Refusal, SecretAction, ServiceAction};
 use crate::state::event::{Event, EventAction};
 use crate::state::{Stamp, State};
-use crate::words::truncated_list;
+use crate::words::{quoted, truncated_list};
 
 const NOTICES_MAX: usize = 100;
 /// The number of followers whose problems a write reports. `status` has the others.
@@ -84,6 +85,9 @@ impl Rights {
                 let description = self.describe_problem(service, problem);
                 notices.warnings.push(format!("{follower}: {description}"));
             }
+            if is_examined && service.spec.task.environment.tag.is_some() {
+                notices.warnings.extend(self.describe_unused(state, service, names));
+            }
             notices.warnings.truncate(NOTICES_MAX);
             notices.followers.push(follower);
             if service.spec.is_volume()
@@ -94,6 +98,31 @@ impl Rights {
         }
         notices.followers.sort();
         notices
+    }
+
+    /// Warns about new names in a Compose app's folder, which reach no container by themselves.
+    fn describe_unused(
+        &self,
+        state: &State,
+        volume: &Service,
+        names: &BTreeSet<&str>,
+    ) -> Option<String> {
+        let folder = volume.spec.live_folders().first()?;
+        let secrets = names
+            .iter()
+            .filter(|name| folder.relative(name).is_some())
+            .filter_map(|name| state.secrets().by_name(&Folded::of(name)));
+
+        let unused: Vec<_> = secrets
+            .filter(|secret| secret.next == 2 && !state.is_named_by_placeholder(volume, secret.id))
+            .map(|secret| secret.name.to_string())
+            .collect();
+        (!unused.is_empty() && self.may(Verb::See, Kind::Service, volume.spec.name.as_str())).then(|| {
+            format!(
+                "no container uses {} yet. To give a Compose app a new variable, add it to its env file, and run 'coffer import compose' again",
+                truncated_list(&unused, NAMES_SHOWN)
+            )
+        })
     }
 
     /// Warns about the followers that lose a file or variable when these names change.
@@ -154,6 +183,32 @@ impl State {
             let entries = self.followed.range((folder.clone(), ServiceId::from(ObjectId::MIN))..);
             entries.map_while(move |(followed, id)| (*followed == folder).then_some(*id))
         })
+    }
+
+    fn is_named_by_placeholder(&self, volume: &Service, secret: ObjectId) -> bool {
+        let uses = self.volume_uses(volume.spec.name.as_str());
+        let mut holders = uses.flat_map(|(_, usage)| &usage.holders);
+        volume.spec.task.environment.tag.is_some()
+            && holders.any(|holder| !holder.given(secret).is_empty())
+    }
+
+    /// Refuses to remove or rename a secret without which a container could not start again.
+    pub fn protect_placeholders(&self, action: &Action) -> Result<(), Refusal> {
+        if let Action::Secret(SecretAction::Batch(batch)) = action {
+            return batch.steps.iter().try_for_each(|step| self.protect_placeholders(step));
+        }
+        let Action::Secret(SecretAction::Remove(_, id) | SecretAction::Rename(id, _)) = action
+        else {
+            return Ok(());
+        };
+
+        let is_used = self.readers_of(*id).any(|volume| self.is_named_by_placeholder(volume, *id));
+        let Some(secret) = self.secrets().get(*id).filter(|_| is_used) else { return Ok(()) };
+        let name = quoted(&secret.name);
+        let text = format!(
+            "a container uses {name}, and could not start again without it. Remove its line from the app's env file and run 'docker compose up -d' first, or run: coffer secret rm --force {name}"
+        );
+        Err(RefusalKind::Invalid.with_message(text).into())
     }
 
     /// Returns the memory of the grants that a new name adds.

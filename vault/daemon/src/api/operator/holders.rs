@@ -12,6 +12,7 @@ use coffer_core::service::Service;
 use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
+use coffer_core::service::volume::ReportedHolder;
 use coffer_core::state::{ChangeState, Holder, State, Verdict};
 use coffer_proto::v1;
 
@@ -234,12 +235,9 @@ pub(super) fn add_volume_holders(
         };
         let outdated =
             held.iter().filter(is_outdated).count() + usize::from(certificates == "outdated");
-        if reported.lacks_variables {
-            status.warnings.push(format!(
-                "container {} on {} started without the variables: add 'runtime: coffer' (in a Swarm, the init helper), or the label coffer.env=false if it needs only the files",
-                reported.name,
-                state.node_name(node)
-            ));
+        for problem in variable_problems(reported, rights.may_see_contents(service)) {
+            let host = state.node_name(node);
+            status.warnings.push(format!("container {} on {host} {problem}", reported.name));
         }
         status.holders.push(v1::VolumeHolder {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
@@ -254,4 +252,21 @@ pub(super) fn add_volume_holders(
             on_rotation: reported.on_rotation.to_string(),
         });
     }
+}
+
+/// Describes what is wrong with a container's variables.
+fn variable_problems(holder: &ReportedHolder, may_see_names: bool) -> Vec<String> {
+    let ReportedHolder { missing_value, overridden, .. } = holder;
+
+    let mut problems = Vec::new();
+    if holder.lacks_variables {
+        problems.push("started without the variables: add 'runtime: coffer' (in a Swarm, the init helper), or the label coffer.env=false if it needs only the files".to_owned());
+    }
+    if may_see_names && !overridden.is_empty() {
+        problems.push(format!("sets {overridden} itself, but gets the volume's values instead"));
+    }
+    if may_see_names && !missing_value.is_empty() {
+        problems.push(format!("could not start again, because the folder has no {missing_value}"));
+    }
+    problems
 }

@@ -55,9 +55,13 @@ impl Manager {
             let (index, after) = if changes.is_dry_run {
                 // A dry run takes as much CPU time as the change itself.
                 let slot = self.take_queue_slot(&context, &rights, &action).await;
+                let is_safe = self.protect_placeholders(&context, &action);
                 let after = self.simulate(&before, &context, action).await;
                 slot.finish();
-                (before.index(), after.map_err(CallError::from)?)
+                (
+                    before.index(),
+                    after.and_then(|after| is_safe.map(|()| after)).map_err(CallError::from)?,
+                )
             } else {
                 match self.act_for(context.clone(), action).await {
                     Err(CallError::Refused(refusal)) if refusal.needs_reseal() => continue,

@@ -25,6 +25,9 @@ fn report() -> VolumeReport {
         dependency: "db".into(),
         missing_volume: "bank".into(),
         mistake: "y".into(),
+        missing_value: "PW".into(),
+        overridden: "A, B".into(),
+        has_copies: true,
         has_old_variables: true,
         lacks_variables: true,
         failure: Some(HolderFailure {

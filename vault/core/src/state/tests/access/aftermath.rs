@@ -12,7 +12,7 @@ use proptest::test_runner::TestCaseError;
 use super::exposure::{open_case, person};
 use super::programs::{corp, set, token as access_token, token_login};
 use super::properties::check;
-use super::standing::{join_token, join_with, remove, sign_on, volume};
+use super::standing::{app_volume, join_token, join_with, remove, sign_on, volume};
 use super::*;
 use crate::exposure::{CaseAction, Item, ItemKind, Subject};
 
@@ -28,6 +28,8 @@ enum Step {
     MakeToken,
     /// She follows the production folder, and then her own.
     Follow,
+    /// She imports a Compose app into the production folder.
+    Import,
     /// She creates a secret in her own folder, or removes it.
     Plant(&'static str),
     Unplant(&'static str),
@@ -45,6 +47,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => any::<bool>().prop_map(Step::LogIn),
         1 => Just(Step::MakeToken),
         3 => Just(Step::Follow),
+        1 => Just(Step::Import),
         4 => name().prop_map(Step::Plant),
         3 => name().prop_map(Step::Unplant),
         3 => name().prop_map(Step::Write),
@@ -131,6 +134,7 @@ impl Story {
             Step::Follow => {
                 self.as_her(&create(volume(&format!("app-{label}"), &["prod/", "own/"])));
             }
+            Step::Import => _ = self.as_her(&create(app_volume(&format!("app-{label}"), "prod/"))),
             Step::Plant(name) => _ = self.as_her(&secret(&format!("own/{name}"))),
             Step::Unplant(name) => {
                 let id = id_of(&format!("own/{name}"));
@@ -226,6 +230,7 @@ impl Story {
             self.take(Step::Unplant(name));
         }
         self.take(Step::Follow);
+        self.take(Step::Import);
 
         if self.as_her(&Action::Secret(SecretAction::Read(vec![(id_of(target), 1)]))) {
             return Some("a login");

@@ -612,6 +612,17 @@ fn writer_of_a_variable_is_exposed_until_it_is_reviewed() {
 }
 
 #[test]
+fn writer_of_a_compose_apps_value_needs_a_review() {
+    let mut world = world();
+    world.store("prod/LEVEL", "info");
+    world.in_turn([create(standing::app_volume("shop", "prod/"))]);
+    world.lend("bob developer prod/*");
+
+    world.in_turn([open_case(person("bob"))]);
+    assert_eq!(world.item_state("variables:prod/*"), ItemState::Active);
+}
+
+#[test]
 fn destroyed_version_stays_in_the_report() {
     let mut world = world();
     world.store("shop-db", "one");

@@ -32,6 +32,15 @@ pub(super) fn volume(name: &str, folders: &[&str]) -> ServiceSpec {
     ServiceSpec { mode: Mode::Volume, task, ..spec(name) }
 }
 
+/// Returns the volume of a Compose app.
+pub(super) fn app_volume(name: &str, folder: &str) -> ServiceSpec {
+    let mut spec = volume(name, &[folder]);
+    let environment = &mut Arc::make_mut(&mut spec.task).environment;
+    environment.has_variables = false;
+    environment.tag = Some(crate::placeholder::Tag::from_entropy([1; 8]));
+    spec
+}
+
 pub(super) fn remove(name: &str) -> Action {
     Action::Access(PolicyChange::Remove(subject(name)))
 }
