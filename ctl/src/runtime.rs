@@ -1,10 +1,10 @@
 //! `coffer oci-runtime RUN_DIR ARG...`: the container runtime that Docker knows as `coffer`. It adds
-//! the variables of a container's volumes, and then becomes runc.
+//! the variables of a container's volumes, fills in its placeholders, and then becomes runc.
 //!
 //! It runs as root on the host, so it trusts only the sources of the mounts, which an image cannot
 //! choose. It opens nothing inside the container.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use coffer_core::environment::SOCKET;
 use coffer_core::name::ServiceName;
+use coffer_core::placeholder;
 use coffer_core::restarts::docker::UNAVAILABLE;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
@@ -30,12 +31,16 @@ use crate::{out, private_file};
 const CONFIG: &str = "config.json";
 /// The file in the bundle that holds the environment as Docker knows it.
 const ORIGINAL: &str = "coffer-original-env.json";
+/// The file in the bundle that holds the values of the container's placeholders, by reference.
+const VALUES: &str = "coffer-values.json";
 /// The options before runc's command that take a value.
 const GLOBAL_OPTIONS: [&str; 5] = ["--root", "--log", "--log-format", "--criu", "--rootless"];
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a daemon that is reloading, and how often to try.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+type Values = BTreeMap<String, String>;
 
 pub(crate) fn main(args: &[OsString]) -> ExitCode {
     // Unlike a limit on core dumps, this is not inherited by the container.
@@ -106,52 +111,95 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
             bundle.display()
         )));
     }
+
     let id = args.last().and_then(|id| id.to_str()).unwrap_or_default();
     let path = bundle.join(CONFIG);
     let mut config = read_json(&path)?;
+
+    let process = &config["process"];
+    let texts = entries(&process["env"]).chain(entries(&process["args"]));
+    let references: BTreeSet<_> = texts.flat_map(placeholder::references).collect();
+
+    // A variable's name never contains a colon, and a reference always does.
+    let (values, variables): (Values, Values) = fetch_all(run_dir, id, &config, &references)?
+        .into_iter()
+        .partition(|(name, _)| name.contains(':'));
+    if let Some(unknown) = references.iter().find(|reference| !values.contains_key(**reference)) {
+        return Err(io::Error::other(format!(
+            "the placeholder for {:?} belongs to no volume of this container: run 'coffer import compose' in the app's directory",
+            placeholder::split(unknown).1
+        )));
+    }
+
+    fill_in(&mut config["process"], &values);
+    let original = config["process"]["env"].take();
+    let kept = entries(&original).filter(|entry| !variables.contains_key(variable_name(entry)));
+    let added = variables.iter().map(|(name, value)| format!("{name}={value}"));
+    config["process"]["env"] = kept.map(str::to_owned).chain(added).collect();
+
+    for (name, json) in [(ORIGINAL, original), (VALUES, json!(values)), (CONFIG, config)] {
+        private_file::replace(&bundle.join(name), json.to_string().as_bytes())
+            .map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// Fills in the placeholders in a process's variables and arguments.
+fn fill_in(process: &mut Value, values: &Values) {
+    for key in ["env", "args"] {
+        let texts = entries(&process[key]).map(|text| {
+            placeholder::fill(text, |reference| values.get(reference).map(String::as_str))
+        });
+        process[key] = texts.collect();
+    }
+}
+
+/// Returns the variables of all of a container's volumes, and the values of its placeholders.
+fn fetch_all(
+    run_dir: &Path,
+    id: &str,
+    config: &Value,
+    references: &BTreeSet<&str>,
+) -> io::Result<Values> {
     let volumes_dir = run_dir.join("volumes/shown");
     let volumes = config["mounts"].as_array().into_iter().flatten().filter_map(|mount| {
         let name = Path::new(mount["source"].as_str()?).strip_prefix(&volumes_dir).ok()?;
         Some((mount["destination"].as_str()?, ServiceName::parse(name.to_str()?).ok()?))
     });
-    let mut variables: Option<BTreeMap<_, _>> = None;
+
+    let mut all: Option<Values> = None;
     for volume in volumes.collect::<BTreeMap<_, _>>().values() {
-        let response = fetch(run_dir, id, volume).map_err(|error| {
+        let words = [id, volume.as_str()].into_iter().chain(references.iter().copied());
+        let response = fetch(run_dir, &words.collect::<Vec<_>>().join(" ")).map_err(|error| {
             io::Error::other(format!(
                 "volume {volume} {UNAVAILABLE}: cofferd does not respond ({error})"
             ))
         })?;
         if let Some(more) = decode_variables(&response).map_err(io::Error::other)? {
-            variables.get_or_insert_default().extend(more);
+            all.get_or_insert_default().extend(more);
         }
     }
-    let variables = variables.ok_or_else(|| {
+
+    all.ok_or_else(|| {
         io::Error::other("this container mounts no volume that is meant for variables: see 'coffer volume update --env', or remove 'runtime: coffer'")
-    })?;
-    let original = config["process"]["env"].take();
-    let kept = entries(&original).filter(|entry| !variables.contains_key(variable_name(entry)));
-    let added = variables.iter().map(|(name, value)| format!("{name}={value}"));
-    config["process"]["env"] = kept.map(str::to_owned).chain(added).collect();
-    private_file::replace(&bundle.join(ORIGINAL), original.to_string().as_bytes())
-        .map_err(io::Error::other)?;
-    private_file::replace(&path, config.to_string().as_bytes()).map_err(io::Error::other)
+    })
 }
 
 /// Asks the daemon for a volume's variables. The engine would not try again, so this does.
-fn fetch(run_dir: &Path, id: &str, volume: &ServiceName) -> io::Result<Vec<u8>> {
+fn fetch(run_dir: &Path, request: &str) -> io::Result<Vec<u8>> {
     let deadline = Instant::now() + RELOAD_TIMEOUT;
     loop {
-        match fetch_once(run_dir, id, volume) {
+        match fetch_once(run_dir, request) {
             Err(_) if Instant::now() < deadline => thread::sleep(RETRY_DELAY),
             result => return result,
         }
     }
 }
 
-fn fetch_once(run_dir: &Path, id: &str, volume: &ServiceName) -> io::Result<Vec<u8>> {
+fn fetch_once(run_dir: &Path, request: &str) -> io::Result<Vec<u8>> {
     let mut stream = UnixStream::connect(run_dir.join(SOCKET))?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-    stream.write_all(format!("{id} {volume}\n").as_bytes())?;
+    stream.write_all(format!("{request}\n").as_bytes())?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response)?;
 
@@ -170,6 +218,9 @@ fn prepare_process(args: &[OsString]) -> io::Result<File> {
     let original = read_json(&bundle.join(ORIGINAL))?;
     let config = read_json(&bundle.join(CONFIG))?;
     let mut process = read_json(path)?;
+    let values = fs::read(bundle.join(VALUES)).unwrap_or_default();
+    fill_in(&mut process, &serde_json::from_slice(&values).unwrap_or_default());
+
     let requested = process["env"].take();
     let is_new = |entry: &&str| entries(&original).all(|old| old != *entry);
     // A variable that was passed to `docker exec` comes last, and so wins.
