@@ -78,6 +78,9 @@ pub(crate) enum SharedCommand {
         /// Do not ask before removing a folder, or a secret in a followed folder
         #[arg(id = "folder_yes", long = "yes", short = 'y')]
         yes: bool,
+        /// Remove it even if a Compose app's containers could not start again without it
+        #[arg(id = "folder_force", long = "force")]
+        force: bool,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
@@ -421,7 +424,7 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
             if let Some(help) = arg.get_help().map(reword) {
                 arg = arg.help(help);
             }
-            if ["generate", "deleted", "purge", "folder_yes", "changed_prefix"]
+            if ["generate", "deleted", "purge", "folder_yes", "folder_force", "changed_prefix"]
                 .contains(&arg.get_id().as_str())
                 || expiry::FLAGS.contains(&arg.get_id().as_str())
             {

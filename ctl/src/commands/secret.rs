@@ -89,8 +89,8 @@ pub(crate) async fn run(host: &Host, class: Class, command: SharedCommand) -> Re
             let host = &host.with_consistency(read);
             inspect::inspect(host, class, pretty, format.as_deref(), &references).await
         }
-        SharedCommand::Rm { purge, yes, references } if class.is_secret() => {
-            let is_done = Box::pin(folder::remove(host, &references, purge, yes)).await?;
+        SharedCommand::Rm { purge, yes, force, references } if class.is_secret() => {
+            let is_done = Box::pin(folder::remove(host, &references, purge, yes, force)).await?;
             if purge {
                 return trash::purge(host, &references).await;
             }

@@ -43,6 +43,11 @@ impl Batch {
         }
     }
 
+    pub(super) fn forced_if(mut self, force: bool) -> Self {
+        self.request.0.force = force;
+        self
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }

@@ -120,6 +120,7 @@ pub(super) async fn remove(
     references: &[String],
     purge: bool,
     yes: bool,
+    force: bool,
 ) -> Result<bool, Failure> {
     let client = Client::connect(host).await?;
     let folders: Vec<_> = references.iter().filter_map(|text| Folder::parse(text).ok()).collect();
@@ -127,7 +128,7 @@ pub(super) async fn remove(
         if purge || references.len() > 1 {
             return Err(Failure::new("remove a folder on its own, and without --purge"));
         }
-        let mut batch = Batch::new(folder.as_str());
+        let mut batch = Batch::new(folder.as_str()).forced_if(force);
         for (name, secret) in list(&client, folder).await? {
             batch.remove(&name, secret.current, secret.version_index);
         }
@@ -135,7 +136,7 @@ pub(super) async fn remove(
         confirm::proceed(host, yes, "this removes a whole folder")?;
         return batch.apply(&client, None).await.map(|()| true);
     }
-    let mut batch = Batch::new("");
+    let mut batch = Batch::new("").forced_if(force);
     let mut is_followed = false;
     let mut first_error = None;
     for reference in references {
@@ -152,7 +153,7 @@ pub(super) async fn remove(
     }
     first_error.map_or(Ok(()), Err)?;
     print_notices(&batch.send(&client, true).await?);
-    confirm::proceed(host, yes, "this takes secrets from running programs")?;
+    confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
     if !purge {
         batch.send(&client, false).await?;
         references.iter().try_for_each(out::line)?;
