@@ -49,7 +49,7 @@ pub(crate) enum VolumeCommand {
     },
     /// Let this host's Docker Engine give containers their variables
     #[command(
-        after_help = "Shows the change, adds the runtime 'coffer' to the engine's settings, and reloads them. The default runtime stays, and nothing restarts. Requires root.\n\nExample:\n  coffer volume setup-docker"
+        after_help = "Shows the change, adds the runtime 'coffer' to the engine's settings, and reloads them. The default runtime stays, and nothing restarts. Requires root.\n\nExamples:\n  coffer volume setup-docker\n  coffer volume setup-docker --remove"
     )]
     SetupDocker(SetupDockerArgs),
     /// List volumes
@@ -168,7 +168,7 @@ pub(crate) struct UpdateVolumeArgs {
     pub(crate) reference: String,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct VolumePlacementArgs {
     /// Put the volume on this node: a host name, an ID or 'self' (repeatable)
     #[arg(long = "node", value_name = "NODE", conflicts_with = "constraints")]
@@ -199,10 +199,19 @@ pub(crate) struct SetupDockerArgs {
     /// Only show the change
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,
-    /// The engine's settings
+    /// Take the runtime out of the engine's settings
+    #[arg(long)]
+    pub(crate) remove: bool,
+    #[command(flatten)]
+    pub(crate) engine: EngineArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct EngineArgs {
+    /// Docker Engine's settings
     #[arg(long, value_name = "FILE", default_value = "/etc/docker/daemon.json")]
     pub(crate) config_file: PathBuf,
-    /// The file that holds the engine's process ID
+    /// The file that holds Docker Engine's process ID
     #[arg(long, value_name = "FILE", default_value = "/var/run/docker.pid")]
     pub(crate) pid_file: PathBuf,
 }

@@ -1,11 +1,15 @@
 //! `coffer volume setup-docker`: registers the container runtime with this host's engine.
+//!
+//! The engine needs a container's runtime even to stop it. So it is given a script beside its own
+//! settings, which stays when Coffer is uninstalled.
 
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
 use coffer_core::environment::{RUNTIME, SOCKET};
+use coffer_core::words::quoted;
 use coffer_http::unix::{LocalError, UnixClient};
 use hyper::Method;
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,6 +28,7 @@ use crate::private_file::WriteError;
 /// The first argument with which `coffer` acts as the runtime.
 pub(crate) const RUNTIME_COMMAND: &str = "oci-runtime";
 pub(crate) const DRIVER_HINT: &str = "add COFFERD_VOLUMES=1 to /etc/default/coffer, and run 'systemctl restart coffer' (with autolock, a manager then needs its unlock key)";
+const SCRIPT: &str = "coffer-runtime";
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the program that the running engine has registered as the runtime.
@@ -34,17 +39,34 @@ pub(crate) async fn registered_program() -> Result<Option<PathBuf>, LocalError> 
     Ok(info["Runtimes"][RUNTIME]["path"].as_str().map(PathBuf::from))
 }
 
-pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failure> {
-    let program = std::env::current_exe().map_err(Failure::startup)?;
-    let run_dir = host.path().parent().unwrap_or_else(|| Path::new("/"));
-    let entry = json!({ "path": program, "runtimeArgs": [RUNTIME_COMMAND, run_dir] });
-    let path = args.config_file.canonicalize().unwrap_or_else(|_| args.config_file.clone());
-    let mut settings = read_settings(&path)?;
+pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failure> {
+    let config_file = std::path::absolute(&args.engine.config_file).map_err(Failure::startup)?;
+    let script_path = config_file.with_file_name(SCRIPT);
+    let path = config_file.canonicalize().unwrap_or(config_file);
+    let settings = read_settings(&path)?;
     let registered = registered_program().await.map_err(|error| {
         Failure::from(error).with_note("Start Docker, and run this command as root.")
     })?;
 
-    if let Some(path) = program.ancestors().find(|path| is_open_to_others(path)) {
+    if args.remove {
+        if registered.is_some() || !settings["runtimes"][RUNTIME].is_null() {
+            out::line(format_args!(
+                "This removes \"{RUNTIME}\" from \"runtimes\" in {}.\nContainers that use it keep running, but cannot start again: see 'coffer export compose'.\nThey need {} until they are removed, so that file stays.",
+                path.display(),
+                script_path.display()
+            ))?;
+            if args.dry_run {
+                return Ok(());
+            }
+            change_engine(host, args, &path, settings, None).await?;
+        }
+        return Ok(out::line(format_args!("Docker does not have the runtime {RUNTIME}."))?);
+    }
+
+    let program = std::env::current_exe().map_err(Failure::startup)?;
+    let run_dir = host.path().parent().unwrap_or_else(|| Path::new("/"));
+    let mut paths = program.ancestors().chain(script_path.ancestors());
+    if let Some(path) = paths.find(|path| is_open_to_others(path)) {
         let text = format!(
             "the engine runs this program as root, but another user can replace it through {}: install Coffer first",
             path.display()
@@ -52,25 +74,29 @@ pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         out::notice("warning: ", &text);
     }
 
-    if settings["runtimes"][RUNTIME] != entry || registered.as_ref() != Some(&program) {
+    let script = script(&program, run_dir);
+    let is_current = settings["runtimes"][RUNTIME] == json!({ "path": script_path })
+        && registered.as_ref() == Some(&script_path)
+        && fs::read_to_string(&script_path).is_ok_and(|text| text == script);
+    if !is_current {
         out::line(format_args!(
-            "This adds to \"runtimes\" in {}:\n  \"{RUNTIME}\": {entry}\nThe engine then reloads its settings. Its default runtime stays, and no container restarts.",
-            path.display()
+            "This writes a short script that runs {}, and adds it to \"runtimes\" in {}:\n  \"{RUNTIME}\": {}\nThe engine then reloads its settings. Its default runtime stays, and no container restarts.",
+            program.display(),
+            path.display(),
+            json!({ "path": script_path })
         ))?;
+        if !settings["runtimes"][RUNTIME]["runtimeArgs"].is_null() {
+            out::notice(
+                "warning: ",
+                "stop the containers that use the earlier entry first, or Docker may lose track of them",
+            );
+        }
         if args.dry_run {
             return Ok(());
         }
-        let engine = engine_process(&args.pid_file).ok_or_else(|| {
-            Failure::new(format_args!(
-                "{} does not name a running dockerd; pass --pid-file",
-                args.pid_file.display()
-            ))
-        })?;
-        confirm::proceed(host, args.yes, "this changes Docker's settings")?;
-        settings["runtimes"][RUNTIME] = entry;
-        write_settings(&path, &settings).map_err(|error| WriteError::new(&path, &error))?;
-        reload(engine, &program).await?;
+        change_engine(host, args, &path, settings, Some((&script_path, &script))).await?;
     }
+
     out::line(format_args!("Docker has the runtime {RUNTIME}."))?;
     if !run_dir.join(SOCKET).exists() {
         out::notice(
@@ -79,6 +105,51 @@ pub(super) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         );
     }
     Ok(())
+}
+
+fn script(program: &Path, run_dir: &Path) -> String {
+    let program = quoted(program.display());
+    let run_dir = quoted(run_dir.display());
+    format!(
+        r#"#!/bin/sh
+# Docker's runtime "{RUNTIME}", written by 'coffer volume setup-docker'.
+[ ! -x {program} ] || exec {program} {RUNTIME_COMMAND} {run_dir} "$@"
+
+# Coffer is not installed. Docker can still stop and remove containers, but must not start any.
+case " $* " in *" create "* | *" run "*) echo "coffer is not installed" >&2 && exit 1 ;; esac
+exec runc "$@"
+"#
+    )
+}
+
+/// Asks, and then gives the engine a script as its runtime, or takes the runtime away.
+async fn change_engine(
+    host: &Host,
+    args: &SetupDockerArgs,
+    path: &Path,
+    mut settings: Value,
+    script: Option<(&Path, &str)>,
+) -> Result<(), Failure> {
+    let pid_file = &args.engine.pid_file;
+    let engine = engine_process(pid_file).ok_or_else(|| {
+        Failure::new(format_args!(
+            "{} does not name a running dockerd; pass --pid-file",
+            pid_file.display()
+        ))
+    })?;
+    confirm::proceed(host, args.yes, "this changes Docker's settings")?;
+
+    // An empty table stays, because a reload ignores a setting that is missing.
+    let mut runtimes = settings["runtimes"].as_object().cloned().unwrap_or_default();
+    runtimes.shift_remove(RUNTIME);
+    if let Some((script_path, text)) = script {
+        write(script_path, text, Some(0o755))?;
+        runtimes.insert(RUNTIME.to_owned(), json!({ "path": script_path }));
+    }
+    settings["runtimes"] = runtimes.into();
+
+    write(path, &format!("{settings:#}\n"), None)?;
+    reload(engine, script.map(|(path, _)| path)).await
 }
 
 /// Returns whether a user other than root can change a file, or replace a directory's entries.
@@ -104,15 +175,21 @@ fn read_settings(path: &Path) -> Result<Value, Failure> {
     Ok(settings.into())
 }
 
-/// Replaces the file atomically, because the engine would not start with half of it.
-fn write_settings(path: &Path, settings: &Value) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+/// Replaces a file atomically, because the engine would not work with half of it.
+fn write(path: &Path, text: &str, mode: Option<u32>) -> Result<(), WriteError> {
     let temp_path = path.with_added_extension("new");
-    // The copy carries over the permissions.
-    fs::copy(path, &temp_path).ok();
-    fs::write(&temp_path, format!("{settings:#}\n"))?;
-    fs::File::open(&temp_path)?.sync_all()?;
-    fs::rename(temp_path, path)
+    let result = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| {
+        // The copy carries over the permissions.
+        fs::copy(path, &temp_path).ok();
+        fs::write(&temp_path, text)?;
+        if let Some(mode) = mode {
+            fs::set_permissions(&temp_path, fs::Permissions::from_mode(mode))?;
+        }
+
+        fs::File::open(&temp_path)?.sync_all()?;
+        fs::rename(&temp_path, path)
+    });
+    result.map_err(|error| WriteError::new(path, &error))
 }
 
 fn engine_process(pid_file: &Path) -> Option<Pid> {
@@ -121,11 +198,11 @@ fn engine_process(pid_file: &Path) -> Option<Pid> {
     Pid::from_raw(pid).filter(|_| name.starts_with("dockerd"))
 }
 
-async fn reload(engine: Pid, program: &Path) -> Result<(), Failure> {
+async fn reload(engine: Pid, program: Option<&Path>) -> Result<(), Failure> {
     kill_process(engine, Signal::HUP)
         .map_err(|error| Failure::new(format_args!("cannot reload Docker: {error}")))?;
     let registered = async {
-        while registered_program().await.ok().flatten().as_deref() != Some(program) {
+        while !registered_program().await.is_ok_and(|registered| registered.as_deref() == program) {
             sleep(Duration::from_millis(100)).await;
         }
     };
@@ -136,8 +213,6 @@ async fn reload(engine: Pid, program: &Path) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]
