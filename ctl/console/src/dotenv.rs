@@ -4,6 +4,7 @@
 //! numbers but never file contents.
 
 use std::fmt::Write as _;
+use std::ops::Range;
 
 use zeroize::Zeroizing;
 
@@ -20,6 +21,8 @@ pub struct Content {
     pub text: Zeroizing<String>,
     /// Whether the value contains a reference that Compose would expand.
     pub has_variable: bool,
+    /// Where the value is in the file, including any quotes.
+    pub span: Range<usize>,
 }
 
 /// A syntax error in a `.env` file.
@@ -39,7 +42,8 @@ pub fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
 /// Parses one variable at a time. After an invalid name it goes on with the next line, but an
 /// unterminated quote ends the file.
 pub(crate) fn statements(text: &str) -> impl Iterator<Item = Result<Variable, DotenvError>> {
-    let mut rest = Cursor { text: text.strip_prefix('\u{feff}').unwrap_or(text), line: 1 };
+    let length = text.len();
+    let mut rest = Cursor { text: text.strip_prefix('\u{feff}').unwrap_or(text), line: 1, length };
     std::iter::from_fn(move || rest.find_statement().then(|| rest.take_variable()))
 }
 
@@ -47,15 +51,26 @@ pub fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-[]".contains(c))
 }
 
-/// Appends a definition, with the plainest quoting that keeps the value.
+/// Appends a definition.
 pub fn append(text: &mut String, name: &str, value: &str) {
+    text.extend([name, "=", &quote(value), "\n"]);
+}
+
+/// Returns a value with the plainest quoting that keeps it.
+pub fn quote(value: &str) -> Zeroizing<String> {
+    // An escape has at most five bytes. Growing would leave a copy in memory.
+    let mut text = Zeroizing::new(String::with_capacity(5 * value.len() + 2));
+
     if value.chars().all(|c| c.is_alphanumeric() || "_-.,:/@+=%".contains(c)) {
-        return text.extend([name, "=", value, "\n"]);
+        text.push_str(value);
+        return text;
     }
     if !value.contains(|c: char| "'\\".contains(c) || c.is_control() && c != '\n') {
-        return text.extend([name, "='", value, "'\n"]);
+        text.extend(["'", value, "'"]);
+        return text;
     }
-    text.extend([name, "=\""]);
+
+    text.push('"');
     for c in value.chars() {
         match c {
             '"' | '\\' | '\n' | '\r' | '\t' => text.extend(c.escape_default()),
@@ -66,16 +81,23 @@ pub fn append(text: &mut String, name: &str, value: &str) {
             _ => text.push(c),
         }
     }
-    text.push_str("\"\n");
+    text.push('"');
+    text
 }
 
 /// The remaining input and its line number.
 struct Cursor<'a> {
     text: &'a str,
     line: usize,
+    /// The length of the whole input.
+    length: usize,
 }
 
 impl<'a> Cursor<'a> {
+    fn offset(&self) -> usize {
+        self.length - self.text.len()
+    }
+
     /// Consumes and returns the next `bytes` bytes.
     fn take(&mut self, bytes: usize) -> &'a str {
         let (consumed, rest) = self.text.split_at_checked(bytes).unwrap_or((self.text, ""));
@@ -122,19 +144,25 @@ impl<'a> Cursor<'a> {
 
     fn take_value(&mut self) -> Result<Content, DotenvError> {
         self.advance_to(self.text.trim_start_matches(|c: char| c.is_whitespace() && c != '\n'));
+        let start = self.offset();
+
         let Some(quote) = self.text.chars().next().filter(|first| "'\"".contains(*first)) else {
             let line = self.take(self.text.find('\n').unwrap_or(self.text.len()));
             let value = line.split(" #").next().unwrap_or_default().trim_end();
             let mut content = Content::with_capacity(value.len());
             content.push(value);
-            return Ok(content);
+            return Ok(Content { span: start..start + value.len(), ..content });
         };
+
         let line = self.line;
         self.take(1);
         let length = find_closing_quote(self.text, quote).ok_or(DotenvError::OpenQuote(line))?;
         let quoted = self.take(length);
         self.take(1);
-        Ok(if quote == '"' { decode_double_quoted(quoted) } else { decode_single_quoted(quoted) })
+
+        let content =
+            if quote == '"' { decode_double_quoted(quoted) } else { decode_single_quoted(quoted) };
+        Ok(Content { span: start..self.offset(), ..content })
     }
 }
 
@@ -204,7 +232,7 @@ impl Content {
     /// Creates an empty value with a fixed capacity, since reallocating would leave copies in
     /// memory.
     fn with_capacity(bytes: usize) -> Self {
-        Self { text: Zeroizing::new(String::with_capacity(bytes)), has_variable: false }
+        Self { text: Zeroizing::new(String::with_capacity(bytes)), has_variable: false, span: 0..0 }
     }
 
     /// Appends `text`, in which `$$` is a literal `$` and any other `$` may start a variable
