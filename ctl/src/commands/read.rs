@@ -16,7 +16,9 @@ use coffer_core::environment::{
     CREDENTIAL, Folder, VALUE_BYTES_MAX, has_dangerous_value, is_dangerous, parse_value,
 };
 use coffer_core::name::VariableName;
+use coffer_core::secret::Class;
 use coffer_core::secret::fields::{self, FieldName, FieldsError};
+use coffer_core::words::truncated_list;
 use coffer_proto::v1;
 
 use crate::args::{ExecArgs, ReadSecretArgs};
@@ -111,6 +113,8 @@ async fn read_folder(
     is_json: bool,
 ) -> Result<Plaintext, Failure> {
     let variables = prefix::variables(client, &Names::parse(&format!("{folder}*"))?).await?;
+    warn_about_configs(client, vec![("name".to_owned(), folder.to_string())]).await;
+
     let mut values = BTreeMap::new();
     for Variable { name, source, value } in &variables {
         let text = parse_value(value.expose()).map_err(|reason| {
@@ -212,6 +216,16 @@ pub(super) fn current_versions(secrets: &[v1::Secret]) -> Vec<String> {
         ));
     }
     readable.iter().map(|secret| format!("{}@current", secret.spec().name)).collect()
+}
+
+/// Names the configs that match these filters, since a read or an export has only secrets.
+pub(super) async fn warn_about_configs(client: &Client, filters: Vec<(String, String)>) {
+    // The caller may have no right to list them.
+    let configs = client.list_secrets(Class::Config, filters).await.unwrap_or_default();
+    let names: Vec<_> = configs.iter().map(|config| config.spec().name.clone()).collect();
+    if !names.is_empty() {
+        out::notice("warning: ", &format!("configs are left out: {}", truncated_list(&names, 10)));
+    }
 }
 
 /// Parses `SECRET[@VERSION][,field=FIELD]`.
