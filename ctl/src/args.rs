@@ -62,12 +62,17 @@ pub(crate) use container::Registry;
 pub(crate) use container_values::{normalize_capability, parse_port};
 pub(crate) use duration::parse as parse_duration;
 pub(crate) use external::ExternalCa;
-pub(crate) use import::{ImportArgs, ImportCommand, ImportDockerArgs, ImportVaultArgs};
+pub(crate) use import::{
+    ExportComposeArgs, ImportArgs, ImportCommand, ImportComposeArgs, ImportDockerArgs,
+    ImportVaultArgs, ProjectArgs,
+};
 pub(crate) use join::{InitArgs, JoinArgs};
 pub(crate) use login::{CanIArgs, ContextCommand, LoginArgs, LoginCommand};
 pub(crate) use node::{NodeCommand, ReenrollArgs, UpdateNodeArgs};
 pub(crate) use policy::{PolicyCommand, RequestArgs, RequestCommand};
-pub(crate) use reading::{DiffArgs, ExecArgs, ExportArgs, ReadSecretArgs, SecretCommand};
+pub(crate) use reading::{
+    DiffArgs, ExecArgs, ExportArgs, ExportCommand, ReadSecretArgs, SecretCommand,
+};
 pub(crate) use root::RootArgs;
 pub(crate) use secret::{ChangeArgs, CreateArgs, RotateArgs, SharedCommand, WaitFor};
 pub(crate) use service::{
@@ -78,8 +83,8 @@ pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
 pub(crate) use stream::{EventsArgs, Since};
 pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
 pub(crate) use volume::{
-    CreateVolumeArgs, SetupDockerArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs,
-    VolumeWaitArgs,
+    CreateVolumeArgs, EngineArgs, SetupDockerArgs, UpdateVolumeArgs, VolumeCommand,
+    VolumePlacementArgs, VolumeWaitArgs,
 };
 pub(crate) use words::{Words, parse as parse_words};
 
@@ -119,10 +124,10 @@ pub(crate) enum Command {
     /// Manage TLS certificates for services and other programs
     #[command(subcommand, after_help = cert::GUIDE)]
     Cert(cert::CertCommand),
-    /// Import secrets from files, Docker Swarm, Vault or OpenBao
+    /// Import secrets from a Compose app, files, Docker Swarm or Vault
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Export secrets to an encrypted archive
+    /// Export secrets to an encrypted archive, or back to a Compose app
     Export(ExportArgs),
     /// Run a local command with secrets in its environment
     Exec(ExecArgs),

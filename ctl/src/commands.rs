@@ -84,7 +84,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Session(command) => Box::pin(login_command(selection, command)).await,
         Command::Config(command) => secret::run(&host()?, Class::Config, command).await,
         Command::Cert(command) => Box::pin(cert::run(&host()?, command)).await,
-        Command::Import(command) => Box::pin(import::run(&host()?, command)).await,
+        Command::Import(command) => Box::pin(import::run(selection, command)).await,
         Command::Node(command) => node_command(&host()?, command).await,
         Command::Status { controllers, verbose, format } => {
             status::show(&host()?, format.as_deref(), controllers, verbose).await

@@ -17,6 +17,10 @@ pub(crate) enum LinuxOnly {
         "'coffer dev' requires Linux, because it starts cofferd; run it in a Linux virtual machine, or connect to a cluster with 'coffer login'"
     )]
     Dev,
+    #[error(
+        "moving a Compose app requires Linux, because its containers get their values from cofferd; run this on the app's host"
+    )]
+    Compose,
     #[cfg(not(target_os = "linux"))]
     #[error(
         "'coffer doctor' requires Linux, because it checks whether this machine can run cofferd; run it on a node, or check the cluster with 'coffer status'"

@@ -3,12 +3,18 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use coffer_core::environment::Folder;
 
 use super::folders::ChangeWaitArgs;
-use super::parse_label;
+use super::{EngineArgs, VolumePlacementArgs, parse_label};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {
+    /// Move a Compose app's values into Coffer
+    #[command(
+        after_help = "Run this in the app's directory. It replaces each value in the app's env files with a placeholder, which is filled in when a container starts. It shows what will move and what stays, and asks first. The Compose files are not changed. Run it again after you add or remove a service or a value. To undo it, run 'coffer export compose'.\n\nExamples:\n  coffer import compose --prefix prod/shop/ --dry-run\n  coffer import compose --prefix prod/shop/ && docker compose up -d"
+    )]
+    Compose(Box<ImportComposeArgs>),
     /// Import each variable in a .env file as a secret
     #[command(
         after_help = "The file is parsed as in Docker Compose, except that variable references are not expanded. The report lists any that it finds. All variables are saved as one change.\n\nExamples:\n  coffer import env --dry-run .env\n  coffer import env --prefix prod/shop/ .env"
@@ -66,6 +72,74 @@ pub(crate) struct ImportArgs {
     /// {{.Result}}'
     #[arg(long)]
     pub(crate) format: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
+pub(crate) struct ImportComposeArgs {
+    /// Folder for the app's values, such as 'prod/shop/'
+    #[arg(long, value_name = "FOLDER/", value_parser = Folder::parse)]
+    pub(crate) prefix: Folder,
+    /// Show what would move without changing anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Go on although the cluster has no scheduled backups
+    #[arg(long)]
+    pub(crate) no_backup: bool,
+    /// Replace the values in the folder that differ from those in the files
+    #[arg(long)]
+    pub(crate) rotate: bool,
+    /// Leave this variable in its file (repeatable)
+    #[arg(long, value_name = "NAME")]
+    pub(crate) keep: Vec<String>,
+    /// Do not restart this service when a value changes (repeatable)
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) no_restart: Vec<String>,
+    /// Name of the app's volume [default: the folder's, as in prod-shop]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) volume: Option<String>,
+    /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}:
+    /// {{.Result}}'
+    #[arg(long)]
+    pub(crate) format: Option<String>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+    #[command(flatten)]
+    pub(crate) placement: VolumePlacementArgs,
+    #[command(flatten)]
+    pub(crate) engine: EngineArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportComposeArgs {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Write the values even into a file that Git tracks
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Folder that has the values [default: that of the app's volume]
+    #[arg(long, value_name = "FOLDER/", value_parser = Folder::parse)]
+    pub(crate) prefix: Option<Folder>,
+    #[command(flatten)]
+    pub(crate) project: ProjectArgs,
+}
+
+/// The flags with which Compose selects a project.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProjectArgs {
+    /// Compose file, as for 'docker compose' (repeatable)
+    #[arg(short, long = "file", value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// Project name, as for 'docker compose'
+    #[arg(short = 'p', long = "project-name", value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// File to use instead of .env, as for 'docker compose' (repeatable)
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(crate) env_files: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]

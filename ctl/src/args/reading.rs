@@ -124,9 +124,13 @@ pub(crate) struct ExecArgs {
 
 #[derive(Debug, Args)]
 #[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
     after_help = "The output is an age-encrypted tar archive with one file per secret, holding its current value. To keep labels and older versions too, use 'coffer backup save'.\n\nExamples:\n  coffer export --recipient age1... -o shop.tar.age --filter name=shop-\n  age -d -i key.txt shop.tar.age | tar -x -C DIR && coffer import dir --recursive DIR"
 )]
 pub(crate) struct ExportArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<ExportCommand>,
     /// Public age key to encrypt to (repeatable)
     #[arg(short, long = "recipient", value_name = "KEY", required = true)]
     pub(crate) recipients: Vec<String>,
@@ -136,9 +140,18 @@ pub(crate) struct ExportArgs {
     /// Filter by 'id=PREFIX', 'name=PREFIX', 'label=key' or 'label=key=value'
     #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_filter)]
     pub(crate) filters: Vec<(String, String)>,
-    /// Secrets to export [default: all that you can see]
+    /// Secrets or folders to export [default: all that you can see]
     #[arg(value_name = "SECRET", conflicts_with = "filters", value_parser = parse_version)]
     pub(crate) names: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ExportCommand {
+    /// Put the current values back into a Compose app's env files
+    #[command(
+        after_help = "This undoes 'coffer import compose'. Run it in the app's directory, and then recreate the containers. The folder and the volume stay.\n\nExample:\n  coffer export compose && docker compose up -d"
+    )]
+    Compose(super::ExportComposeArgs),
 }
 
 /// An error from parsing a secret reference.

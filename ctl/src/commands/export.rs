@@ -6,10 +6,11 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};
 
 use age::{Encryptor, Recipient, x25519};
+use coffer_core::environment::Folder;
 use coffer_core::name::Folded;
 use coffer_core::secret::Class;
 
-use crate::args::ExportArgs;
+use crate::args::{ExportArgs, ExportCommand};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
 use crate::host::Host;
@@ -42,6 +43,10 @@ enum ExportError {
 
 /// Exports the secrets, and deletes the output file on failure.
 pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
+    if let Some(ExportCommand::Compose(args)) = &args.command {
+        return Box::pin(super::import::compose::export(host, args)).await;
+    }
+
     let parse = |(number, text): (usize, &String)| {
         text.trim().parse::<x25519::Recipient>().map_err(|_| ExportError::Recipient(number))
     };
@@ -50,11 +55,20 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
         return Err(ExportError::Terminal.into());
     }
     let client = Client::connect(host).await?;
-    let mut names = args.names;
-    if names.is_empty() {
-        let secrets = client.list_secrets(Class::Secret, args.filters).await?;
-        names = super::read::current_versions(&secrets);
+
+    let (folders, mut names): (Vec<_>, Vec<_>) =
+        args.names.into_iter().partition(|name| Folder::parse(name).is_ok());
+    let mut selections: Vec<_> =
+        folders.into_iter().map(|folder| vec![("name".to_owned(), folder)]).collect();
+    if selections.is_empty() && names.is_empty() {
+        selections.push(args.filters);
     }
+    for filters in selections {
+        let secrets = client.list_secrets(Class::Secret, filters.clone()).await?;
+        names.extend(super::read::current_versions(&secrets));
+        super::read::warn_about_configs(&client, filters).await;
+    }
+
     if names.is_empty() {
         return Err(ExportError::Nothing.into());
     }

@@ -1,9 +1,10 @@
-//! `coffer import`: imports secrets from `.env` files, directories, Docker Swarm, Vault and
-//! OpenBao.
+//! `coffer import`: imports secrets from Compose apps, `.env` files, directories, Docker Swarm,
+//! Vault and OpenBao.
 //!
 //! From the moment they are read until they are sent, values stay in buffers that are wiped on
 //! drop. They are never written to disk.
 
+pub(super) mod compose;
 mod dir;
 mod docker;
 mod engine;
@@ -23,12 +24,16 @@ use zeroize::Zeroizing;
 
 use crate::args::ImportCommand;
 use crate::exit::Failure;
-use crate::host::Host;
+use crate::host::HostSelection;
 use crate::plaintext::{Plaintext, ReadError};
 
 /// Runs a `coffer import` subcommand.
-pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failure> {
+pub(crate) async fn run(selection: &HostSelection, command: ImportCommand) -> Result<(), Failure> {
+    let host = &selection.host()?;
     match command {
+        ImportCommand::Compose(args) => {
+            Box::pin(compose::import(host, &selection.socket()?, &args)).await
+        }
         ImportCommand::Env { import, wait, file } => {
             Box::pin(env::import(host, &import, wait, &file)).await
         }

@@ -1,7 +1,7 @@
 //! `coffer volume`: provides secrets to containers and systemd units that Coffer does not run.
 
 pub(crate) mod setup;
-mod show;
+pub(super) mod show;
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
     }
 }
 
-fn placement(
+pub(super) fn placement(
     VolumePlacementArgs { nodes, constraints, all_nodes }: VolumePlacementArgs,
 ) -> Option<VolumePlacement> {
     (all_nodes || !nodes.is_empty() || !constraints.is_empty())
@@ -187,7 +187,7 @@ async fn change_nodes(
 }
 
 /// Waits until every node that is up has the new files, and fails if one cannot build them.
-async fn wait_for_nodes(
+pub(super) async fn wait_for_nodes(
     client: &Client,
     wait: VolumeWaitArgs,
     name: &str,

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 
 pub(crate) use coffer_pki::pem::SYSTEM_BUNDLES;
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{MemfdFlags, Mode, OFlags, ResolveFlags, memfd_create, openat2};
 use rustix::io::Errno;
 
 /// The program that opens a URL in the default browser.
@@ -28,4 +28,9 @@ pub(crate) fn open_beneath(dir: &File, name: &OsStr, flags: OFlags) -> Result<Fi
 pub(crate) fn open_in_container(root: &File, path: &str) -> Result<File, Errno> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     openat2(root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT).map(File::from)
+}
+
+/// Creates a file in memory, which child processes inherit.
+pub(crate) fn inherited_memory_file() -> std::io::Result<File> {
+    Ok(memfd_create("coffer", MemfdFlags::empty())?.into())
 }

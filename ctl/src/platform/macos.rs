@@ -38,3 +38,8 @@ pub(crate) fn open_beneath(dir: &File, name: &OsStr, flags: OFlags) -> Result<Fi
 pub(crate) fn open_in_container(_root: &File, _path: &str) -> Result<File, Errno> {
     Err(Errno::NOTSUP)
 }
+
+/// Always fails. Only commands that require Linux need such a file.
+pub(crate) fn inherited_memory_file() -> std::io::Result<File> {
+    Err(Errno::NOTSUP.into())
+}

@@ -8,7 +8,9 @@ use coffer_core::environment::{Folder, is_dangerous, parse_value, variable_for};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::Class;
 use coffer_core::words::{quoted, truncated_list};
+use zeroize::Zeroizing;
 
+use super::compose::DEFAULT_FILES;
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
 use crate::args::folders::ChangeWaitArgs;
@@ -24,6 +26,7 @@ use crate::{out, plaintext};
 
 /// The note for a value that Compose would have expanded.
 const VARIABLE: &str = "'$' was not expanded: check this value";
+const COMPOSE_HINT: &str = "this file belongs to a Compose app, and a folder's variables never reach ${NAME} in a Compose file. To move the whole app, use 'coffer import compose'.";
 const NAMES_SHOWN: usize = 10;
 
 /// An error from reading a `.env` file.
@@ -39,15 +42,15 @@ enum EnvError {
     Syntax { file: String, reason: DotenvError },
 }
 
-fn read(path: &Path) -> Result<Vec<Variable>, EnvError> {
+pub(super) fn read_text(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let file = path.display().to_string();
     let bytes = plaintext::read_file(path, ENV_FILE_BYTES_MAX + 1)
         .map_err(|error| EnvError::Unreadable { file: file.clone(), reason: os_error(&error) })?;
     if bytes.len() > ENV_FILE_BYTES_MAX {
-        return Err(EnvError::TooLarge(file));
+        return Err(EnvError::TooLarge(file).into());
     }
-    let text = std::str::from_utf8(&bytes).map_err(|_| EnvError::NotText(file.clone()))?;
-    dotenv::parse(text).map_err(|reason| EnvError::Syntax { file, reason })
+    let text = std::str::from_utf8(&bytes).map_err(|_| EnvError::NotText(file))?;
+    Ok(Zeroizing::new(text.to_owned()))
 }
 
 /// Imports all of a file's variables, or none if one of them is invalid.
@@ -58,7 +61,8 @@ pub(super) async fn import(
     path: &Path,
 ) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), false)?;
-    let variables = read(path)?;
+    let variables = dotenv::parse(&read_text(path)?)
+        .map_err(|reason| EnvError::Syntax { file: path.display().to_string(), reason })?;
     if variables.is_empty() {
         return Err(Failure::new(format_args!("there is nothing to import in {}", path.display())));
     }
@@ -78,6 +82,10 @@ pub(super) async fn import(
     report.print(&format)?;
     notices.iter().for_each(print_notices);
     print_warnings(&args.prefix, &variables);
+    if path != Path::new("-") && DEFAULT_FILES.iter().any(|name| path.with_file_name(name).exists())
+    {
+        out::notice("warning: ", COMPOSE_HINT);
+    }
     match Folder::parse(&args.prefix) {
         _ if format != Format::Table => {}
         _ if args.dry_run => out::line("This was a dry run: nothing was changed.")?,
@@ -131,6 +139,10 @@ fn plan(
         let path = format!("{}{name}", args.prefix);
         let (outcome, detail) = match value {
             None => (Outcome::Skipped, format!("{name} takes its value from the environment")),
+            Some(_) if name.starts_with("COMPOSE_") => (
+                Outcome::Skipped,
+                format!("{name} is a setting of Compose, and must stay in the file"),
+            ),
             Some(_) if !std::ptr::eq(last[name], variable) => {
                 (Outcome::Skipped, format!("{name} is redefined on line {}", last[name].line))
             }

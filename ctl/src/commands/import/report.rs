@@ -30,6 +30,8 @@ pub(super) enum Outcome {
     Same,
     /// The object already exists, and its value was neither compared nor changed.
     Exists,
+    /// The value stays in its env file.
+    Stays,
     /// The source entry had no value to import.
     Skipped,
     /// The source entry had a value, but importing it failed.
@@ -58,6 +60,7 @@ impl Outcome {
             Self::Rotated => "rotated",
             Self::Same => "same",
             Self::Exists => "exists",
+            Self::Stays => "stays",
             Self::Skipped => "skipped",
             Self::Failed => "failed",
         }

@@ -1,0 +1,436 @@
+//! `coffer import compose`: moves the values in a Compose app's env files into a folder, and leaves
+//! placeholders that the container runtime fills in (`coffer_core::placeholder`).
+//!
+//! The steps are ordered so that the app works, and the import can be repeated, after each of them:
+//! the values are stored and read back, the volume gets them, the override is written, `.env` names
+//! it, and only then do the other files change.
+
+mod config;
+mod env_file;
+mod export;
+mod override_file;
+mod plan;
+mod program;
+mod project;
+mod volume;
+mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, IsTerminal as _};
+
+use coffer_core::environment::{Folder, SOCKET};
+use coffer_core::name::Folded;
+use coffer_core::placeholder::{self, Tag};
+use coffer_core::secret::Class;
+use coffer_core::words::{quoted, truncated_list};
+use serde_json::Value;
+
+use super::report::{Line, Outcome, Report};
+use crate::args::{ImportComposeArgs, SetupDockerArgs};
+use crate::client::{Client, ReadSecret};
+use crate::commands::secret::batch::Batch;
+use crate::commands::secret::{confirm, folder};
+use crate::commands::volume::setup;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::listing::Format;
+use crate::out;
+use crate::platform::{LinuxOnly, require_linux};
+pub(crate) use export::export;
+use override_file::{Choices, OVERRIDE};
+use plan::{Entry, Plan};
+pub(super) use project::DEFAULT_FILES;
+use project::{Project, Texts};
+use volume::AppVolume;
+
+const NAMES_SHOWN: usize = 10;
+
+/// The files as they will be, and the configuration that they must then produce.
+struct Rewrite {
+    texts: Texts,
+    override_text: String,
+    expected: Value,
+}
+
+/// Runs the import. `local` is this host's daemon, which may be a worker.
+pub(super) async fn import(
+    host: &Host,
+    local: &Host,
+    args: &ImportComposeArgs,
+) -> Result<(), Failure> {
+    require_linux(LinuxOnly::Compose)?;
+    let format = Format::parse(args.format.as_deref(), false)?;
+    let is_table = format == Format::Table;
+    let folder = &args.prefix;
+
+    let project = Project::open(&args.project)?;
+    let client = Client::connect(host).await?;
+    let mut volume = AppVolume::find(&client, args, find_tag(&project)?).await?;
+    volume.require_rights(&client, folder).await?;
+    volume.place(host, &client, args).await?;
+
+    let choices = choose(args, &project)?;
+    let plan = Plan::new(&project, folder, &volume.tag, &choices.keep)?;
+    let paths: BTreeSet<_> =
+        (project.references().map(|reference| placeholder::split(reference).1))
+            .chain(plan.moved().map(|entry| entry.path.as_str()))
+            .collect();
+
+    let (batch, report) = compare(&client, args, &plan, &paths).await?;
+    if !report.is_empty() {
+        report.print(&format)?;
+    }
+    for warning in warnings::list(&plan, folder) {
+        out::notice("warning: ", &warning);
+    }
+    if paths.is_empty() {
+        return Err(Failure::new(
+            "this app has no value that can move. If its passwords are in the Compose file itself, replace each with ${NAME}, and put NAME=value in .env",
+        ));
+    }
+
+    let rewrite = Rewrite::new(&plan, &choices, volume.name(), args)?;
+    if !batch.is_empty() {
+        batch.send(&client, true).await?;
+    }
+    if is_table {
+        out::line(describe(&plan, &choices, &volume))?;
+    }
+
+    let needs_runtime = check_host(local, args.dry_run, is_table).await?;
+    if args.dry_run {
+        if is_table {
+            out::line("This was a dry run: nothing was changed.")?;
+        }
+        return Ok(());
+    }
+
+    confirm::proceed(host, args.yes, "this rewrites the app's env files")?;
+    if plan.moved().next().is_some() && !args.no_backup {
+        require_backups(host, &client).await?;
+    }
+    if needs_runtime {
+        let setup = SetupDockerArgs {
+            yes: args.yes,
+            dry_run: false,
+            remove: false,
+            engine: args.engine.clone(),
+        };
+        setup::run(local, &setup).await?;
+    }
+
+    // The connection may have closed during the questions.
+    let client = Client::connect(host).await?;
+    store(&client, &batch, &plan, folder).await?;
+    volume.apply(&client, &paths).await?;
+    rewrite.apply(&project)?;
+
+    let text = next_steps(&plan, folder);
+    if is_table {
+        out::line(text)?;
+    } else {
+        out::error_line(text);
+    }
+    Ok(())
+}
+
+/// Returns the tag of the placeholders that the env files already have.
+fn find_tag(project: &Project) -> Result<Option<Tag>, Failure> {
+    let tags: BTreeSet<_> =
+        project.references().map(|reference| placeholder::split(reference).0).collect();
+    if tags.len() > 1 {
+        return Err(Failure::new(
+            "the env files have placeholders from more than one import: put the values of the other app back first",
+        ));
+    }
+    Ok(tags.first().and_then(|tag| Tag::parse(tag)))
+}
+
+/// Adds this command's choices to those of earlier imports.
+fn choose(args: &ImportComposeArgs, project: &Project) -> Result<Choices, Failure> {
+    for name in &args.keep {
+        let mut values = project.env_files.iter().filter_map(|file| file.value_of(name)).peekable();
+        if values.peek().is_none() {
+            return Err(Failure::new(format_args!(
+                "cannot keep {name}, because no env file sets it"
+            )));
+        }
+        if values.any(|content| placeholder::references(&content.text).next().is_some()) {
+            return Err(Failure::new(format_args!(
+                "cannot keep {name}, because it has already moved: write its value into the file first"
+            )));
+        }
+    }
+
+    let mut choices = Choices::load(&project.override_path())?;
+    choices.keep.extend(args.keep.iter().cloned());
+    choices.no_restart.extend(args.no_restart.iter().cloned());
+    Ok(choices)
+}
+
+/// Compares the values that move with the folder. Returns the change to it, and the report.
+async fn compare(
+    client: &Client,
+    args: &ImportComposeArgs,
+    plan: &Plan<'_>,
+    paths: &BTreeSet<&str>,
+) -> Result<(Batch, Report), Failure> {
+    let folder = &args.prefix;
+    let listed = folder::list_prefix(client, folder.as_str()).await?;
+    let exists = |path: &str| listed.contains_key(&Folded::of(&format!("{folder}{path}")));
+
+    let lacking =
+        paths.iter().filter(|path| !exists(path) && plan.moved().all(|entry| entry.path != **path));
+    let lacking: Vec<_> = lacking.map(|path| (*path).to_owned()).collect();
+    if !lacking.is_empty() {
+        return Err(Failure::new(format_args!(
+            "the env files have placeholders for {}, which {folder} does not have. Check --prefix, bring them back with 'coffer secret undelete', or correct their lines",
+            truncated_list(&lacking, NAMES_SHOWN)
+        )));
+    }
+
+    let stored =
+        read_current(client, folder, plan.moved().filter(|entry| exists(&entry.path))).await?;
+    let uses = config::uses(&plan.config);
+    let mut batch = Batch::new(folder.as_str());
+    let mut report = Report::default();
+    let mut differing = Vec::new();
+
+    for entry in &plan.entries {
+        let source = format!(
+            "{}:{} {}",
+            plan.project.env_files[entry.file].name.display(),
+            entry.line,
+            entry.name
+        );
+        let class = Class::Secret;
+        if let Some(detail) = entry.blocker.clone() {
+            report.add(Line {
+                class,
+                source,
+                name: String::new(),
+                outcome: Outcome::Stays,
+                detail,
+            });
+            continue;
+        }
+
+        let existing = stored.get(entry.path.as_str());
+        let is_changed = batch.set(&entry.path, entry.content.text.as_bytes(), existing);
+        let outcome = match existing {
+            None => Outcome::New,
+            Some(_) if is_changed => Outcome::Differs,
+            Some(_) => Outcome::Same,
+        };
+        differing.extend((outcome == Outcome::Differs).then(|| entry.path.clone()));
+
+        let users =
+            uses.iter().filter(|(_, references)| references.contains(entry.reference.as_str()));
+        let users: Vec<_> = users.map(|(service, _)| (*service).to_owned()).collect();
+        let detail = if users.is_empty() {
+            "no service uses it".to_owned()
+        } else {
+            format!("for {}", truncated_list(&users, 3))
+        };
+        report.add(Line {
+            class,
+            source,
+            name: format!("{folder}{}", entry.path),
+            outcome,
+            detail,
+        });
+    }
+
+    if !differing.is_empty() && !args.rotate {
+        return Err(Failure::new(format_args!(
+            "{folder} has other values for {}, so nothing was changed. To replace them, pass --rotate. On a second host, copy the first host's env files instead",
+            truncated_list(&differing, NAMES_SHOWN)
+        )));
+    }
+    Ok((batch, report))
+}
+
+async fn read_current<'a>(
+    client: &Client,
+    folder: &Folder,
+    entries: impl Iterator<Item = &'a Entry<'a>>,
+) -> Result<BTreeMap<&'a str, ReadSecret>, Failure> {
+    let paths: Vec<_> = entries.map(|entry| entry.path.as_str()).collect();
+    let names: Vec<_> = paths.iter().map(|path| format!("{folder}{path}@current")).collect();
+    Ok(paths.into_iter().zip(client.read_all(&names).await?).collect())
+}
+
+/// Stores the values and reads them back, because their only other copies are about to go.
+async fn store(
+    client: &Client,
+    batch: &Batch,
+    plan: &Plan<'_>,
+    folder: &Folder,
+) -> Result<(), Failure> {
+    if !batch.is_empty() {
+        batch.send(client, false).await?;
+    }
+
+    let stored = read_current(client, folder, plan.moved()).await?;
+    for entry in plan.moved() {
+        if stored[entry.path.as_str()].value.expose() != entry.content.text.as_bytes() {
+            return Err(Failure::new(format_args!(
+                "someone has just changed {folder}{}, so no file was changed: run this command again",
+                entry.path
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that this host can give containers their values. Returns whether it lacks the runtime.
+async fn check_host(local: &Host, is_dry_run: bool, can_ask: bool) -> Result<bool, Failure> {
+    let registered = setup::registered_program().await.map_err(|error| {
+        Failure::from(error)
+            .with_note("Start Docker, and run this command as a user who may use it.")
+    })?;
+    let needs_runtime = !registered.is_some_and(|program| program.is_file());
+    let can_set_up = can_ask && rustix::process::geteuid().is_root();
+
+    let problem = if !local.path().with_file_name(SOCKET).exists() {
+        format!("cofferd does not serve volumes to Docker on this host: {}", setup::DRIVER_HINT)
+    } else if needs_runtime && !can_set_up {
+        "Docker does not have Coffer's runtime: run 'coffer volume setup-docker' as root".to_owned()
+    } else {
+        if needs_runtime {
+            out::line(
+                "Docker does not have Coffer's runtime yet, so this command offers to add it.",
+            )?;
+        }
+        return Ok(needs_runtime);
+    };
+
+    if !is_dry_run {
+        return Err(Failure::new(problem).with_note("Nothing was changed."));
+    }
+    out::notice("warning: ", &problem);
+    Ok(needs_runtime)
+}
+
+async fn require_backups(host: &Host, client: &Client) -> Result<(), Failure> {
+    let backups = client.status().await?.backups.unwrap_or_default();
+    if backups.every_secs > 0 && !backups.is_paused {
+        return Ok(());
+    }
+
+    let risk = "the cluster has no scheduled backups, and would have the only copy of these values";
+    if io::stdin().is_terminal() {
+        out::notice("warning: ", risk);
+        if confirm::is_confirmed(host, "Continue without backups?") {
+            return Ok(());
+        }
+    }
+    Err(Failure::new(format_args!(
+        "{risk}, so nothing was changed. Schedule them (see 'coffer cluster update --help'), or pass --no-backup"
+    )))
+}
+
+/// Describes the effects beyond the report's.
+fn describe(plan: &Plan<'_>, choices: &Choices, volume: &AppVolume) -> String {
+    let services = config::uses(&plan.config).into_keys();
+    let (restarted, others): (Vec<_>, Vec<_>) =
+        services.partition(|service| choices.restarts(&plan.config, service));
+
+    let mut lines = vec![String::new()];
+    lines.extend(volume.describe_change());
+    lines.push(format!("{OVERRIDE} gives the volume to the services that use it."));
+    if !restarted.is_empty() {
+        lines.push(format!(
+            "These restart when a value that they use changes: {}",
+            restarted.join(", ")
+        ));
+    }
+    if !others.is_empty() {
+        lines.push(format!("These do not restart: {}", others.join(", ")));
+    }
+    if plan.moved().next().is_some() {
+        lines.push(
+            "A backup of this directory will no longer have the values that move.".to_owned(),
+        );
+        lines.push("After a reboot, the app will wait for Coffer.".to_owned());
+    }
+    lines.iter().map(|line| out::printable(line)).collect::<Vec<_>>().join("\n")
+}
+
+fn next_steps(plan: &Plan<'_>, folder: &Folder) -> String {
+    let command = plan.project.command(true);
+    let mut lines = vec![
+        format!("\nThe app's values are in {folder}. Use this command from now on:"),
+        format!("  {command} up -d"),
+    ];
+
+    if plan.moved().next().is_some() {
+        lines.push(
+            "The old values may remain in Docker's files and in Git, so rotate the secret ones:"
+                .to_owned(),
+        );
+        lines.push(format!("  coffer secret edit --wait {}", quoted(folder)));
+    }
+    lines.join("\n")
+}
+
+impl Rewrite {
+    fn new(
+        plan: &Plan<'_>,
+        choices: &Choices,
+        volume: &str,
+        args: &ImportComposeArgs,
+    ) -> Result<Self, Failure> {
+        let Plan { project, config, .. } = plan;
+        if let Some(name) = args.no_restart.iter().find(|name| config["services"][name].is_null()) {
+            return Err(Failure::new(format_args!("--no-restart: this app has no service {name}")));
+        }
+        if config::services(config).any(|(_, service)| !service["build"].is_null()) {
+            project.compose.require_builds()?;
+        }
+
+        let texts = project.edited(plan.edits().chain(project.compose_file_edit(true)));
+        let override_text = choices.render(config, volume);
+        let expected = project.config_with(&texts, Some(&override_text))?.ok_or_else(|| {
+            Failure::new("Compose cannot add Coffer's runtime and volume to this app's services. A newer Compose may help")
+        })?;
+        Ok(Self { texts, override_text, expected: config::filled(&expected, &BTreeMap::new()) })
+    }
+
+    /// Writes the files, and puts the old ones back if Compose does not read them as expected.
+    fn apply(&self, project: &Project) -> Result<(), Failure> {
+        project.env_files.iter().try_for_each(env_file::EnvFile::require_unchanged)?;
+
+        let model = &project.files[0];
+        let override_path = project.override_path();
+        let mut changes = vec![(&override_path, self.override_text.as_str())];
+        for (file, text) in
+            project.env_files.iter().zip(&self.texts).filter(|(file, text)| file.text != **text)
+        {
+            changes.push((&file.path, text));
+        }
+        let previous: Vec<_> =
+            changes.iter().map(|(path, _)| super::env::read_text(path).ok()).collect();
+
+        for (path, text) in &changes {
+            env_file::write(path, text, model)?;
+        }
+        if project
+            .config_as_used()
+            .is_some_and(|config| config::filled(&config, &BTreeMap::new()) == self.expected)
+        {
+            return Ok(());
+        }
+
+        for ((path, _), text) in changes.iter().zip(previous).rev() {
+            match text {
+                Some(text) => env_file::write(path, &text, model)?,
+                None => drop(fs::remove_file(path)),
+            }
+        }
+        Err(Failure::new(
+            "Compose did not read the new files as expected, so the old ones are back. Name the app's files with -f and --env-file, and try again",
+        ))
+    }
+}

@@ -1,0 +1,177 @@
+//! One env file of a Compose app, and the edits to its values.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::ops::Range;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::{Component, Path, PathBuf};
+
+use coffer_console::dotenv::{self, Content, Variable};
+use coffer_core::placeholder;
+use zeroize::Zeroizing;
+
+use crate::commands::import::env;
+use crate::exit::Failure;
+use crate::private_file::{self, WriteError};
+
+pub(super) const DOTENV: &str = ".env";
+
+pub(super) struct EnvFile {
+    /// Its path as the project names it, relative to the project's directory if it is below that.
+    pub name: PathBuf,
+    /// The file behind any symlinks.
+    pub path: PathBuf,
+    pub text: Zeroizing<String>,
+    pub variables: Vec<Variable>,
+}
+
+/// The text that takes the place of a part of a file.
+pub(super) type Edit = (Range<usize>, Zeroizing<String>);
+
+impl EnvFile {
+    /// Reads a file. One that does not exist yet is empty.
+    pub(super) fn read(dir: &Path, path: &Path) -> Result<Self, Failure> {
+        let name = path.strip_prefix(dir).unwrap_or(path).to_owned();
+        let text = if path.exists() { env::read_text(path)? } else { Zeroizing::default() };
+        let variables = dotenv::parse(&text)
+            .map_err(|reason| Failure::new(format_args!("{}, {reason}", name.display())))?;
+
+        Ok(Self { name, path: real_path(path), text, variables })
+    }
+
+    /// Returns the path of a variable's secret within the app's folder.
+    pub(super) fn secret_path(&self, variable: &str) -> String {
+        if self.name == Path::new(DOTENV) {
+            return variable.to_owned();
+        }
+
+        // Where the project lies differs from host to host, so only a relative path is kept whole.
+        let name = if self.name.is_absolute() { self.file_name().as_ref() } else { &*self.name };
+        let mut path = String::new();
+        for component in name.components() {
+            let Component::Normal(segment) = component else { continue };
+            let segment = segment.to_string_lossy().replace(|c| !placeholder::is_path_char(c), "_");
+            path.extend([segment.trim_start_matches('.'), "/"]);
+        }
+        path + variable
+    }
+
+    pub(super) fn file_name(&self) -> &str {
+        self.name.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+    }
+
+    pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
+        self.variables.iter().filter_map(|variable| variable.value.as_ref())
+    }
+
+    /// Returns the definition that counts, which is the last.
+    pub(super) fn value_of(&self, name: &str) -> Option<&Content> {
+        let mut named = self.variables.iter().rev().filter(|variable| variable.name == name);
+        named.find_map(|variable| variable.value.as_ref())
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = &str> {
+        self.contents().flat_map(|content| placeholder::references(&content.text))
+    }
+
+    pub(super) fn edited(&self, mut edits: Vec<Edit>) -> Zeroizing<String> {
+        edits.sort_by_key(|(range, _)| range.start);
+
+        // Growing would leave a copy in memory.
+        let added: usize = edits.iter().map(|(_, text)| text.len()).sum();
+        let mut edited = Zeroizing::new(String::with_capacity(self.text.len() + added));
+        let mut copied = 0;
+        for (range, text) in edits {
+            edited.extend([self.text.get(copied..range.start).unwrap_or_default(), &text]);
+            copied = range.end;
+        }
+        edited.push_str(self.text.get(copied..).unwrap_or_default());
+        edited
+    }
+
+    /// Fails if someone has changed the file since it was read.
+    pub(super) fn require_unchanged(&self) -> Result<(), Failure> {
+        if Self::read(Path::new(""), &self.path)?.text == self.text {
+            return Ok(());
+        }
+        Err(Failure::new(format_args!(
+            "{} has changed meanwhile: run this command again",
+            self.name.display()
+        )))
+    }
+}
+
+/// Returns the edit that gives a variable another value.
+pub(super) fn replace_value(content: &Content, value: &str) -> Edit {
+    (content.span.clone(), dotenv::quote(value))
+}
+
+pub(super) fn real_path(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+/// Replaces a file atomically, and keeps its owner and mode. A new one gets those of `model`.
+pub(super) fn write(path: &Path, text: &str, model: &Path) -> Result<(), Failure> {
+    let temp_path = path.with_added_extension("coffer-new");
+    fs::remove_file(&temp_path).ok();
+    let mut file = private_file::create(&temp_path)?;
+
+    let original = path.metadata().or_else(|_| model.metadata());
+    let result: io::Result<()> = original.and_then(|original| {
+        file.write_all(text.as_bytes())?;
+        let created = file.metadata()?;
+        let is_same_owner = (created.uid(), created.gid()) == (original.uid(), original.gid());
+        if !is_same_owner
+            && let Err(error) = fchown(&file, Some(original.uid()), Some(original.gid()))
+            && path.exists()
+        {
+            return Err(error);
+        }
+        file.set_permissions(original.permissions())?;
+        file.sync_all()?;
+
+        fs::rename(&temp_path, path)?;
+        path.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all())
+    });
+
+    fs::remove_file(&temp_path).ok();
+    Ok(result.map_err(|error| WriteError::new(path, &error))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn secret_path_includes_every_file_but_dotenv() {
+        for (path, expected) in [
+            ("/none/app/.env", "PW"),
+            ("/none/app/env/db one.env", "env/db_one.env/PW"),
+            ("/none/app/.env.production", "env.production/PW"),
+            ("/none/.env", "env/PW"),
+        ] {
+            let file = EnvFile::read(Path::new("/none/app"), Path::new(path)).unwrap();
+            assert_eq!(file.secret_path("PW"), expected);
+        }
+    }
+
+    #[test]
+    fn edit_keeps_comments_symlinks_and_modes() {
+        let dir = coffer_testkit::temp_dir();
+        let [real, link] = ["app.conf", DOTENV].map(|name| dir.path().join(name));
+        fs::write(&real, "\u{feff}# one\r\nexport A = b # two\r\nC='d\ne' # three\nF: g").unwrap();
+        fs::set_permissions(&real, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink("app.conf", &link).unwrap();
+
+        let file = EnvFile::read(dir.path(), &link).unwrap();
+        let edits = file.contents().map(|content| replace_value(content, "x\0")).collect();
+        write(&file.path, &file.edited(edits), dir.path()).unwrap();
+
+        let expected = "\u{feff}# one\r\nexport A = X # two\r\nC=X # three\nF: X";
+        assert_eq!(fs::read_to_string(&link).unwrap(), expected.replace('X', r#""x\0000""#));
+        assert!(link.is_symlink() && file.require_unchanged().is_err());
+        assert_eq!(real.metadata().unwrap().mode() & 0o777, 0o640);
+    }
+}

@@ -1,0 +1,146 @@
+//! `coffer export compose`: puts the current values back into an app's env files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use coffer_core::environment::{Folder, parse_value};
+use coffer_core::placeholder;
+use zeroize::Zeroizing;
+
+use super::env_file::{self, DOTENV, replace_value};
+use super::override_file::{Choices, OVERRIDE};
+use super::project::Project;
+use super::{find_tag, volume};
+use crate::args::ExportComposeArgs;
+use crate::client::Client;
+use crate::commands::secret::confirm;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::out;
+use crate::platform::{LinuxOnly, require_linux};
+use crate::private_file::WriteError;
+
+pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), Failure> {
+    require_linux(LinuxOnly::Compose)?;
+    let project = Project::open(&args.project)?;
+    let override_path = project.override_path();
+    Choices::load(&override_path)?;
+
+    let references: BTreeSet<_> = project.references().collect();
+    if references.is_empty() && !override_path.exists() {
+        return Err(Failure::new(
+            "this app's env files have no placeholders, so there is nothing to export",
+        ));
+    }
+    for file in project.env_files.iter().filter(|file| file.references().next().is_some()) {
+        if !args.force && may_be_tracked(&file.path) {
+            return Err(Failure::new(format_args!(
+                "Git tracks {}, so the values could be committed: run 'git rm --cached' on it first, or pass --force",
+                file.name.display()
+            )));
+        }
+    }
+    confirm::proceed(host, args.yes, "this writes the app's secrets to disk")?;
+
+    let values = read_values(host, args, &project, &references).await?;
+    let mut edits = Vec::from_iter(project.compose_file_edit(false));
+    for (index, file) in project.env_files.iter().enumerate() {
+        for content in file
+            .contents()
+            .filter(|content| placeholder::references(&content.text).next().is_some())
+        {
+            if content.has_variable {
+                return Err(Failure::new(format_args!(
+                    "a line in {} has both a placeholder and a reference to a variable: make two lines of it",
+                    file.name.display()
+                )));
+            }
+            let value =
+                placeholder::fill(&content.text, |reference| Some(values.get(reference)?.as_str()));
+            edits.push((index, replace_value(content, &Zeroizing::new(value))));
+        }
+    }
+
+    // The first file names the override, which the others need for as long as they have placeholders.
+    for (file, text) in project.env_files.iter().zip(project.edited(edits)).rev() {
+        file.require_unchanged()?;
+        if text == file.text {
+            continue;
+        }
+        if text.is_empty() && file.name == Path::new(DOTENV) {
+            remove(&file.path)?;
+        } else {
+            env_file::write(&file.path, &text, &file.path)?;
+        }
+    }
+    remove(&override_path)?;
+
+    Ok(out::line(format_args!(
+        "The env files have their values again, and {OVERRIDE} is gone. Coffer keeps its copies.\n\
+         Recreate the containers, which then no longer need Coffer:\n  {} up -d",
+        project.command(false)
+    ))?)
+}
+
+/// Reads the current value for each reference.
+async fn read_values<'a>(
+    host: &Host,
+    args: &ExportComposeArgs,
+    project: &Project,
+    references: &BTreeSet<&'a str>,
+) -> Result<BTreeMap<&'a str, Zeroizing<String>>, Failure> {
+    let Some(tag) = find_tag(project)? else { return Ok(BTreeMap::new()) };
+    let client = Client::connect(host).await?;
+
+    let existing = volume::find_by_tag(&client, &tag).await?;
+    let followed = existing
+        .and_then(|volume| Folder::parse(volume::environment(&volume).folders.first()?).ok());
+    let folder = args.prefix.clone().or(followed).ok_or_else(|| {
+        Failure::new("the app's volume is gone, or hidden from you: name its folder with --prefix")
+    })?;
+
+    let names = references
+        .iter()
+        .map(|reference| format!("{folder}{}@current", placeholder::split(reference).1));
+    let secrets = client.read_all(&names.collect::<Vec<_>>()).await?;
+
+    let mut values = BTreeMap::new();
+    for (reference, secret) in references.iter().zip(&secrets) {
+        let value = parse_value(secret.value.expose()).map_err(|reason| {
+            Failure::new(format_args!("cannot export {}: {reason}", secret.name))
+        })?;
+        values.insert(*reference, Zeroizing::new(value.to_owned()));
+    }
+    Ok(values)
+}
+
+fn remove(path: &Path) -> Result<(), WriteError> {
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::remove_file(path).map_err(|error| WriteError::new(path, &error))
+}
+
+/// Returns whether a file is in a repository, and Git does not say that it is untracked.
+fn may_be_tracked(path: &Path) -> bool {
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return false };
+    if !dir.ancestors().any(|dir| dir.join(".git").exists()) {
+        return false;
+    }
+
+    // The repository often belongs to another user, whose settings must not run a program.
+    let mut git = Command::new("git");
+    git.args([
+        "-c",
+        "safe.directory=*",
+        "-c",
+        "core.fsmonitor=false",
+        "ls-files",
+        "--error-unmatch",
+        "--",
+    ]);
+    let output = git.arg(name).current_dir(dir).output();
+    !output.is_ok_and(|output| output.status.code() == Some(1))
+}

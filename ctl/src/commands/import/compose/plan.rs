@@ -1,0 +1,215 @@
+//! Decides which values can move. A set of values moves only if Compose, given placeholders for
+//! them, produces the same configuration as before once they are filled in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coffer_console::dotenv::Content;
+use coffer_core::environment::{Folder, parse_value};
+use coffer_core::name::SecretName;
+use coffer_core::placeholder::{self, Tag};
+use serde_json::Value;
+
+use super::config;
+use super::env_file::{Edit, replace_value};
+use super::project::Project;
+use crate::exit::Failure;
+use crate::progress::ProgressLine;
+
+/// The beginnings of the names that Compose reads for itself.
+const COMPOSE_SETTINGS: [&str; 5] =
+    ["COMPOSE_", "BUILDX_", "BUILDKIT_", "DOCKER_BUILDKIT", "DOCKER_DEFAULT_PLATFORM"];
+
+/// A line with a value that is not in Coffer yet.
+pub(super) struct Entry<'a> {
+    /// The index of its env file.
+    pub file: usize,
+    pub line: usize,
+    pub name: &'a str,
+    pub content: &'a Content,
+    /// The path of its secret within the folder, and the reference to that.
+    pub path: String,
+    pub reference: String,
+    /// Why it stays in its file, or `None` if it moves.
+    pub blocker: Option<String>,
+}
+
+pub(super) struct Plan<'a> {
+    pub project: &'a Project,
+    pub entries: Vec<Entry<'a>>,
+    /// The configuration with all placeholders, old and new.
+    pub config: Value,
+}
+
+impl Entry<'_> {
+    fn edit(&self) -> (usize, Edit) {
+        (self.file, replace_value(self.content, &placeholder::for_reference(&self.reference)))
+    }
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(
+        project: &'a Project,
+        folder: &Folder,
+        tag: &Tag,
+        keep: &BTreeSet<String>,
+    ) -> Result<Self, Failure> {
+        let config = project.config()?;
+        if let Some((reference, reason)) = config::find_misuse(&config) {
+            return Err(Failure::new(format_args!(
+                "{} is in Coffer, but can no longer be filled in: {reason}. Change that, or run 'coffer export compose' and import again",
+                placeholder::split(&reference).1
+            )));
+        }
+
+        let mut plan = Self { project, entries: list_entries(project, tag), config };
+        for index in 0..plan.entries.len() {
+            plan.entries[index].blocker = plan.find_blocker(index, folder, keep);
+        }
+
+        let original = plan.config.clone();
+        plan.ask_compose(&original)?;
+
+        let in_paths = project.references_in_paths(&project.edited(plan.edits()))?;
+        for entry in plan.entries.iter_mut().filter(|entry| in_paths.contains(&entry.reference)) {
+            entry.blocker = Some("it names an env file".to_owned());
+        }
+        if !in_paths.is_empty() {
+            plan.ask_compose(&original)?;
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn moved(&self) -> impl Iterator<Item = &Entry<'a>> {
+        self.entries.iter().filter(|entry| entry.blocker.is_none())
+    }
+
+    pub(super) fn edits(&self) -> impl Iterator<Item = (usize, Edit)> {
+        self.moved().map(Entry::edit)
+    }
+
+    /// Returns a reason to keep a value that needs no question to Compose.
+    fn find_blocker(
+        &self,
+        index: usize,
+        folder: &Folder,
+        keep: &BTreeSet<String>,
+    ) -> Option<String> {
+        let Entry { file, name, content, path, .. } = &self.entries[index];
+        let env_file = &self.project.env_files[*file];
+
+        let is_redefined = env_file.value_of(name).is_some_and(|last| last.span != content.span);
+        let has_valid_name = path.chars().all(placeholder::is_path_char)
+            && SecretName::parse(&format!("{folder}{path}")).is_ok();
+        let is_taken = self.entries[..index]
+            .iter()
+            .any(|other| other.blocker.is_none() && other.path == *path)
+            || self.project.env_files.iter().enumerate().any(|(other, env_file)| {
+                other != *file
+                    && env_file.references().any(|used| placeholder::split(used).1 == path)
+            });
+        let reaches_plugin = self.project.interpolated.contains(file)
+            && config::services(&self.config)
+                .any(|(_, service)| !service["provider"].is_null() || !service["models"].is_null());
+
+        let reason = if keep.contains(*name) {
+            "you chose --keep"
+        } else if COMPOSE_SETTINGS.iter().any(|prefix| name.starts_with(prefix)) {
+            "it is a setting of Compose itself"
+        } else if content.has_variable {
+            "it refers to other variables, and gets their values"
+        } else if is_redefined {
+            "a later line overrides it"
+        } else if !has_valid_name || is_taken {
+            "its name does not make a valid name of its own for a secret"
+        } else if self.project.raw_files.contains(&env_file.path) {
+            "a service reads its file with format: raw"
+        } else if reaches_plugin {
+            "Compose passes it to the program behind provider: or models:"
+        } else {
+            return parse_value(content.text.as_bytes()).err().map(|error| error.to_string());
+        };
+        Some(reason.to_owned())
+    }
+
+    /// Tries the values in groups, and halves each group that fails.
+    fn ask_compose(&mut self, original: &Value) -> Result<(), Failure> {
+        self.config = original.clone();
+        let original = config::filled(original, &BTreeMap::new());
+        if let Err(reason) = self.try_moving(&[], &original)? {
+            return Err(Failure::new(format_args!(
+                "cannot try out changes to this project, because even without any, {reason}. A newer Compose may help"
+            )));
+        }
+
+        let candidates: Vec<_> = (0..self.entries.len())
+            .filter(|&index| self.entries[index].blocker.is_none())
+            .collect();
+        let mut progress = ProgressLine::on_stderr();
+        let mut accepted = Vec::new();
+        let mut pending = vec![candidates.as_slice()];
+
+        while let Some(group) = pending.pop().filter(|group| !group.is_empty()) {
+            if progress.is_on_terminal() {
+                let remaining =
+                    group.len() + pending.iter().map(|group| group.len()).sum::<usize>();
+                progress.show(&format!("Asking Compose about {remaining} more values"))?;
+            }
+
+            match (self.try_moving(&[&accepted, group].concat(), &original)?, group) {
+                (Ok(config), _) => {
+                    accepted.extend(group);
+                    self.config = config;
+                }
+                (Err(reason), [only]) => self.entries[*only].blocker = Some(reason),
+                (Err(_), _) => {
+                    let (first, second) = group.split_at(group.len() / 2);
+                    pending.extend([second, first]);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the configuration with placeholders for these entries, or why they cannot move.
+    fn try_moving(
+        &self,
+        indexes: &[usize],
+        original: &Value,
+    ) -> Result<Result<Value, String>, Failure> {
+        let entries = || indexes.iter().map(|&index| &self.entries[index]);
+        let texts = self.project.edited(entries().map(Entry::edit));
+
+        let Some(config) = self.project.config_with(&texts, None)? else {
+            return Ok(Err("Compose needs it for a port, a path, a number or the like".to_owned()));
+        };
+        if let Some((_, reason)) = config::find_misuse(&config) {
+            return Ok(Err(reason));
+        }
+
+        let values = entries().map(|entry| (entry.reference.as_str(), entry.content.text.as_str()));
+        let filled = config::filled(&config, &values.collect());
+        Ok(if filled == *original {
+            Ok(config)
+        } else {
+            Err(config::describe_difference(original, &filled))
+        })
+    }
+}
+
+fn list_entries<'a>(project: &'a Project, tag: &Tag) -> Vec<Entry<'a>> {
+    let mut entries = Vec::new();
+    for (file, env_file) in project.env_files.iter().enumerate() {
+        for variable in &env_file.variables {
+            let Some(content) = &variable.value else { continue };
+            if content.text.is_empty() || placeholder::references(&content.text).next().is_some() {
+                continue;
+            }
+
+            let path = env_file.secret_path(&variable.name);
+            let reference = tag.reference(&path);
+            let (line, name) = (variable.line, variable.name.as_str());
+            entries.push(Entry { file, line, name, content, path, reference, blocker: None });
+        }
+    }
+    entries
+}

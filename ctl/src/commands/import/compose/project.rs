@@ -1,0 +1,424 @@
+//! Finds the files of a Compose project, and asks Compose what they would mean after an edit.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{self, Path, PathBuf};
+
+use coffer_console::dotenv;
+use coffer_core::placeholder;
+use coffer_core::words::quoted;
+use serde_json::{Value, json};
+use zeroize::Zeroizing;
+
+use super::config::{self, SECRET_VARIABLES};
+use super::env_file::{DOTENV, Edit, EnvFile, real_path, replace_value};
+use super::override_file::OVERRIDE;
+use super::program::{Compose, Invocation};
+use crate::args::ProjectArgs;
+use crate::environment::lookup_env;
+use crate::exit::Failure;
+
+/// The files that Compose looks for, in its order.
+pub(in crate::commands::import) const DEFAULT_FILES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const DEFAULT_OVERRIDES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
+
+const COMPOSE_FILE: &str = "COMPOSE_FILE";
+/// Marks a `COMPOSE_FILE` that the project did not have.
+const ADDED: &str = "# Added by 'coffer import compose'. The values in braces are in Coffer.\n";
+
+pub(super) struct Project {
+    pub compose: Compose,
+    args: ProjectArgs,
+    /// The directory that has `.env`, and gets the override.
+    pub dir: PathBuf,
+    /// The Compose files, without Coffer's override.
+    pub files: Vec<PathBuf>,
+    pub env_files: Vec<EnvFile>,
+    /// The indexes of the env files from which Compose fills in `${NAME}`, the strongest last.
+    pub interpolated: Vec<usize>,
+    /// The files with `format: raw`, in which no placeholder can be written.
+    pub raw_files: Vec<PathBuf>,
+    /// The `env_file` entries of each service that has some.
+    entries: BTreeMap<String, Vec<Value>>,
+    /// An expression for each variable that Compose itself copies into a secret or config.
+    secret_variables: Vec<String>,
+}
+
+/// The new text of each env file, by index.
+pub(super) type Texts = Vec<Zeroizing<String>>;
+
+impl Project {
+    pub(super) fn open(args: &ProjectArgs) -> Result<Self, Failure> {
+        let current = std::env::current_dir().map_err(Failure::startup)?;
+        let mut project = Self {
+            compose: Compose::find()?,
+            args: args.clone(),
+            dir: args.files.first().map_or(current, |file| directory_of(file)),
+            files: args.files.clone(),
+            env_files: Vec::new(),
+            interpolated: Vec::new(),
+            raw_files: Vec::new(),
+            entries: BTreeMap::new(),
+            secret_variables: Vec::new(),
+        };
+
+        project.read_interpolated()?;
+        project.find_files()?;
+        project.read_service_files()?;
+        Ok(project)
+    }
+
+    fn read_interpolated(&mut self) -> Result<(), Failure> {
+        if let Some(missing) = self.args.env_files.iter().find(|path| !path.exists()) {
+            return Err(Failure::new(format_args!("{} does not exist", missing.display())));
+        }
+
+        let mut paths = self.args.env_files.clone();
+        if paths.is_empty() {
+            paths.push(self.dir.join(DOTENV));
+        }
+        for path in paths {
+            let index = self.add_env_file(&path)?;
+            self.interpolated.push(index);
+        }
+        Ok(())
+    }
+
+    fn find_files(&mut self) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            self.files = match lookup_env(COMPOSE_FILE).or_else(|| self.setting(COMPOSE_FILE)) {
+                Some(list) => list.split(&self.separator()).map(PathBuf::from).collect(),
+                None => default_files(),
+            };
+        }
+        self.files.retain(|file| !file.ends_with(OVERRIDE));
+
+        let Some(first) = self.files.first() else {
+            return Err(Failure::new(
+                "there is no Compose file here: run this in the app's directory, or pass -f",
+            ));
+        };
+        if let Some(missing) = self.files.iter().find(|file| !file.is_file()) {
+            return Err(Failure::new(format_args!(
+                "the Compose file {} does not exist: name the app's files with -f",
+                missing.display()
+            )));
+        }
+
+        // If `COMPOSE_FILE` leads to another directory, Compose also reads the `.env` there.
+        let second_dotenv = directory_of(first).join(DOTENV);
+        if self.args.env_files.is_empty() && second_dotenv.exists() {
+            let index = self.add_env_file(&second_dotenv)?;
+            self.interpolated.insert(0, index);
+            self.interpolated.dedup();
+        }
+
+        let variables =
+            self.interpolated.iter().flat_map(|&index| &self.env_files[index].variables);
+        for variable in variables.filter(|variable| variable.value.is_some()) {
+            self.compose.hide(&variable.name);
+        }
+        Ok(())
+    }
+
+    fn read_service_files(&mut self) -> Result<(), Failure> {
+        let model = self.unresolved_config(None)?;
+
+        for (name, service) in config::services(&model) {
+            for entry in service["env_file"].as_array().into_iter().flatten() {
+                let entry = self.add_entry(entry)?;
+                self.entries.entry(name.clone()).or_default().push(entry);
+            }
+        }
+
+        let sources = config::secrets_and_configs(&model);
+        let names = sources.filter_map(|source| source["environment"].as_str());
+        self.secret_variables = names.map(|name| format!("${{{name}:-}}")).collect();
+        Ok(())
+    }
+
+    /// Reads the file in an `env_file` entry, and returns the entry with its real path.
+    fn add_entry(&mut self, entry: &Value) -> Result<Value, Failure> {
+        let path = self.expand_path(entry, None)?;
+        let mut resolved = json!({ "path": real_path(&path), "required": path.exists() });
+
+        if entry["format"] == "raw" {
+            self.raw_files.push(real_path(&path));
+            resolved["format"] = "raw".into();
+        } else if path.is_file() {
+            self.add_env_file(&path)?;
+        }
+        Ok(resolved)
+    }
+
+    /// Returns the references that the paths of env files would have with these texts. Otherwise
+    /// they would go unnoticed, because [`Self::config_with`] replaces those paths.
+    pub(super) fn references_in_paths(&self, texts: &Texts) -> Result<Vec<String>, Failure> {
+        let model = self.unresolved_config(Some(texts))?;
+        let lists =
+            config::services(&model).filter_map(|(_, service)| service["env_file"].as_array());
+
+        let mut references = Vec::new();
+        for entry in lists.flatten() {
+            let path = self.expand_path(entry, Some(texts))?;
+            references.extend(placeholder::references(&path.to_string_lossy()).map(str::to_owned));
+        }
+        Ok(references)
+    }
+
+    /// Returns a configuration in which the services still name their env files.
+    fn unresolved_config(&self, texts: Option<&Texts>) -> Result<Value, Failure> {
+        if self.compose.lists_env_files()
+            && let Some(model) =
+                self.compose.config(self.invocation(texts)?, &["--no-env-resolution"])
+        {
+            return Ok(model);
+        }
+
+        // Older versions keep them only without interpolation. They then take the colon in
+        // `${NAME:-default}` for a part of a volume's syntax, so they get copies without it.
+        let mut invocation = self.without_files(texts)?;
+        invocation.flag("--project-directory", directory_of(&self.files[0]));
+        for file in &self.files {
+            let text = fs::read_to_string(file).unwrap_or_default();
+            invocation.flag_with_text("-f", &without_colons(&text))?;
+        }
+        self.compose.config(invocation, &["--no-interpolate"]).ok_or_else(|| self.load_failure())
+    }
+
+    /// Lets Compose fill in the variables in the path of an env file.
+    fn expand_path(&self, entry: &Value, texts: Option<&Texts>) -> Result<PathBuf, Failure> {
+        let path = entry.get("path").unwrap_or(entry).as_str().unwrap_or_default();
+        if !path.contains('$') {
+            return Ok(path.into());
+        }
+
+        let mut invocation = self.without_files(texts)?;
+        let probe = json!({ "services": { "probe": { "image": "probe" } }, "x-path": path });
+        invocation.flag_with_text("-f", &probe.to_string())?;
+        let model = self.compose.config(invocation, &[]).ok_or_else(|| self.load_failure())?;
+
+        // The project's directory is already in front, even if the variable's value is absolute.
+        let expanded = model["x-path"].as_str().unwrap_or_default().replace("$$", "$");
+        Ok(expanded
+            .rsplit_once("//")
+            .map_or_else(|| expanded.clone(), |(_, path)| format!("/{path}"))
+            .into())
+    }
+
+    fn add_env_file(&mut self, path: &Path) -> Result<usize, Failure> {
+        let path = path::absolute(path).map_err(Failure::startup)?;
+        if let Some(index) = self.index_of(&path) {
+            return Ok(index);
+        }
+        self.env_files.push(EnvFile::read(&self.dir, &path)?);
+        Ok(self.env_files.len() - 1)
+    }
+
+    fn index_of(&self, path: &Path) -> Option<usize> {
+        let path = real_path(path);
+        self.env_files.iter().position(|file| file.path == path)
+    }
+
+    fn setting(&self, name: &str) -> Option<String> {
+        let mut files = self.interpolated.iter().rev().map(|&index| &self.env_files[index]);
+        files.find_map(|file| Some(file.value_of(name)?.text.to_string()))
+    }
+
+    fn separator(&self) -> String {
+        let name = "COMPOSE_PATH_SEPARATOR";
+        lookup_env(name).or_else(|| self.setting(name)).unwrap_or_else(|| ":".to_owned())
+    }
+
+    /// Starts a run with the project's variables, from these texts or else from the files on disk.
+    fn without_files(&self, texts: Option<&Texts>) -> Result<Invocation, Failure> {
+        let mut invocation = self.with_name();
+        for &index in &self.interpolated {
+            let file = &self.env_files[index];
+            match texts {
+                Some(texts) => invocation.flag_with_text("--env-file", &texts[index])?,
+                None if file.path.exists() => invocation.flag("--env-file", &file.path),
+                None => {}
+            }
+        }
+        Ok(invocation)
+    }
+
+    fn with_name(&self) -> Invocation {
+        let mut invocation = Invocation::default();
+        if let Some(name) = &self.args.name {
+            invocation.flag("-p", name);
+        }
+        invocation
+    }
+
+    fn invocation(&self, texts: Option<&Texts>) -> Result<Invocation, Failure> {
+        let mut invocation = self.without_files(texts)?;
+        self.files.iter().for_each(|file| invocation.flag("-f", file));
+        Ok(invocation)
+    }
+
+    fn load_failure(&self) -> Failure {
+        Failure::new(format_args!(
+            "Compose cannot load this project. To see why, run: {} --profile '*' config --quiet",
+            self.command_with(&self.files)
+        ))
+    }
+
+    /// Returns the configuration that the files have now, without Coffer's override.
+    pub(super) fn config(&self) -> Result<Value, Failure> {
+        let mut invocation = self.invocation(None)?;
+        let probe = json!({ SECRET_VARIABLES: self.secret_variables });
+        invocation.flag_with_text("-f", &probe.to_string())?;
+        self.compose.config(invocation, &[]).ok_or_else(|| self.load_failure())
+    }
+
+    /// Returns the configuration that the project would have with other env files, and perhaps an
+    /// override. Nothing is written to disk.
+    pub(super) fn config_with(
+        &self,
+        texts: &Texts,
+        override_text: Option<&str>,
+    ) -> Result<Option<Value>, Failure> {
+        let mut invocation = self.invocation(Some(texts))?;
+        let mut paths = Vec::new();
+        for text in texts {
+            paths.push(invocation.memory_file(text)?);
+        }
+
+        let mut yaml =
+            format!("{SECRET_VARIABLES}: {}\nservices: {{\n", json!(self.secret_variables));
+        for (service, entries) in &self.entries {
+            let mut entries = entries.clone();
+            for entry in &mut entries {
+                let path = entry["path"].as_str().unwrap_or_default();
+                let index = self.index_of(Path::new(path)).filter(|_| entry["required"] == true);
+                entry["path"] = index
+                    .map_or_else(|| json!(path.replace('$', "$$")), |index| json!(paths[index]));
+            }
+            writeln!(yaml, "  {}: {{env_file: !override {}}},", json!(service), json!(entries))
+                .ok();
+        }
+        invocation.flag_with_text("-f", &(yaml + "}\n"))?;
+
+        if let Some(text) = override_text {
+            invocation.flag_with_text("-f", text)?;
+        }
+        Ok(self.compose.config(invocation, &[]))
+    }
+
+    /// Returns the configuration that [`Self::command`] gets from the files on disk.
+    pub(super) fn config_as_used(&self) -> Option<Value> {
+        let mut invocation = self.with_name();
+        self.args.env_files.iter().for_each(|file| invocation.flag("--env-file", file));
+        self.named_files(true).iter().for_each(|file| invocation.flag("-f", file));
+        self.compose.config(invocation, &[])
+    }
+
+    /// Returns whether `.env` can name the override. Otherwise every command must name it.
+    pub(super) fn is_override_implied(&self) -> bool {
+        let is_set_by_shell =
+            lookup_env(COMPOSE_FILE).is_some_and(|list| Some(list) != self.setting(COMPOSE_FILE));
+        self.args.files.is_empty() && self.args.env_files.is_empty() && !is_set_by_shell
+    }
+
+    pub(super) fn override_path(&self) -> PathBuf {
+        self.dir.join(OVERRIDE)
+    }
+
+    fn all_files(&self, has_override: bool) -> Vec<PathBuf> {
+        let beside_first = self.args.files.first().map(|file| file.with_file_name(OVERRIDE));
+        let ours = has_override.then(|| beside_first.unwrap_or_else(|| OVERRIDE.into()));
+        self.files.iter().cloned().chain(ours).collect()
+    }
+
+    fn named_files(&self, has_override: bool) -> Vec<PathBuf> {
+        if self.is_override_implied() { Vec::new() } else { self.all_files(has_override) }
+    }
+
+    /// Returns the command with which a person runs the app.
+    pub(super) fn command(&self, has_override: bool) -> String {
+        self.command_with(&self.named_files(has_override))
+    }
+
+    fn command_with(&self, files: &[PathBuf]) -> String {
+        let mut words = vec![self.compose.command.to_owned()];
+        words.extend(self.args.name.iter().map(|name| format!("-p {}", quoted(name))));
+        for (flag, paths) in [("--env-file", &*self.args.env_files), ("-f", files)] {
+            words.extend(paths.iter().map(|path| format!("{flag} {}", quoted(path.display()))));
+        }
+        words.join(" ")
+    }
+
+    /// Returns the index of `.env`, and the edit that makes it name the override or not.
+    pub(super) fn compose_file_edit(&self, has_override: bool) -> Option<(usize, Edit)> {
+        let index = *self.interpolated.last().filter(|_| self.is_override_implied())?;
+        let file = &self.env_files[index];
+
+        let names: Vec<_> =
+            self.all_files(has_override).iter().map(|file| file.display().to_string()).collect();
+        let list = names.join(&self.separator());
+
+        let Some(content) = file.value_of(COMPOSE_FILE) else {
+            let newline = if file.text.is_empty() || file.text.ends_with('\n') { "" } else { "\n" };
+            let lines = format!("{newline}{ADDED}{COMPOSE_FILE}={}\n", *dotenv::quote(&list));
+            let end = file.text.len();
+            return has_override.then(|| (index, (end..end, Zeroizing::new(lines))));
+        };
+
+        let added = format!("{ADDED}{COMPOSE_FILE}=");
+        let before = file.text.get(..content.span.start)?.strip_suffix(&added);
+        match before.filter(|_| !has_override && self.files == default_files()) {
+            Some(before) => {
+                let end = file.text.len().min(content.span.end + 1);
+                Some((index, (before.len()..end, Zeroizing::default())))
+            }
+            None => Some((index, replace_value(content, &list))),
+        }
+    }
+
+    /// Applies edits, each with the index of its file.
+    pub(super) fn edited(&self, edits: impl IntoIterator<Item = (usize, Edit)>) -> Texts {
+        let mut by_file = vec![Vec::new(); self.env_files.len()];
+        for (index, edit) in edits {
+            by_file[index].push(edit);
+        }
+        self.env_files.iter().zip(by_file).map(|(file, edits)| file.edited(edits)).collect()
+    }
+
+    /// Returns the references of the placeholders that the env files already have.
+    pub(super) fn references(&self) -> impl Iterator<Item = &str> {
+        self.env_files.iter().flat_map(EnvFile::references)
+    }
+}
+
+fn default_files() -> Vec<PathBuf> {
+    let first_of =
+        |names: [&str; 4]| names.map(PathBuf::from).into_iter().find(|path| path.exists());
+    let Some(main) = first_of(DEFAULT_FILES) else { return Vec::new() };
+    [main].into_iter().chain(first_of(DEFAULT_OVERRIDES)).collect()
+}
+
+fn directory_of(file: &Path) -> PathBuf {
+    let file = path::absolute(file).unwrap_or_default();
+    file.parent().map(real_path).unwrap_or_default()
+}
+
+/// Turns each `${NAME:-default}` into `${NAME-default}`, and likewise for `:?` and `:+`.
+fn without_colons(text: &str) -> String {
+    let mut parts = text.split("${");
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let rest = part.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        let name = part.strip_suffix(rest).unwrap_or_default();
+        result.extend(["${", name, rest.strip_prefix(':').unwrap_or(rest)]);
+    }
+    result
+}

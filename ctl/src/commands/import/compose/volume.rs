@@ -1,0 +1,220 @@
+//! The one volume through which a Compose app's containers get their values.
+
+use std::collections::BTreeSet;
+
+use coffer_core::access::{Kind, Verb};
+use coffer_core::environment::Folder;
+use coffer_core::name::ServiceName;
+use coffer_core::placeholder::Tag;
+use coffer_proto::spec::Environment;
+use coffer_proto::v1::{Volume, VolumeSpec};
+
+use crate::args::{ImportComposeArgs, VolumeWaitArgs};
+use crate::client::Client;
+pub(super) use crate::commands::volume::show::environment;
+use crate::commands::volume::show::name_of;
+use crate::commands::volume::{placement, wait_for_nodes};
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::{out, random};
+
+pub(super) struct AppVolume {
+    pub tag: Tag,
+    spec: VolumeSpec,
+    existing: Option<Volume>,
+    /// The ID of the node that runs this command.
+    node: String,
+}
+
+pub(super) async fn find_by_tag(client: &Client, tag: &Tag) -> Result<Option<Volume>, Failure> {
+    let mut volumes = client.list_volumes().await?.into_iter();
+    Ok(volumes.find(|volume| environment(volume).placeholder_tag == tag.to_string()))
+}
+
+impl AppVolume {
+    /// Finds the app's volume, or describes a new one. `tag` is that of the existing placeholders.
+    pub(super) async fn find(
+        client: &Client,
+        args: &ImportComposeArgs,
+        tag: Option<Tag>,
+    ) -> Result<Self, Failure> {
+        let name = args.volume.clone().unwrap_or_else(|| default_name(&args.prefix));
+        ServiceName::parse(&name).map_err(|error| {
+            Failure::new(format_args!("cannot call the volume {name}: {error}; pass --volume"))
+        })?;
+
+        let mut existing = None;
+        if let Some(tag) = &tag {
+            existing = find_by_tag(client, tag).await?;
+        }
+        if existing.is_none() {
+            existing =
+                client.list_volumes().await?.into_iter().find(|volume| name_of(volume) == name);
+        }
+
+        let tag = match &existing {
+            Some(volume) => tag_of(volume, &args.prefix, tag.as_ref())?,
+            None => tag.unwrap_or_else(|| Tag::from_entropy(random::bytes())),
+        };
+
+        let folders = vec![args.prefix.to_string()];
+        let environment =
+            Environment { folders, placeholder_tag: tag.to_string(), ..Environment::default() };
+        let new = VolumeSpec { name, environment: Some(environment), ..VolumeSpec::default() };
+
+        let spec = existing.as_ref().and_then(|volume| volume.spec.clone()).unwrap_or(new);
+        Ok(Self { tag, spec, existing, node: String::new() })
+    }
+
+    /// Chooses the volume's nodes. By default, this host joins those that it has.
+    pub(super) async fn place(
+        &mut self,
+        host: &Host,
+        client: &Client,
+        args: &ImportComposeArgs,
+    ) -> Result<(), Failure> {
+        self.node = local_node(host, client).await?;
+
+        // An existing volume's empty list means all nodes.
+        let listed = &mut self.spec.placement.get_or_insert_default().nodes;
+        if self.existing.is_none() || !listed.is_empty() && !listed.contains(&self.node) {
+            listed.push(self.node.clone());
+        }
+        if let Some(chosen) = placement(args.placement.clone()) {
+            self.spec.placement = Some(chosen);
+        }
+        Ok(())
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.spec.name
+    }
+
+    /// Says what will happen to the volume, if anything.
+    pub(super) fn describe_change(&self) -> Option<String> {
+        let is_only_here = self
+            .spec
+            .placement
+            .as_ref()
+            .is_some_and(|placement| placement.nodes == [self.node.as_str()]);
+        match &self.existing {
+            None if is_only_here => {
+                Some(format!("The new volume {} brings the values to this host.", self.name()))
+            }
+            None => Some(format!(
+                "The new volume {} brings the values to the chosen hosts.",
+                self.name()
+            )),
+            Some(volume) if volume.spec.as_ref() == Some(&self.spec) => None,
+            Some(_) => Some(format!("The hosts of the volume {} change.", self.name())),
+        }
+    }
+
+    /// Checks the rights that a dry run of the write does not, so that the import stops early.
+    pub(super) async fn require_rights(
+        &self,
+        client: &Client,
+        folder: &Folder,
+    ) -> Result<(), Failure> {
+        let pattern = format!("{folder}*");
+        let rights = [
+            (Verb::Read, Kind::Secret, format!("secret/{pattern}")),
+            (Verb::Use, Kind::Secret, format!("secret/{pattern}")),
+            (Verb::Write, Kind::Service, format!("volume/{}", self.name())),
+        ];
+
+        for (verb, kind, object) in rights {
+            let (_, name) = object.split_once('/').unwrap_or_default();
+            if !client.can_i((verb, kind, name), None).await?.allowed {
+                return Err(Failure::new(format_args!(
+                    "you may not {verb} {object}, so nothing was changed. See why: coffer can-i --explain {verb} '{object}'"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates or changes the volume, and checks that it has a value for each of these paths.
+    pub(super) async fn apply(
+        &self,
+        client: &Client,
+        paths: &BTreeSet<&str>,
+    ) -> Result<(), Failure> {
+        match &self.existing {
+            None => client.create_volume(self.spec.clone()).await?,
+            Some(_) if self.describe_change().is_none() => {}
+            Some(_) => {
+                // Storing the values has changed its version.
+                let current = client.inspect_volume(self.name()).await?;
+                let placement = self.spec.placement.clone();
+                let spec = VolumeSpec { placement, ..current.spec.unwrap_or_default() };
+                client.update_volume(spec, current.version_index, false).await?;
+            }
+        }
+        let volume =
+            wait_for_nodes(client, VolumeWaitArgs { detach: false, quiet: true }, self.name())
+                .await?;
+
+        let grants = volume.spec.iter().flat_map(|spec| &spec.grants);
+        let delivered: BTreeSet<_> = grants.map(|grant| grant.target.as_str()).collect();
+        if let Some(path) = paths.difference(&delivered).next() {
+            return Err(Failure::new(format_args!(
+                "the volume does not get {path}, so no file was changed. See why: coffer volume inspect --pretty {}",
+                self.name()
+            )));
+        }
+        if volume.nodes.iter().all(|node| node.id != self.node) {
+            out::notice(
+                "warning: ",
+                "the volume is not on this host, so the app cannot start here",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Turns `prod/shop/` into `prod-shop`.
+fn default_name(folder: &Folder) -> String {
+    let name = folder.as_str().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    name.trim_matches('-').to_owned()
+}
+
+/// Returns the tag of an existing volume, unless that volume is another app's.
+fn tag_of(volume: &Volume, folder: &Folder, expected: Option<&Tag>) -> Result<Tag, Failure> {
+    let name = name_of(volume);
+    let Environment { folders, placeholder_tag, .. } = environment(volume);
+
+    let tag =
+        Tag::parse(&placeholder_tag).filter(|tag| expected.is_none_or(|expected| expected == tag));
+    match tag {
+        Some(tag) if folders == [folder.as_str()] => Ok(tag),
+        Some(_) if expected.is_some() => Err(Failure::new(format_args!(
+            "this app's values are in {}: pass that as --prefix",
+            folders.concat()
+        ))),
+        _ => Err(Failure::new(format_args!(
+            "the volume {name} exists, and is not this app's: choose another name with --volume"
+        ))),
+    }
+}
+
+/// Returns the ID of this host's node. A worker's client talks to a manager, which is not `self`.
+async fn local_node(host: &Host, client: &Client) -> Result<String, Failure> {
+    if host.context().is_none() {
+        return Ok(client.resolve_self("self").await?);
+    }
+
+    let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let node = client.inspect_node(&hostname).await.map_err(|error| {
+        Failure::from(error).with_note("Run this command on a host that is in the cluster.")
+    })?;
+
+    // Any worker can claim a host name.
+    if node.unconfirmed {
+        return Err(Failure::new(format_args!(
+            "node {0} calls itself {hostname}. If that is this host, run: coffer node confirm {0}",
+            node.id
+        )));
+    }
+    Ok(node.id)
+}
