@@ -294,6 +294,12 @@ pub const WARNINGS: &[Warning] = &[
         &[],
         "containers_without_variables_are_refused_or_reported",
     ),
+    urgent(
+        "these containers could not start again, because a value is gone",
+        &[],
+        "removing_a_used_value_needs_force_and_is_urgent",
+    ),
+    other("a volume overrides variables", &[], "overridden_and_copied_values_are_reported"),
     other("the volume driver is off", &[], "driver_survives_a_rejoin_and_is_missed_when_off"),
     other(
         "these workers have not returned since the restore",

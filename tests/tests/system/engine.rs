@@ -2,6 +2,7 @@
 
 mod accidents;
 mod client;
+mod compose_apps;
 mod failures;
 pub(crate) mod holders;
 mod images;

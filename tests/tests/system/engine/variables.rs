@@ -12,8 +12,7 @@ use coffer_tests::scratch::{Scratch, random_name};
 use coffer_tests::{Node, Run, binaries, cluster, needs, wait_until};
 
 use super::holders::docker;
-use super::tutorial::{output_matches, parse_guide};
-use super::volumes::{new_compose, node_for_engine, old_compose, run_script};
+use super::volumes::{new_compose, node_for_engine, run_script};
 use crate::access::people::{as_root, assert_refused, words};
 use crate::console::browser;
 use crate::secrets::environments::{QUOTED_FILE, edit, import, import_and_wait, undo};
@@ -294,32 +293,67 @@ fn stopping_a_stopped_container_succeeds() {
     runtime.block_on(client.run_action("done", "stop")).unwrap();
 }
 
-/// Runs every line of the tutorial, with a local image that needs no network.
-fn run_tutorial(engine: &Engine, node: &Node, compose: &str) {
-    let path = binaries::source_tree().join("docs/tutorials/compose-app.md");
-    let (commands, file) = parse_guide(&fs::read_to_string(path).unwrap());
-    let image =
-        "image: box:1\n    command: sleep 1000\n    network_mode: none\n    stop_signal: KILL";
-    fs::create_dir(node.scratch().path("shop")).unwrap();
-    node.scratch().file("shop/compose.yml", file.replace("image: nginx:1.27", image).as_bytes());
-    let env_file = commands.iter().find(|command| command.line == "cat .env").unwrap();
-    node.scratch().file("shop/.env", env_file.expected.join("\n").as_bytes());
-    for command in commands.iter().filter(|command| !command.line.starts_with("systemctl")) {
-        let line = (command.line.replace("compose exec", "compose exec -T"))
-            .replace("coffer volume setup-docker", &format!("{} -y", setup_command(engine)));
-        let script = format!("export EDITOR='sed -i s/=info/=debug/'; {line}");
-        let run = run_script(node, compose, &engine.socket(), &script);
-        assert!(run.code == Some(0) && output_matches(&run, &command.expected), "{line}: {run:?}");
-    }
+#[test]
+#[ignore = "needs Docker: run .ci/run"]
+fn overridden_and_copied_values_are_reported() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    create_shop(&engine, &node, "A=1\nPW=leaked-one\nFROM_IMAGE=new");
+    let image = engine.dir().join("image.tar");
+    let build = format!("docker import -c 'ENV FROM_IMAGE=old' {} box:1", image.display());
+    shell(&engine, &node, &build).assert_success();
+
+    start(&engine, &node, "web", "--runtime=coffer -e A=0 -e URL=db://leaked-one@db");
+    wait_until("the status names the variable", || {
+        warning(&node, "a volume overrides variables").is_some_and(|text| text.ends_with(" (A)"))
+    });
+    assert!(node.coffer(&words("volume ps")).stderr.contains("sets A itself"));
+
+    import_and_wait(&node, "prod/", "PW=safe-again");
+    docker(&engine, &words("restart web")).assert_success();
+    wait_until("the container holds both versions", || {
+        let holder =
+            node.coffer(&words("volume ps --format {{.State}}:{{.Secrets}}:{{.Reason}}")).stdout;
+        ["stale:", "prod/PW@1", "prod/PW@2", "recreate it"].iter().all(|text| holder.contains(text))
+    });
+
+    docker(&engine, &words("rm -f web")).assert_success();
+    start(&engine, &node, "web", "--runtime=coffer");
+    wait_until("a new container has neither", || {
+        states(&node) == "web:opened " && warning(&node, "a volume overrides variables").is_none()
+    });
 }
 
 #[test]
 #[ignore = "needs Docker: run .ci/run"]
-fn compose_tutorial_works_as_written() {
+fn docker_can_stop_containers_after_coffer_is_uninstalled() {
     let engine = Engine::for_test();
     let node = node_for_engine(&engine);
-    let _daemon = node.start();
-    run_tutorial(&engine, &node, &old_compose());
+    let _daemon = node.start_cluster();
+    create_shop(&engine, &node, "A=1");
+    let run = |script: &str| shell(&engine, &node, script).assert_ok_trimmed();
+
+    let installed = node.scratch().path("with space");
+    let setup = setup_command(&engine);
+    run(&format!(
+        "mkdir '{0}'; cp $(which coffer) '{0}'; '{0}'/{setup} --yes",
+        installed.display()
+    ));
+    let pids = ["first", "second"].map(|name| {
+        start(&engine, &node, name, "--runtime=coffer");
+        run(&format!("docker inspect -f {{{{.State.Pid}}}} {name}"))
+    });
+
+    fs::remove_dir_all(installed).unwrap();
+    run("docker stop first; ! docker start first 2>&1");
+    run(&format!("{setup} --remove --yes; {setup} --remove"));
+    assert!(!run("docker info -f {{.Runtimes}}").contains("coffer:"));
+    run("docker stop second; docker rm first second");
+
+    for pid in pids {
+        assert!(!fs::exists(format!("/proc/{pid}")).unwrap(), "Docker has lost process {pid}");
+    }
 }
 
 #[test]
@@ -335,8 +369,8 @@ volumes:
     let compose = new_compose();
     let engine = Engine::for_test();
     let node = node_for_engine(&engine);
-    let _daemon = node.start();
-    run_tutorial(&engine, &node, &compose);
+    let _daemon = node.start_cluster();
+    set_up_runtime(&engine, &node);
     import_and_wait(&node, "quoted/", QUOTED_FILE);
     node.coffer(&words("volume create quoted --folder quoted/ --env")).assert_success();
     node.scratch().file("shop/app.env", QUOTED_FILE.as_bytes());

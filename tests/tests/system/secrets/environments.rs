@@ -107,6 +107,30 @@ fn env_import_creates_secrets_and_reports_skips() {
 }
 
 #[test]
+fn import_and_read_say_what_they_leave_out() {
+    let node = Node::for_test();
+    let _daemon = node.start_cluster();
+    node.scratch().file("compose.yml", b"");
+    let file = node.scratch().file(".env", b"A=1\nCOMPOSE_PROJECT_NAME=shop");
+
+    let run = node.coffer(&["import", "env", "--prefix=prod/", file.to_str().unwrap()]);
+    assert!(run.stdout.contains("must stay in the file"), "{run:?}");
+    assert!(run.stderr.contains("coffer import compose"), "{run:?}");
+
+    node.coffer_with_input(&words("config create prod/app.conf -"), b"x").assert_success();
+    let run = node.coffer(&words("secret read prod/"));
+    assert_eq!(
+        (&*run.stdout, &*run.stderr),
+        ("A=1\n", "warning: configs are left out: prod/app.conf\n")
+    );
+
+    let recipient = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+    let archive = node.scratch().path("archive");
+    let run = node.coffer(&["export", "-r", recipient, "-o", archive.to_str().unwrap(), "prod/"]);
+    assert!(run.stdout.contains("1 secret") && run.stderr.contains("prod/app.conf"), "{run:?}");
+}
+
+#[test]
 fn existing_secrets_change_only_with_rotate() {
     let node = Node::for_test();
     let _daemon = node.start_cluster();
