@@ -15,14 +15,15 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenAccMode, OpenFlags, PollEvents,
-    PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite,
-    ReplyXattr, Request, TimeOrNow, WriteFlags,
+    CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, FopenFlags, Generation,
+    INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, Mode, OpenAccMode, OpenFlags, Owner,
+    PollEvents, PollNotifier, RenameFlags, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyPoll,
+    ReplyStatfs, ReplyWrite, ReplyXattr, Request, SecurityContext, SetAttr, Whence, WriteFlags,
+    XattrFlags,
 };
 use parking_lot::Mutex;
 
@@ -171,6 +172,10 @@ impl Server {
 impl Filesystem for Server {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.handshake.capabilities.store(config.capabilities().bits(), Ordering::Relaxed);
+
+        // Asynchronous reads would queue behind one limit that all tasks on this node share.
+        config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+
         // All of these flags are optional. Older kernels cannot disable opening by file handle, but
         // such an open is an ordinary request and still goes through the access check.
         let desired_flags = InitFlags::FUSE_NO_EXPORT_SUPPORT
@@ -180,7 +185,7 @@ impl Filesystem for Server {
         config.add_capabilities(granted).map_err(|_| io::ErrorKind::Unsupported.into())
     }
 
-    fn destroy(&mut self) {
+    fn destroy(&self) {
         self.gate.close();
     }
 
@@ -207,7 +212,7 @@ impl Filesystem for Server {
         }
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let ino = Ino(ino.0);
         let result = if flags.acc_mode() != OpenAccMode::O_RDONLY {
             Err(FsError::ReadOnly)
@@ -348,7 +353,7 @@ impl Filesystem for Server {
         reply_xattr(reply, size, names);
     }
 
-    fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
+    fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: u64, _: Whence, reply: ReplyLseek) {
         // Let the kernel handle seeks itself. Its default behavior is correct for a file without
         // holes.
         reply.error(errno(FsError::NotSupported));
@@ -359,14 +364,13 @@ impl Filesystem for Server {
         _: &Request,
         ino: INodeNo,
         handle: FileHandle,
-        waiter: PollNotifier,
         _: PollEvents,
-        flags: PollFlags,
+        waiter: Option<PollNotifier>,
         reply: ReplyPoll,
     ) {
         let ino = Ino(ino.0);
         // Register the waiter before checking for changes, so that a concurrent change wakes it.
-        if flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY) {
+        if let Some(waiter) = waiter {
             let report = |waiters: &[u64]| self.gate.save_waiters(waiters);
             self.watches.register_waiter(handle.0, waiter.handle().0, report);
         }
@@ -401,28 +405,41 @@ impl Filesystem for Server {
         &self,
         _: &Request,
         _: INodeNo,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        _: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
         reply.error(errno(FsError::ReadOnly));
     }
 
-    fn mknod(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, _: u32, _: u32, reply: ReplyEntry) {
+    fn mknod(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: &OsStr,
+        _: FileType,
+        _: Mode,
+        _: Mode,
+        _: u32,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         reply.error(errno(FsError::ReadOnly));
     }
 
-    fn mkdir(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: &OsStr,
+        _: Mode,
+        _: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         reply.error(errno(FsError::ReadOnly));
     }
 
@@ -434,7 +451,16 @@ impl Filesystem for Server {
         reply.error(errno(FsError::ReadOnly));
     }
 
-    fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: &OsStr,
+        _: &Path,
+        _: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         reply.error(errno(FsError::ReadOnly));
     }
 
@@ -446,6 +472,7 @@ impl Filesystem for Server {
         _: INodeNo,
         _: &OsStr,
         _: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         reply.error(errno(FsError::ReadOnly));
@@ -475,9 +502,12 @@ impl Filesystem for Server {
         _: &Request,
         _: INodeNo,
         _: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: Mode,
+        _: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         reply.error(errno(FsError::ReadOnly));
@@ -489,8 +519,9 @@ impl Filesystem for Server {
         _: INodeNo,
         _: &OsStr,
         _: &[u8],
-        _: i32,
+        _: XattrFlags,
         _: u32,
+        _: bool,
         reply: ReplyEmpty,
     ) {
         reply.error(errno(FsError::ReadOnly));
@@ -507,7 +538,7 @@ impl Filesystem for Server {
         _: FileHandle,
         _: u64,
         _: u64,
-        _: i32,
+        _: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         reply.error(errno(FsError::ReadOnly));
@@ -524,7 +555,7 @@ impl Filesystem for Server {
         _: u64,
         _: u64,
         _: CopyFileRangeFlags,
-        reply: ReplyWrite,
+        reply: ReplyCopyFileRange,
     ) {
         // When copying from a secret, this makes the kernel fall back to reading and writing.
         reply.error(errno(FsError::NotSupported));

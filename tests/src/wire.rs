@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -64,7 +64,7 @@ impl Wire {
         roots.add(to_der(root)).unwrap();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         let config =
-            ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+            ClientConfig::builder_with_provider(Arc::new(coffer_ciphers::classical_provider()));
         let config =
             config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let tls = TlsConnector::from(Arc::new(

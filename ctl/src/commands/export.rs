@@ -1,6 +1,8 @@
 //! `coffer export`: writes secret values to a tar archive that is encrypted locally with age.
 //! Plaintext is never written to disk.
 
+#![expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, IsTerminal as _, Write};

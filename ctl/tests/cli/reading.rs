@@ -127,6 +127,7 @@ fn export_round_trips_through_age_tar_and_import() {
     let fake = fake_with(&values);
     let scratch = Scratch::new();
     fake.stdout_of(&["secret", "create", "other", "-"], b"x");
+    #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let identity = age::x25519::Identity::generate();
     let file = scratch.path("export");
     let recipient = identity.to_public().to_string();
@@ -153,6 +154,7 @@ fn export_round_trips_through_age_tar_and_import() {
 fn failed_export_creates_and_overwrites_nothing() {
     let fake = fake_with(&[("a", b"1"), ("b", b"2")]);
     let scratch = Scratch::new();
+    #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let recipient = age::x25519::Identity::generate().to_public().to_string();
     let new = scratch.path("new");
     let old = scratch.file("old", b"old");

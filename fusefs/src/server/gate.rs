@@ -26,7 +26,10 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn from_request(request: &Request) -> Self {
-        Self { tid: request.pid(), uid: request.uid(), gid: request.gid() }
+        // The kernel leaves the IDs out only on an ID-mapped mount, which this server does not allow.
+        let uid = request.uid().unwrap_or(u32::MAX);
+        let gid = request.gid().unwrap_or(u32::MAX);
+        Self { tid: request.pid(), uid, gid }
     }
 }
 

@@ -12,9 +12,10 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation,
-    INodeNo, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
+    WriteFlags,
 };
 
 use super::{PendingFlush, Shared, lock};
@@ -215,21 +216,13 @@ impl Filesystem for Server {
         &self,
         _: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
+        _: bool,
         reply: ReplyAttr,
     ) {
-        match self.set_attributes(ino, mode, size) {
+        let mode = changes.mode.map(|mode| mode.bits().into());
+        match self.set_attributes(ino, mode, changes.size) {
             Ok(attr) => reply.attr(&NO_CACHE, &attr),
             Err(error) => reply.error(errno(&error)),
         }
@@ -240,11 +233,13 @@ impl Filesystem for Server {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: Mode,
+        umask: Mode,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        reply_entry(self.make_dir(parent, name, mode & !umask), reply);
+        reply_entry(self.make_dir(parent, name, (mode - umask).bits().into()), reply);
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -263,6 +258,7 @@ impl Filesystem for Server {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let renamed = self.check_writable(false).and_then(|()| {
@@ -277,7 +273,7 @@ impl Filesystem for Server {
         reply_empty(renamed.map(|()| self.shared.count_change(new_name)), reply);
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
         let open_file = |path| File::options().read(true).write(true).open(path);
         match self.path(ino).and_then(open_file) {
             Ok(file) => reply.opened(self.insert_handle(file), DIRECT_IO),
@@ -290,12 +286,15 @@ impl Filesystem for Server {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        _: i32,
+        mode: Mode,
+        umask: Mode,
+        _: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        match self.create_file(parent, name, mode & !umask) {
+        match self.create_file(parent, name, (mode - umask).bits().into()) {
             Ok((attr, file)) => {
                 reply.created(&NO_CACHE, &attr, Generation(0), self.insert_handle(file), DIRECT_IO);
             }

@@ -77,7 +77,12 @@ impl Client {
         let pem = node.coffer(&["cluster", "api", "--ca"]).assert_ok();
         let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&pem).unwrap().remove(0).into()).unwrap();
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config =
+            ClientConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth();
         let ca = node.scratch().file(&format!("api-{}.pem", random_name()), pem.as_bytes());
         let transport = Transport::Tls { addr, ca, config: Arc::new(config) };
         let client = Self { transport, headers: Vec::new(), token_header: TOKEN_HEADER };

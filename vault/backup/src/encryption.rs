@@ -128,6 +128,7 @@ impl Lock {
     }
 }
 
+#[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
 fn recipient(text: &str) -> Option<Box<dyn Recipient + Send>> {
     let recipient: age::x25519::Recipient = text.parse().ok()?;
     Some(Box::new(recipient))

@@ -55,6 +55,7 @@ fn read(file: impl Read) -> Result<ParsedBackup, FormatError> {
 }
 
 fn identity() -> (Zeroizing<Vec<u8>>, String) {
+    #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let identity = age::x25519::Identity::generate();
     let lines = format!("# a comment\n{}\n", identity.to_string().expose_secret());
     (Zeroizing::new(lines.into_bytes()), identity.to_public().to_string())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::version::TLS13;
 use rustls::{
@@ -29,7 +29,7 @@ struct Cost {
 fn main() -> Result<(), Box<dyn Error>> {
     for _ in 0..ROUNDS {
         for (name, provider) in [
-            ("X25519", Arc::new(ring::default_provider())),
+            ("X25519", Arc::new(coffer_ciphers::classical_provider())),
             ("X25519MLKEM768", coffer_ciphers::post_quantum_provider()),
         ] {
             let Cost { client, server, bytes } = measure(provider)?;

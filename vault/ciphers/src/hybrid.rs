@@ -1,18 +1,12 @@
 //! The X25519MLKEM768 key exchange (draft-ietf-tls-ecdhe-mlkem). In both key shares and in the
 //! shared secret, the part for ML-KEM comes first.
 
-use ml_kem::kem::Decapsulate as _;
-use ml_kem::{
-    B32, Ciphertext, EncapsulateDeterministic as _, Encoded, EncodedSizeUser as _, KemCore,
-    MlKem768,
-};
-use rustls::crypto::ring::{self, kx_group::X25519};
+use ml_kem::ml_kem_768::{Ciphertext, DecapsulationKey, EncapsulationKey};
+use ml_kem::{B32, Decapsulate as _, KeyExport as _, Seed, TryKeyInit as _};
+use rustls::crypto::ring::kx_group::X25519;
 use rustls::crypto::{ActiveKeyExchange, CompletedKeyExchange, SharedSecret, SupportedKxGroup};
 use rustls::{Error, NamedGroup, PeerMisbehaved, ProtocolVersion};
-use zeroize::Zeroize as _;
-
-type EncapsulationKey = <MlKem768 as KemCore>::EncapsulationKey;
-type DecapsulationKey = <MlKem768 as KemCore>::DecapsulationKey;
+use zeroize::{Zeroize, Zeroizing};
 
 const X25519_BYTES: usize = 32;
 const INVALID_SHARE: Error = Error::PeerMisbehaved(PeerMisbehaved::InvalidKeyShare);
@@ -29,30 +23,22 @@ struct ClientKeys {
 
 impl SupportedKxGroup for X25519MlKem768 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        let mut seeds = [random_seed()?, random_seed()?];
-        let (ml_kem, public_key) = MlKem768::generate_deterministic(&seeds[0], &seeds[1]);
-        for seed in &mut seeds {
-            seed.as_mut_slice().zeroize();
-        }
+        let seed = random::<Seed>()?;
+        let ml_kem = DecapsulationKey::from_seed(*seed);
         let x25519 = X25519.start()?;
-        let share = [public_key.as_bytes().as_slice(), x25519.pub_key()].concat();
+
+        let share = [ml_kem.encapsulation_key().to_bytes().as_slice(), x25519.pub_key()].concat();
         Ok(Box::new(ClientKeys { ml_kem, x25519, share }))
     }
 
     fn start_and_complete(&self, client_share: &[u8]) -> Result<CompletedKeyExchange, Error> {
         let (encoded_key, point) = split_share(client_share)?;
-        let encoded_key =
-            Encoded::<EncapsulationKey>::try_from(encoded_key).or(Err(INVALID_SHARE))?;
-        let public_key = EncapsulationKey::from_bytes(&encoded_key);
-        // FIPS 203, section 7.2, requires this check that every coefficient is reduced.
-        if public_key.as_bytes() != encoded_key {
-            return Err(INVALID_SHARE);
-        }
+        // This checks that every coefficient is reduced, as section 7.2 of FIPS 203 requires.
+        let public_key = EncapsulationKey::new_from_slice(encoded_key).or(Err(INVALID_SHARE))?;
         let x25519 = X25519.start_and_complete(point)?;
-        let mut seed = random_seed()?;
-        let encapsulated = public_key.encapsulate_deterministic(&seed);
-        seed.as_mut_slice().zeroize();
-        let (ciphertext, mut secret) = encapsulated.or(Err(INVALID_SHARE))?;
+
+        let seed = random::<B32>()?;
+        let (ciphertext, mut secret) = public_key.encapsulate_deterministic(&seed);
         Ok(CompletedKeyExchange {
             group: self.name(),
             pub_key: [ciphertext.as_slice(), &x25519.pub_key].concat(),
@@ -72,9 +58,9 @@ impl SupportedKxGroup for X25519MlKem768 {
 impl ActiveKeyExchange for ClientKeys {
     fn complete(self: Box<Self>, server_share: &[u8]) -> Result<SharedSecret, Error> {
         let (ciphertext, point) = split_share(server_share)?;
-        let ciphertext = Ciphertext::<MlKem768>::try_from(ciphertext).or(Err(INVALID_SHARE))?;
+        let ciphertext = Ciphertext::try_from(ciphertext).or(Err(INVALID_SHARE))?;
         let x25519 = self.x25519.complete(point)?;
-        let mut secret = self.ml_kem.decapsulate(&ciphertext).or(Err(INVALID_SHARE))?;
+        let mut secret = self.ml_kem.decapsulate(&ciphertext);
         Ok(combine(&mut secret, &x25519))
     }
 
@@ -107,9 +93,10 @@ fn combine(ml_kem: &mut [u8], x25519: &SharedSecret) -> SharedSecret {
     combined.into()
 }
 
-fn random_seed() -> Result<B32, Error> {
-    let mut seed = B32::default();
-    ring::default_provider().secure_random.fill(&mut seed)?;
+/// Returns a seed from ring's generator, which is wiped when it is dropped.
+fn random<T: Default + AsMut<[u8]> + Zeroize>() -> Result<Zeroizing<T>, Error> {
+    let mut seed = Zeroizing::new(T::default());
+    crate::classical_provider().secure_random.fill(seed.as_mut())?;
     Ok(seed)
 }
 

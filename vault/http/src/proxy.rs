@@ -64,10 +64,16 @@ impl Proxy {
         };
         let exceptions = exceptions.replace("*.", ".");
         // Ask with a valid proxy first, because the matcher also returns nothing for an invalid one.
-        if Matcher::builder().https("proxy").no(exceptions).build().intercept(&target).is_none() {
+        if Matcher::builder()
+            .https("proxy")
+            .no(exceptions)
+            .build_lossy()
+            .intercept(&target)
+            .is_none()
+        {
             return Ok(None);
         }
-        let parsed = Matcher::builder().https(setting).build().intercept(&target);
+        let parsed = Matcher::builder().https(setting).build_lossy().intercept(&target);
         let parsed = parsed.ok_or(ProxyError::Setting)?;
         let uri = parsed.uri();
         let authorization = parsed.basic_auth().cloned();
@@ -210,7 +216,7 @@ mod tests {
             let serving = respond(&mut server, response);
             let (tunnel, head) = tokio::join!(proxy.tunnel(async { Ok(client) }, "h", 8), serving);
             assert!(head.starts_with("CONNECT h:8 ") && head.contains("Basic bWU6cEBzcw=="));
-            let error = tunnel.err().map(|error| error.to_string()).unwrap_or_default();
+            let error = tunnel.err().map_or_default(|error| error.to_string());
             assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");
         }
     }

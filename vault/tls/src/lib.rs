@@ -366,7 +366,7 @@ mod tests {
         let node = credentials("node1");
         let tls = Tls::new(&node).unwrap();
         tls.use_peer_key(&node.key).unwrap();
-        let classical = || Arc::new(rustls::crypto::ring::default_provider());
+        let classical = || Arc::new(coffer_ciphers::classical_provider());
         let old_client = |client: &ClientConfig| {
             let verifier = PeerVerifier::new(&node.roots, Arc::default()).unwrap();
             let builder = ClientConfig::builder_with_provider(classical());

@@ -10,9 +10,7 @@ use coffer_pki::public::KeyDigest;
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -79,7 +77,7 @@ fn certificate_error(error: IdentityError) -> Error {
 }
 
 pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
-    ring::default_provider().signature_verification_algorithms
+    coffer_ciphers::classical_provider().signature_verification_algorithms
 }
 
 /// Implements handshake signature verification. Each configuration chooses its protocol versions.

@@ -18,6 +18,7 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     }
     coffer_memory::harden();
     let mut target = Target::create(path)?;
+    #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let identity = age::x25519::Identity::generate();
     let recipient = identity.to_public();
     target.write(format!("# public key: {recipient}\n").as_bytes())?;

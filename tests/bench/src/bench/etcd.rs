@@ -202,7 +202,7 @@ fn set_up_tls(home: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Erro
     std::fs::write(home.join("server.key"), key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
     roots.add(ca.der().clone())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(coffer_ciphers::classical_provider());
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let mut config = config.with_root_certificates(roots).with_no_client_auth();

@@ -94,7 +94,7 @@ pub async fn serve(file: &Path) -> Result<(), Failure> {
     let [root, certificate] = [chain.next(), chain.next()].map(Option::unwrap_or_default);
     let mut roots = RootCertStore::empty();
     roots.add(root.into())?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(coffer_ciphers::classical_provider());
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build()?;
     let key = PrivatePkcs8KeyDer::from(bytes[split + 1..].to_vec());

@@ -41,7 +41,7 @@ impl Client {
     ) -> Result<Self, Failure> {
         let mut roots = RootCertStore::empty();
         roots.add(root)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(coffer_ciphers::classical_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots);

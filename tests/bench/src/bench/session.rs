@@ -35,9 +35,11 @@ impl Session {
         let params = IssueParams { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
         let chain = pem_to_der(&params.issue_session(&SigningKey::parse(key.expose(), &random)?)?)?;
         let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
-        let config = ClientConfig::builder()
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(NoVerification));
+        let config =
+            ClientConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
+                .with_safe_default_protocol_versions()?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(NoVerification));
         let config = config
             .with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key.into())?;
         Ok(Self(TlsConnector::from(Arc::new(config))))

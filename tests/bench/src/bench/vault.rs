@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use coffer_pki::pem::pem_to_der;
 use rustls::client::Resumption;
-use rustls::crypto::ring::{default_provider, kx_group};
+use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ fn connector(
 ) -> Result<TlsConnector, Failure> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(pem_to_der(ca)?.into_iter().map(Into::into));
-    let provider = Arc::new(CryptoProvider { kx_groups, ..default_provider() });
+    let provider = Arc::new(CryptoProvider { kx_groups, ..coffer_ciphers::classical_provider() });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
@@ -52,7 +52,7 @@ fn connector(
 impl Servers {
     /// Creates an empty list of servers whose certificates chain to `ca`.
     pub fn with_ca(ca: &str) -> Result<Self, Failure> {
-        let tls = connector(ca, default_provider().kx_groups)?;
+        let tls = connector(ca, coffer_ciphers::classical_provider().kx_groups)?;
         let ca = ca.to_owned();
         Ok(Self { addrs: Vec::new(), pids: Vec::new(), token: String::new(), ca, tls })
     }

@@ -15,6 +15,7 @@ const PATH: &str = "app/db";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
+    #[expect(deprecated, reason = "this client needs no post-quantum key exchange")]
     rustls::crypto::ring::default_provider().install_default().unwrap();
     let settings = VaultClientSettingsBuilder::default().build().unwrap();
     let mut client = VaultClient::new(settings).unwrap();

@@ -79,7 +79,11 @@ impl Issuer {
         let scratch = Scratch::new();
         let identity = create_self_signed(address, &scratch);
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
-        let config = ServerConfig::builder().with_no_client_auth();
+        let config =
+            ServerConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth();
         let config =
             config.with_single_cert(vec![identity.cert.der().clone()], key.into()).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config));

@@ -96,7 +96,11 @@ impl Server {
         let ca = as_root(node, "cluster api --ca") + "\n";
         let mut roots = RootCertStore::empty();
         roots.add(pem_to_der(&ca).unwrap().remove(0).into()).unwrap();
-        let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = ClientConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         let server = Self {
             addr: api_addr(node),
             host: api_addr(node),

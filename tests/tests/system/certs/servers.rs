@@ -155,7 +155,12 @@ fn client(bundle: &str) -> ClientConnection {
     for root in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         roots.add(root.unwrap()).unwrap();
     }
-    let mut config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let mut config =
+        ClientConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
     config.resumption = Resumption::disabled();
     ClientConnection::new(Arc::new(config), "web".try_into().unwrap()).unwrap()
 }

@@ -68,7 +68,12 @@ impl Shell<'_> {
         let mut store = RootCertStore::empty();
         let chain = self.certificates(chain);
         self.certificates(roots).into_iter().for_each(|root| store.add(root).unwrap());
-        let verifier = WebPkiServerVerifier::builder(Arc::new(store)).build().unwrap();
+        let verifier = WebPkiServerVerifier::builder_with_provider(
+            Arc::new(store),
+            coffer_ciphers::provider(),
+        )
+        .build()
+        .unwrap();
         let name = name.try_into().unwrap();
         let rustls =
             verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());

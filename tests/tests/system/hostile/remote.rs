@@ -17,7 +17,6 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
@@ -86,12 +85,13 @@ impl Api<'_> {
         roots.add(self.ca.root.der().clone()).unwrap();
         let chain: Vec<CertificateDer<'static>> = vec![client.certificate.der().clone()];
         let key = PrivatePkcs8KeyDer::from(client.key.serialize_der());
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_protocol_versions(&[&TLS13])
-            .unwrap()
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, key.into())
-            .unwrap();
+        let config =
+            ClientConfig::builder_with_provider(Arc::new(coffer_ciphers::classical_provider()))
+                .with_protocol_versions(&[&TLS13])
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_client_auth_cert(chain, key.into())
+                .unwrap();
         let stream = TcpStream::connect((self.ip, 2376)).await?;
         let name = ServerName::IpAddress(self.ip.into());
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
