@@ -46,7 +46,7 @@ build() {
   # The packaging tests also read the crates of other platforms.
   cargo fetch --locked --quiet
   cargo nextest --version >/dev/null 2>&1 ||
-    cargo install --locked --root "$target/downloads/nextest" cargo-nextest@0.9.143
+    cargo install --locked --root "$target/downloads/nextest" cargo-nextest@0.9.155
   cargo test "${workspace[@]}" "${planted[@]}" --profile ci --no-run --quiet && list_ignored_tests
 }
 

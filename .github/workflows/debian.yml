@@ -23,7 +23,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.minutes }}
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Docker's and systemd's overlays cannot be stacked on the container's own, so /tmp is a volume.
       options: --privileged --cgroupns=host --init --volume /tmp
     steps:
@@ -34,7 +34,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v4
         with:
-          node-version: "20"
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -17,7 +17,7 @@ use crate::{Daemon, Node, needs};
 pub const MOUNT_POINT: &str = "/usr/games";
 
 /// The date after which npm ignores new versions, which pins indirect dependencies.
-const NPM_DATE: &str = "2026-12-31";
+const NPM_DATE: &str = "2027-01-07";
 
 /// A script that builds a minimal system with systemd, using the debootstrap in `$1`. `$2` names
 /// the release. Its mounts disappear when it exits.

@@ -88,7 +88,7 @@ fn launcher(name: &str) -> (&str, String) {
             ("ansible-playbook", format!("{settings} {python} -m ansible playbook"))
         }
         "node-vault" => {
-            let modules = quoted(&npm(name, &["node-vault@0.12.0"]).join("node_modules"));
+            let modules = quoted(&npm(name, &["node-vault@0.13.0"]).join("node_modules"));
             ("node", format!("NODE_PATH={modules} {}", exec(&host_program("node"))))
         }
         "tofu" => {

@@ -34,7 +34,7 @@ fn script() -> PathBuf {
 impl Office {
     /// Starts a provider whose ID tokens are `full` or `thin`. The laptop is host 0.
     fn start(hosts: &Hosts, tokens: &str) -> Self {
-        let packages = packages::npm("oidc-provider", &["oidc-provider@9.16.1"]);
+        let packages = packages::npm("oidc-provider", &["oidc-provider@9.17.0"]);
         let scratch = Scratch::new();
         create_self_signed(&hosts.outside_address(), &scratch);
         let mut provider = Command::new(script());

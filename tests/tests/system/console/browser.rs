@@ -34,7 +34,7 @@ fn outages_appear_live_in_a_browser() {
 
 /// Fetches Chromium and its driver, and returns the variables with which a script finds them.
 pub(crate) fn chromium_environment() -> Vec<(&'static str, PathBuf)> {
-    let modules = packages::npm("playwright", &["playwright-core@1.66.1", "axe-core@4.14.1"]);
+    let modules = packages::npm("playwright", &["playwright-core@1.66.1", "axe-core@4.14.2"]);
     let chromium =
         packages::debian_program("chromium", &["chromium", "fonts-inter", "fonts-dejavu-core"]);
     vec![("NODE_PATH", modules.join("node_modules")), ("CHROMIUM_ROOT", chromium)]
