@@ -560,7 +560,7 @@ mod tests {
     #[test]
     fn config_help_does_not_mention_secrets() {
         let mut config = command().find_subcommand("config").cloned().unwrap();
-        assert!(config.get_subcommands().count() == 11);
+        assert_eq!(config.get_subcommands().count(), 11);
         for subcommand in config.get_subcommands_mut() {
             let help = subcommand.render_long_help().to_string().to_lowercase();
             assert!(help.contains("config") && !help.contains("secret"), "{help}");

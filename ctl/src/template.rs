@@ -110,7 +110,7 @@ fn render_part(part: &Part, data: &TemplateData<'_>) -> Result<String, TemplateE
         Part::Field(path) => format_value(path.find(data.fields)?),
         Part::Json(path) => path.find(data.fields)?.to_string(),
         Part::Index(path, key) => {
-            path.find(data.fields)?.get(key.as_str()).map(format_value).unwrap_or_default()
+            path.find(data.fields)?.get(key.as_str()).map_or_default(format_value)
         }
         Part::Label(key) => {
             let labels = data.labels.ok_or(TemplateError::NoLabels)?;

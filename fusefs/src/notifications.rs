@@ -95,9 +95,9 @@ fn drop_pages([device, socket]: [OwnedFd; 2]) {
     while let Ok((length @ 1.., _)) =
         retry_on_intr(|| rustix::net::recv(&socket, &mut buffer, RecvFlags::empty()))
     {
-        for node in buffer.get(..length).unwrap_or_default().chunks_exact(size_of::<u64>()) {
+        for node in buffer.get(..length).unwrap_or_default().as_chunks::<{ size_of::<u64>() }>().0 {
             // An offset and length of 0 select the whole file.
-            drop(mount::notify(&device, NOTIFY_INVAL_INODE, &[node, &[0; 16]].concat()));
+            drop(mount::notify(&device, NOTIFY_INVAL_INODE, &[node.as_slice(), &[0; 16]].concat()));
         }
         retry_on_intr(|| rustix::net::send(&socket, &[0], SendFlags::NOSIGNAL)).ok();
     }

@@ -466,7 +466,7 @@ impl Tree {
 
     /// Returns the name and version of each file in a subtree, one per line.
     pub(crate) fn versions(&self, id: SubtreeId) -> Arc<str> {
-        self.summary(id).map(|summary| Arc::clone(&summary.versions)).unwrap_or_default()
+        self.summary(id).map_or_default(|summary| Arc::clone(&summary.versions))
     }
 
     fn summary(&self, id: SubtreeId) -> Option<&Summary> {

@@ -219,7 +219,7 @@ impl<'a> Claims<'a> {
     fn list(&self, name: &str) -> &'a [Value] {
         match self.find(name) {
             Some(Value::Array(values)) => values,
-            value => value.map(std::slice::from_ref).unwrap_or_default(),
+            value => value.map_or_default(std::slice::from_ref),
         }
     }
 

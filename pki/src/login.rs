@@ -52,7 +52,7 @@ impl LoginLine {
     /// Formats the login URL for display.
     pub fn to_text(&self) -> Zeroizing<String> {
         let root = base36::format(self.root.bytes(), DIGEST_DIGITS);
-        let code = self.code.as_ref().map(code_text).unwrap_or_default();
+        let code = self.code.as_ref().map_or_default(code_text);
         let slash = if code.is_empty() { "" } else { "/" };
         Zeroizing::new([SCHEME, &self.addr, "/", &root, slash, &code].concat())
     }

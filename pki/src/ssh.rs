@@ -130,7 +130,7 @@ fn verify_p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     let mut fixed = Vec::new();
     for number in [r, s] {
         let is_negative = *number.first()? >= 0x80;
-        let scalar = Some(strip_sign_byte(number)).filter(|_| !is_negative)?;
+        let scalar = (!is_negative).then(|| strip_sign_byte(number))?;
         fixed.extend(std::iter::repeat_n(0, SCALAR_BYTES.checked_sub(scalar.len())?));
         fixed.extend_from_slice(scalar);
     }

@@ -81,7 +81,9 @@ impl Windows {
             // `RST_STREAM` means that the server reset the call.
             3 => self.calls[call] = None,
             4 => {
-                for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == [0, 4]) {
+                for setting in
+                    payload.as_chunks::<6>().0.iter().filter(|setting| setting[..2] == [0, 4])
+                {
                     let delta = decode(&setting[2..]) - self.initial;
                     self.initial += delta;
                     self.calls.iter_mut().flatten().for_each(|window| *window += delta);

@@ -103,7 +103,7 @@ impl Trace {
         };
         for (page, start) in bytes.chunks(PAGE).zip((0..).step_by(PAGE)) {
             // Most pages contain only zeros, and can be skipped quickly.
-            let find_match = || page.chunks_exact(WORD).position(is_match);
+            let find_match = || page.as_chunks::<WORD>().0.iter().position(|word| is_match(word));
             if page != &[0; PAGE][..page.len()]
                 && let Some(index) = find_match()
             {
@@ -148,7 +148,7 @@ fn word(bytes: &[u8]) -> u64 {
 fn base64(bytes: &[u8], last_two: &[u8; 2]) -> Vec<u8> {
     let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
     let alphabet = [alphabet.as_slice(), last_two].concat();
-    let groups = bytes.chunks_exact(3).map(|group| {
+    let groups = bytes.as_chunks::<3>().0.iter().map(|group| {
         let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| alphabet[(bits >> shift) & 63])
     });

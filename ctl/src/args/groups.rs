@@ -41,7 +41,7 @@ pub(super) fn group_commands(root: Command) -> Command {
     for (title, names) in GROUPS {
         lines.push(format!("\n{title}:"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let summary = command.get_about().map_or_default(ToString::to_string);
             lines.push(entry(command.get_name(), &summary));
         }
     }

@@ -360,7 +360,7 @@ pub(crate) struct Tail(pub(crate) Option<u32>);
 pub(super) fn hide_update_defaults(service: clap::Command) -> clap::Command {
     service.mut_subcommand("update", |update| {
         update.mut_args(|flag| {
-            let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+            let help = flag.get_help().map_or_default(ToString::to_string);
             match help.split_once(" [default: ") {
                 Some((before, _)) => flag.help(before.to_owned()),
                 None => flag,

@@ -242,7 +242,7 @@ mod tests {
             || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
         let mut count = 0;
         for flag in command.get_arguments() {
-            let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+            let help = flag.get_help().map_or_default(ToString::to_string);
             let Some((_, default)) = help.split_once("[default: ") else { continue };
             let default = default.trim_end_matches(']');
             // Skip defaults that are descriptions rather than literal values.

@@ -42,7 +42,7 @@ impl Client {
         let verb = verb.to_string();
         let kind = kind.to_string();
         let name = name.to_owned();
-        let subject = subject.map(ToString::to_string).unwrap_or_default();
+        let subject = subject.map_or_default(ToString::to_string);
         self.request(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
     }
 

@@ -23,7 +23,7 @@ impl Client {
         let fetch_page = async |after| {
             let request = v1::ListAcmeKeysRequest { after };
             let keys = self.request(self.acme_client().list(request)).await?.keys;
-            let next = keys.last().map(|key| key.id.clone()).unwrap_or_default();
+            let next = keys.last().map_or_default(|key| key.id.clone());
             Ok((keys, next))
         };
         all_pages("ACME keys", fetch_page).await

@@ -42,7 +42,7 @@ impl Client {
     ) -> Result<Vec<String>, CallError> {
         let request = Wiped(v1::RotateRootRequest {
             certificate: options.certificate,
-            key: options.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
+            key: options.key.map_or_default(|key| key.danger_into_bytes()),
             lifetime_secs: options.lifetime_secs,
             for_all: options.waits_for_all,
             compromised: options.is_compromised,

@@ -131,7 +131,7 @@ impl Client {
         chain: String,
         key: Option<Plaintext>,
     ) -> Result<CertAuthorityStatus, CallError> {
-        let key = key.map(|key| key.danger_into_bytes()).unwrap_or_default();
+        let key = key.map_or_default(|key| key.danger_into_bytes());
         let request = Request::new(Wiped(v1::ImportCertAuthorityRequest { chain, key }));
         let path = PathAndQuery::from_static("/coffer.v1.CertAuthority/Import");
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());

@@ -236,7 +236,7 @@ async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
             opened.by,
             opened.note,
             human::rfc3339(opened.at),
-            case.closed_at.map(human::rfc3339).unwrap_or_default(),
+            case.closed_at.map_or_default(human::rfc3339),
         ])
     });
     Listing { columns: COLUMNS, rows: rows.collect() }.print(&format)

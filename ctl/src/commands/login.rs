@@ -68,7 +68,7 @@ pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Res
     };
     let line = read_line(&argument)?;
     let name = args.name.as_deref().or_else(|| selection.context_flag());
-    let code = line.code.as_ref().map(code_text).unwrap_or_default();
+    let code = line.code.as_ref().map_or_default(code_text);
     let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
     context::set_current(Some(&name))?;
     match HostSelection::overriding_variable() {
@@ -117,7 +117,7 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
         addrs: vec![line.addr.clone()],
         root: String::new(),
         identity: String::new(),
-        ssh_key: existing.map(|existing| existing.ssh_key.clone()).unwrap_or_default(),
+        ssh_key: existing.map_or_default(|existing| existing.ssh_key.clone()),
         provider: existing.and_then(|existing| existing.provider.clone()),
         session_until: 0,
     })

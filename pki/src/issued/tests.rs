@@ -78,7 +78,7 @@ fn record_encoding_is_stable_and_canonical() {
             CertificateSummary { subject, ..sample_summary(7) },
         );
         let bytes = record.encode();
-        assert_eq!(Record::decode(&bytes), Some(record.clone()));
+        assert_eq!(Record::decode(&bytes), Some(record));
         for len in 0..bytes.len() {
             assert_eq!(Record::decode(&bytes[..len]), None, "truncated at {len}");
         }

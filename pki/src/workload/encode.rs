@@ -93,7 +93,7 @@ pub(super) fn extension(id: &[u64], is_critical: bool, value: &[u8]) -> Der {
 
 /// Returns the extensions that make a certificate a CA.
 pub(super) fn ca_extensions(path_length: Option<u32>) -> Vec<Der> {
-    let path_length = path_length.map(|length| integer(length.into())).unwrap_or_default();
+    let path_length = path_length.map_or_default(|length| integer(length.into()));
     vec![
         extension(BASIC_CONSTRAINTS, true, &sequence([yasna::encode_der(&true), path_length])),
         extension(KEY_USAGE, true, &bits(&[KEY_CERT_SIGN | CRL_SIGN], 7)),

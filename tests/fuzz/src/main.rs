@@ -99,7 +99,7 @@ fn from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
     let to_byte =
         |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two hex digits fit in a byte");
-    digits.chunks_exact(2).map(to_byte).collect()
+    digits.as_chunks::<2>().0.iter().map(|pair| to_byte(pair)).collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

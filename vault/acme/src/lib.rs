@@ -49,6 +49,7 @@ pub async fn serve(calls: GrpcService, origin: Option<String>, request: Request)
     ([(LINK, index.as_str()), (CACHE_CONTROL, "no-store")], response).into_response()
 }
 
+#[expect(clippy::result_large_err, reason = "a response is as large as a problem")]
 async fn route(
     client: &mut AcmeClient<GrpcService>,
     base: &str,
@@ -78,8 +79,7 @@ async fn route(
             let jws = read_jws(request).await?;
             let reply = client.submit(v1::AcmeRequest { url, jws }).await?.into_inner();
             let status = if reply.is_created { StatusCode::CREATED } else { StatusCode::OK };
-            let body =
-                reply.resource.map(|resource| resource::render(base, resource)).unwrap_or_default();
+            let body = reply.resource.map_or_default(|resource| resource::render(base, resource));
             Ok((status, [(REPLAY_NONCE, reply.nonce)], body).into_response())
         }
         _ => {
@@ -89,6 +89,7 @@ async fn route(
     }
 }
 
+#[expect(clippy::result_large_err, reason = "it is called once for each request")]
 async fn read_jws(request: Request) -> Result<Vec<u8>, Problem> {
     if request.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != "application/jose+json") {
         let detail = "expected Content-Type: application/jose+json";

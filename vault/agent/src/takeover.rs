@@ -50,7 +50,7 @@ pub fn inherit(
         if entry.key == FILES {
             files = Some(entry);
         } else if entry.key.starts_with(WAITERS) {
-            let numbers = entry.note.chunks_exact(8).filter_map(|bytes| bytes.try_into().ok());
+            let numbers = entry.note.as_chunks::<8>().0.iter().copied();
             saved_waiters.insert(entry.key, numbers.map(u64::from_le_bytes).collect());
         } else {
             let key = entry.key.clone();

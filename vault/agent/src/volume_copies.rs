@@ -141,8 +141,7 @@ impl Agent {
         let published = volumes.as_ref().and_then(|volumes| {
             volumes.source(facts).or_else(|| volumes.adopt(facts, assignment.volume.as_ref()?))
         });
-        let (seen, changed_at) =
-            published.as_ref().map(|source| source.last_change).unwrap_or_default();
+        let (seen, changed_at) = published.as_ref().map_or_default(|source| source.last_change);
         let updater = Updater {
             recipient: Recipient {
                 task,
@@ -228,7 +227,7 @@ impl Updater {
         if let Some(volumes) = &self.volumes {
             tokio::join!(volumes.wait_for_usage_report(volume), volumes.wait_for_driver_report());
         }
-        let held = self.published.as_ref().map(Source::held).unwrap_or_default();
+        let held = self.published.as_ref().map_or_default(Source::held);
         self.reports.report_volume(self.recipient.task, held, self.versions.seen, error);
     }
 

@@ -181,7 +181,7 @@ impl Chain {
         let matcher = Matcher::of(filter);
         let probe = Probe::of(&matcher);
         let index = self.index.lock();
-        let first_at = index.summaries.front().map(|summary| summary.earliest).unwrap_or_default();
+        let first_at = index.summaries.front().map_or_default(|summary| summary.earliest);
         let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
         drop(index);
         let mut remaining_bytes = PAGE_BYTES;

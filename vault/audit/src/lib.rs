@@ -310,7 +310,7 @@ impl Audit {
     }
 
     pub fn slowed_callers(&self) -> Vec<String> {
-        self.files().map(|files| files.pacer.lock().slowed_callers()).unwrap_or_default()
+        self.files().map_or_default(|files| files.pacer.lock().slowed_callers())
     }
 
     /// Waits until everything recorded so far is on disk, except some counts of repeated reads.

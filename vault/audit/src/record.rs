@@ -307,7 +307,7 @@ impl Record {
         record.outcome = u32::from_le_bytes(take(rest)?);
         record.index = u64::from_le_bytes(take(rest)?);
         let has_request = take_flag(rest)?;
-        record.request = Some(take(rest)?).filter(|_| has_request);
+        record.request = has_request.then_some(take(rest)?);
         record.touched = (0..take_count(rest)?).map(|_| take_id(rest)).collect::<Option<_>>()?;
         let [count] = take(rest)?;
         let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));

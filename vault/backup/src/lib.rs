@@ -61,7 +61,7 @@ fn decrypt_versions(header: &Header, keyring: &[u8], object: &stored::Secret) ->
     for version in &object.versions {
         let stored::Sealed { epoch, nonce, text } = version.sealed.as_ref()?;
         // The keyring is a count, followed by pairs of an epoch and a key.
-        let mut entries = keyring.get(4..)?.chunks_exact(4 + KEY_BYTES);
+        let mut entries = keyring.get(4..)?.as_chunks::<{ 4 + KEY_BYTES }>().0.iter();
         let bytes =
             entries.find_map(|entry| entry.strip_prefix(&epoch.to_le_bytes()))?.try_into().ok()?;
         let sealed = Sealed {

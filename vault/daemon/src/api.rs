@@ -132,7 +132,7 @@ fn docker_handler(
     move |mut connection| {
         let peer = connection.connect_info();
         let caller = authorize::classify_caller(&peer, daemon.is_rootless());
-        let key = Some(peer.counted_as).filter(|_| !caller.owns_daemon());
+        let key = (!caller.owns_daemon()).then_some(peer.counted_as);
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let [quota, lists] = [&vault.gate.quotas, &vault.gate.queues]
             .map(|pool| key.map_or_else(unlimited, |key| pool.for_caller(key)));

@@ -55,7 +55,7 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
         has_tty: options.has_tty,
         is_stdin_open: options.is_stdin_open,
     };
-    Some(message).filter(|_| *options != ContainerOptions::default())
+    (*options != ContainerOptions::default()).then_some(message)
 }
 
 pub(super) fn from_message(
@@ -453,7 +453,7 @@ fn null_if_empty(members: Value) -> Value {
 }
 
 fn null_if_false(flag: bool) -> Value {
-    Some(true).filter(|_| flag).into()
+    flag.then_some(true).into()
 }
 
 /// Converts a ulimit to the JSON used by both service specs and the Docker Engine.

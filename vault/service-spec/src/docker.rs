@@ -124,7 +124,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         None => Value::Null,
     };
     let files = |class| -> Value { task.files_of(class).map(grant).collect() };
-    let word_if = |is_set: bool, word: &'static str| Value::from(Some(word).filter(|_| is_set));
+    let word_if = |is_set: bool, word: &'static str| Value::from(is_set.then_some(word));
     let update = task.follow.update();
     let fields = vec![
         // A host command has no image.
@@ -133,7 +133,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("Args", json!(task.command)),
         ("Hostname", task.hostname.as_ref().map(Hostname::as_str).into()),
         ("Env", json!(task.env)),
-        ("Dir", Some(task.workdir.as_str()).filter(|_| !task.workdir.is_root()).into()),
+        ("Dir", (!task.workdir.is_root()).then(|| task.workdir.as_str()).into()),
         ("User", user.into()),
         ("StopSignal", task.stop.signal.to_string().into()),
         ("StopGracePeriod", task.stop.grace_ns.into()),
@@ -224,7 +224,7 @@ fn grant(grant: &Grant) -> Value {
         "Mode": grant.mode,
     });
     let is_current = grant.version == VersionRef::Label(VersionLabel::current());
-    let version = Some(&grant.version).filter(|_| !is_current).map(ToString::to_string);
+    let version = (!is_current).then(|| grant.version.to_string());
     omit_empty(vec![
         ("File", file),
         (&format!("{class}ID"), grant.object.to_string().into()),

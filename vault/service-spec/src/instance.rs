@@ -12,7 +12,7 @@ pub fn to_message(instance: &InstanceSpec) -> spec::InstanceSpec {
         id: check.id.clone(),
         name: check.name.clone(),
         kind: check.kind().to_owned(),
-        target: check.probe.as_ref().map(Probe::to_string).unwrap_or_default(),
+        target: check.probe.as_ref().map_or_default(Probe::to_string),
         period_ms: check.period_ms,
         timeout_ms: check.timeout_ms,
         deregister_after_ms: check.deregister_after_ms,
@@ -21,7 +21,7 @@ pub fn to_message(instance: &InstanceSpec) -> spec::InstanceSpec {
     spec::InstanceSpec {
         id: instance.id.clone(),
         service: instance.service.to_string(),
-        address: instance.address.map(|address| address.to_string()).unwrap_or_default(),
+        address: instance.address.map_or_default(|address| address.to_string()),
         port: instance.port.into(),
         tags: instance.tags.to_vec(),
         meta: instance.meta.as_map().clone(),

@@ -134,7 +134,7 @@ pub fn encode_task(task: &TaskSpec) -> spec::ServiceSpec {
         delivery: delivery.number(),
         forced: *forced,
         has_roots: task.has_roots,
-        client_digest: task.client_digest.map(Vec::from).unwrap_or_default(),
+        client_digest: task.client_digest.map_or_default(Vec::from),
         environment: encode_environment(&task.environment),
         limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
             nano_cpus,
@@ -182,7 +182,7 @@ fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
         has_variables: environment.has_variables,
         allowed: environment.allowed.iter().map(ToString::to_string).collect(),
         fixed_names: environment.fixed_names.iter().map(|name| name.as_str().to_owned()).collect(),
-        placeholder_tag: environment.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+        placeholder_tag: environment.tag.as_ref().map_or_default(ToString::to_string),
     })
 }
 

@@ -250,7 +250,7 @@ impl DiskKey {
         if kind(slots)? == LOCKED {
             return Err(DiskKeyError::Locked);
         }
-        let keys = slots.chunks_exact(SLOT_BYTES);
+        let keys = slots.as_chunks::<SLOT_BYTES>().0.iter();
         let keys = keys.map(|slot| Generations::new(|key| key.copy_from_slice(&slot[32..64])));
         Self::link_generations(keys.map(|key| key.map_err(DiskKeyError::from)), None)
     }
@@ -263,7 +263,7 @@ impl DiskKey {
             return Err(DiskKeyError::NotLocked);
         }
         let version = u32::from_le_bytes(array(slots, 4));
-        let keys = slots.chunks_exact(SLOT_BYTES).map(|slot| {
+        let keys = slots.as_chunks::<SLOT_BYTES>().0.iter().map(|slot| {
             let mut is_decrypted = false;
             let key =
                 Generations::new(|key| is_decrypted = open_slot(slot, unlock_key.expose(), key))?;
@@ -323,7 +323,7 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
 fn kind(slots: &[u8]) -> Result<u8, DiskKeyError> {
     let first = slots[0];
     let is_valid = |slot: &[u8]| slot[0] == first && slot[1..4] == [0; 3] && first <= LOCKED;
-    match slots.chunks_exact(SLOT_BYTES).position(|slot| !is_valid(slot)) {
+    match slots.as_chunks::<SLOT_BYTES>().0.iter().position(|slot| !is_valid(slot)) {
         None => Ok(first),
         Some(index) => {
             let offset = HEAD_BYTES + index * SLOT_BYTES;

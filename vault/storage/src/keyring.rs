@@ -180,7 +180,7 @@ impl Keyring {
         }
         let count = u32::from_le_bytes(array(body, 0));
         let mut keys: Vec<(Epoch, Arc<Guarded>)> = Vec::new();
-        for entry in body[4..].chunks_exact(ENTRY_BYTES) {
+        for entry in body[4..].as_chunks::<ENTRY_BYTES>().0 {
             let epoch = Epoch(u32::from_le_bytes(array(entry, 0)));
             if keys.last().is_some_and(|(previous, _)| *previous >= epoch) {
                 return Err(content_error.into());

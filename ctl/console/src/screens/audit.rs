@@ -95,7 +95,7 @@ async fn search(
         Err(error) if error.is_forbidden() => return Err(error),
         records => records,
     };
-    let status = records.as_ref().err().map(|error| error.status).unwrap_or_default();
+    let status = records.as_ref().err().map_or_default(|error| error.status);
     Ok(Page::new(Section::Audit, "Audit", &AuditPage { form, found: records }).with_status(status))
 }
 

@@ -212,7 +212,7 @@ fn render(
     let mut crumbs = crumbs(kind, &prefix);
     let list = ValueList {
         kind,
-        title: crumbs.pop().map(|link| link.text).unwrap_or_default(),
+        title: crumbs.pop().map_or_default(|link| link.text),
         crumbs,
         can_create,
         folders: listing.folders.iter().map(|folder| folder_link(kind, folder)).collect(),

@@ -126,7 +126,7 @@ impl Panel {
         let legend: BTreeSet<_> =
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
         let verdict = value.and_then(|value| value.verdict.as_ref());
-        let (tone, status) = match verdict.map(v1::Verdict::state).unwrap_or_default() {
+        let (tone, status) = match verdict.map_or_default(v1::Verdict::state) {
             _ if is_canary => (Tone::Info, "Canary running"),
             ChangeState::Failed | ChangeState::Blocked => (Tone::Bad, "Needs attention"),
             ChangeState::Waiting => (Tone::Warn, "In progress"),

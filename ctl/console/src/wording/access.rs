@@ -61,8 +61,7 @@ pub fn objects(effect: &Effect) -> String {
     effect
         .objects
         .as_ref()
-        .map(|objects| format!(" (today: {})", format_sample(objects)))
-        .unwrap_or_default()
+        .map_or_default(|objects| format!(" (today: {})", format_sample(objects)))
 }
 
 pub fn format_sample(sample: &Sample) -> String {

@@ -85,7 +85,7 @@ async fn add(
     };
     // Ignore errors from this dry run. A new token can be shown only once, and failing now would
     // lose it.
-    let reach = client.grant(&binding, true).await.as_ref().map(match_summary).unwrap_or_default();
+    let reach = client.grant(&binding, true).await.as_ref().map_or_default(match_summary);
     let summary = format!("{name} is {}. {reach}", display::format_binding(&binding));
     Ok((added, [summary].into_iter().chain(shared_note).collect::<Vec<_>>().join("\n")))
 }

@@ -185,11 +185,11 @@ fn row(cert: TaskCert) -> Row {
         cert.task,
         cert.node,
         cert.target,
-        expiry.map(format_relative_time).unwrap_or_default(),
+        expiry.map_or_default(format_relative_time),
         cert.state,
         cert.error,
         cert.reason,
         cert.task_id,
-        expiry.map(timestamp).unwrap_or_default(),
+        expiry.map_or_default(timestamp),
     ])
 }

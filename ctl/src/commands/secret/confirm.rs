@@ -31,7 +31,7 @@ pub(crate) fn proceed(host: &Host, yes: bool, effect: &str) -> Result<(), Failur
 /// Asks a yes-or-no question. For a remote cluster, the prompt includes the context's name, in case
 /// the user has forgotten which context is active.
 pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
-    let prefix = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
+    let prefix = host.context().map_or_default(|_| format!("In {host}: "));
     out::prompt(&format!("{prefix}{question} [y/N] "));
     is_yes(io::stdin().lock())
 }

@@ -63,7 +63,7 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let id = &secret.id;
     let name = &secret.spec().name;
     let versions = holders::pretty_versions(secret);
-    let rotation = secret.rotation.as_ref().map(schedule::pretty).unwrap_or_default();
+    let rotation = secret.rotation.as_ref().map_or_default(schedule::pretty);
     let created = human::pretty_time(secret.created_at);
     let updated = human::pretty_time(secret.updated_at);
     let expiry = expiry::pretty_lines(secret.expiry);

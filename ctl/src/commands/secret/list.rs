@@ -73,9 +73,7 @@ fn row(class: Class, secret: v1::Secret, now: i64) -> Row {
     let mut cells = vec![secret.id, spec.name];
     cells.extend(times.map(|timestamp| human::age(now, timestamp)));
     if class == Class::Secret {
-        cells.extend(
-            secret.rotation.map(|status| schedule::cells(&status, now)).unwrap_or_default(),
-        );
+        cells.extend(secret.rotation.map_or_default(|status| schedule::cells(&status, now)));
     }
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {

@@ -62,7 +62,7 @@ fn inner_base64(bytes: &[u8], url_safe: bool) -> Vec<u8> {
         (b'/', true) => b'_',
         (c, _) => c,
     };
-    let groups = bytes.chunks_exact(3).map(|group| {
+    let groups = bytes.as_chunks::<3>().0.iter().map(|group| {
         let bits = group.iter().fold(0, |bits, byte| (bits << 8) | usize::from(*byte));
         [18, 12, 6, 0].map(|shift| encode((bits >> shift) & 63))
     });

@@ -195,7 +195,7 @@ impl Cluster<'_> {
     fn join_line(&self, manager: usize, role: &str) -> Option<String> {
         let manager = &self.machines[manager];
         let run = manager.spawn(&["cluster", "join-token", "-q", role]).finish(TIMEOUT);
-        let token = Some(run.stdout.trim()).filter(|_| run.code == Some(0))?;
+        let token = (run.code == Some(0)).then(|| run.stdout.trim())?;
         Some(format!("cluster join --token {token} {}", manager.address))
     }
 

@@ -153,7 +153,7 @@ fn parse_grant(task: &str, position: u32) -> Result<(TaskId, u8), Status> {
 }
 
 fn encode_serial(serial: Option<Serial>) -> Vec<u8> {
-    serial.map(|serial| serial.bytes().to_vec()).unwrap_or_default()
+    serial.map_or_default(|serial| serial.bytes().to_vec())
 }
 
 fn parse_serial(bytes: &[u8]) -> Result<Option<Serial>, Status> {

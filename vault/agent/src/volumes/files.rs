@@ -155,8 +155,7 @@ impl Volumes {
             volume.is_empty = false;
         }
         if inner.ledger.shown.contains_key(name) {
-            let mut before =
-                previous.map(|previous| previous.file_set().track_all()).unwrap_or_default();
+            let mut before = previous.map_or_default(|previous| previous.file_set().track_all());
             for file in &mut before {
                 file.is_recovered = previous.is_some_and(|previous| previous.is_recovered);
             }
@@ -173,8 +172,7 @@ impl Volumes {
             inner.ledger.mark_lost(name, version, HeldVersion::LOST);
         }
         // The holders of a version that was only renumbered are still up to date.
-        let previously_held =
-            previous.filter(|_| is_unchanged).map(Source::held).unwrap_or_default();
+        let previously_held = previous.filter(|_| is_unchanged).map_or_default(Source::held);
         let held = source.held();
         for version in previously_held.into_iter().filter(|version| !held.contains(version)) {
             inner.ledger.mark_lost(name, version, version.version | restored::LOST);

@@ -77,9 +77,7 @@ impl Source {
             next,
             missing_value,
             team: self.team.clone(),
-            opened: launch
-                .map(|launch| launch.opened.versions(&BTreeSet::new()))
-                .unwrap_or_default(),
+            opened: launch.map_or_default(|launch| launch.opened.versions(&BTreeSet::new())),
             is_partial: true,
             is_unobserved: launch.is_none() && !references.is_empty(),
             ..Mount::default()

@@ -31,7 +31,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpE
     let has_field = |name: &str| auth[name].as_str().is_some_and(|text| !text.is_empty());
     let has_credentials =
         ["username", "auth", "identitytoken", "registrytoken"].into_iter().any(has_field);
-    Ok(Some(auth_json).filter(|_| has_credentials))
+    Ok(has_credentials.then_some(auth_json))
 }
 
 /// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated

@@ -18,7 +18,7 @@ pub(crate) fn to_json(root: &v1::RootStatusResponse) -> Value {
     let issuer = coffer_pki::root::issuer(&root.certificate);
     let encode = |bytes: Vec<u8>| STANDARD.encode(bytes);
     let (subject, key) =
-        issuer.map(|issuer| (encode(issuer.subject), encode(issuer.key))).unwrap_or_default();
+        issuer.map_or_default(|issuer| (encode(issuer.subject), encode(issuer.key)));
     json!({
         "TrustRoot": root.certificate,
         "CertIssuerSubject": subject,

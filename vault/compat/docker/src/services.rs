@@ -164,7 +164,7 @@ pub(crate) async fn update(
         && expected == version_index
     {
         let registry = credentials::store(backend, name.as_str(), registry_auth).await?;
-        new_registry = Some(registry.clone()).filter(|_| old_spec.task.registry().is_none());
+        new_registry = old_spec.task.registry().is_none().then(|| registry.clone());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
     let spec = Some(message::encode_spec(&spec));

@@ -275,7 +275,7 @@ impl Policy {
             None => Err(RefusalKind::Denied.with_message(format!(
                 "this JWT from {} matches no login{}. Its claims are: {}. {}. To see the expected claims, run: coffer access inspect {}",
                 issuer.name,
-                requested.map(|name| format!(" of {name}")).unwrap_or_default(),
+                requested.map_or_default(|name| format!(" of {name}")),
                 claims_text(claims, &issuer.identifying_claims()),
                 describe_claims(claims, &lacking),
                 requested.map_or("NAME", SubjectName::as_str),

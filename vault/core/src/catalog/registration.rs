@@ -91,7 +91,7 @@ impl Owner {
     pub fn rights(&self, policy: &Policy, now: Timestamp) -> Rights {
         let identity =
             policy.identity(self.name.as_str()).filter(|identity| identity.id == self.id);
-        identity.map(|_| policy.rights_of_subject(&self.name, now)).unwrap_or_default()
+        identity.map_or_default(|_| policy.rights_of_subject(&self.name, now))
     }
 }
 

@@ -278,7 +278,7 @@ mod tests {
             match ProxyHeader::parse(&header[..length]).ok()? {
                 ProxyHeader::Incomplete(missing) => length += missing,
                 ProxyHeader::Complete(client) => {
-                    let client = client.map(|client| client.to_string()).unwrap_or_default();
+                    let client = client.map_or_default(|client| client.to_string());
                     return (length == header.len()).then_some(client);
                 }
             }

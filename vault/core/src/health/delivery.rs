@@ -253,7 +253,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
     if let Some(first) = problems.failed_volumes.first() {
         let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
         let error = problems.volume_errors.iter().find(|(volume, _)| volume == first);
-        let error = error.map(|(_, error)| format!(". {error}")).unwrap_or_default();
+        let error = error.map_or_default(|(_, error)| format!(". {error}"));
         warnings.push(warning(
             false,
             format!("these volumes cannot be updated, and would not survive a reboot: {list}"),

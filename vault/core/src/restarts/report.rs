@@ -114,7 +114,7 @@ impl Restarts {
 
         let mut reported = ReportedHolder {
             awaits_restart,
-            dependency: dependency.map(|other| other.seen.name.clone()).unwrap_or_default(),
+            dependency: dependency.map_or_default(|other| other.seen.name.clone()),
             missing_volume: missing_volume.unwrap_or_default().to_owned(),
             mistake: seen.settings.mistake.clone(),
             missing_value: mount.missing_value.clone(),

@@ -224,7 +224,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let labels = None;
         let update = NodeUpdate { id: first.id, expected, role, availability: drain, labels };
         bench.apply(0, Action::Node(NodeAction::Update(update)));
-        let grants = Some(secret.clone()).filter(|_| reads_secrets).into_iter().collect();
+        let grants = reads_secrets.then(|| secret.clone()).into_iter().collect();
         let placement = Placement::parse(&[constraint.to_owned()], &[]).unwrap();
         let service = ServiceSpec { placement, ..spec_with_grants("web", grants) };
         let web = ServiceId::from_entropy([7; 17]);

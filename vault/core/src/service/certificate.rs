@@ -265,7 +265,7 @@ mod tests {
     }
 
     fn assert_error(spec: &ServiceSpec, expected: &str) {
-        let error = spec.clone().checked().err().map(|error| error.to_string()).unwrap_or_default();
+        let error = spec.clone().checked().err().map_or_default(|error| error.to_string());
         let matches = error.contains(expected) && error.is_empty() == expected.is_empty();
         assert!(matches, "expected {expected:?}, found {error:?}: {:?}", spec.task);
     }

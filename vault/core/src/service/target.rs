@@ -108,7 +108,7 @@ mod tests {
             (true, &["config:etc/a/b", "/etc/a"], "/etc/a cannot be both the file"),
         ] {
             let spec = with_targets(if has_image { image() } else { spec("web") }, targets);
-            let message = spec.checked().err().map(|error| error.to_string()).unwrap_or_default();
+            let message = spec.checked().err().map_or_default(|error| error.to_string());
             let is_expected =
                 message.starts_with(expected) && message.is_empty() == expected.is_empty();
             assert!(is_expected, "{targets:?}: {message}");

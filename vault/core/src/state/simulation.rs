@@ -369,7 +369,7 @@ let mut third = None;
             prop_assert_eq!(&applied, &second.apply(index, command.clone()));
             if let Some(third) = &mut third {
                 let third: &mut State = third;
-                prop_assert_eq!(&applied, &third.apply(index, command.clone()));
+                prop_assert_eq!(&applied, &third.apply(index, command));
             }
             if matches!(applied.outcome, Outcome::Refused(_)) {
                 prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);

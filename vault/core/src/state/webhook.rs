@@ -34,7 +34,7 @@ impl State {
                 // Advance the workload index to wake the webhook controller.
                 self.workload_index = stamp.index;
                 self.track_replacement(ClusterKey::Webhook);
-                let queue = self.webhook().map(|old| old.queue.clone()).unwrap_or_default();
+                let queue = self.webhook().map_or_default(|old| old.queue.clone());
                 Some(Webhook::new(endpoint, stamp.index, queue))
             }
             WebhookChange::Remove => None,

@@ -148,7 +148,7 @@ impl Record {
     /// Returns the service and team that may drop this record when their quota is full. Otherwise,
     /// a crash loop would block their renewals until its certificates had expired.
     fn evictable_for(&self) -> impl Iterator<Item = String> {
-        let request = Some(&self.request).filter(|_| self.is_replaced && self.is_disposable());
+        let request = (self.is_replaced && self.is_disposable()).then_some(&self.request);
         request
             .into_iter()
             .flat_map(|request| request.account().into_iter().chain([request.owner.clone()]))

@@ -280,8 +280,7 @@ pub(super) fn value_with_versions(
         let status = statuses.iter().find(|status| status.number == number);
         let deleted =
             status.filter(|status| !status.is_readable(now)).map(|_| "(deleted)".to_owned());
-        let canary =
-            Some(format!("canary={}", object.canary)).filter(|_| canary_version == Some(number));
+        let canary = (canary_version == Some(number)).then(|| format!("canary={}", object.canary));
         let standby = (has_standby && object.standby() == number).then(VersionLabel::standby);
         let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
         labels.chain(canary).chain(deleted).collect()

@@ -137,12 +137,10 @@ impl ClusterHealth {
                 .and_then(|cluster| cluster.api_root.as_ref())
                 .is_some_and(|root| root.is_exposed),
             api: manager.metrics().clients.facts(),
-            audit_findings: cluster
-                .map(|cluster| cluster.audit.findings.clone())
-                .unwrap_or_default(),
+            audit_findings: cluster.map_or_default(|cluster| cluster.audit.findings.clone()),
             audit_sinks: manager.audit().sinks(),
-            backups: cluster.map(|cluster| cluster.backups.clone()).unwrap_or_default(),
-            webhook: state.webhook().map(|webhook| webhook.status.clone()).unwrap_or_default(),
+            backups: cluster.map_or_default(|cluster| cluster.backups.clone()),
+            webhook: state.webhook().map_or_default(|webhook| webhook.status.clone()),
             silent_engines: silent_engines(state),
             stored_certificates: manager.metrics().stored_certificates.list_with_names(state),
             expiry: ExpiryProblems::default(),

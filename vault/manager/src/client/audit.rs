@@ -111,9 +111,8 @@ fn encode_record(record: Record) -> v1::AuditRecord {
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let objects = record.touched.iter().zip(versions).map(|(id, version)| {
         let removed = record.removed.iter().find(|object| object.id == *id);
-        let (kind, name) = removed
-            .map(|object| (object.kind.to_string(), object.name.clone()))
-            .unwrap_or_default();
+        let (kind, name) =
+            removed.map_or_default(|object| (object.kind.to_string(), object.name.clone()));
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
     // If the record has no caller, list the nodes that received certificates, so that the reader

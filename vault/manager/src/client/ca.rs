@@ -63,7 +63,7 @@ pub async fn issue(
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::max_supported().0,
-        coffer_claimed_node: claim.map(|claim| claim.node.to_string()).unwrap_or_default(),
+        coffer_claimed_node: claim.map_or_default(|claim| claim.node.to_string()),
         coffer_rollovers: claim
             .iter()
             .flat_map(|claim| &claim.rollovers)

@@ -141,7 +141,7 @@ pub async fn probe(
     let response = client.probe(request).await?.into_inner();
     Ok(ProbeResult {
         node: NodeId::parse(&response.node_id).map_err(|_| invalid("node ID"))?,
-        addr: response.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
+        addr: response.addr.parse::<SocketAddr>().map_or_default(|addr| addr.to_string()),
         recovery_epoch: response.recovery_epoch,
         leader: response.leader,
         tip: response.tip.map(decode_tip).transpose().map_err(|_| invalid("log position"))?,

@@ -295,7 +295,7 @@ struct Series {
 
 impl Series {
     fn new(cluster: ClusterId, restored_on: Option<NodeId>) -> Self {
-        let origin = restored_on.map(|node| format!("-{node}")).unwrap_or_default();
+        let origin = restored_on.map_or_default(|node| format!("-{node}"));
         Self { prefix: format!("coffer-{cluster}-"), suffix: format!("{origin}.age") }
     }
 

@@ -65,7 +65,7 @@ impl Controller for PeerKeyRotation {
 fn local_raft_peer(manager: &Manager, state: &State) -> RaftPeer {
     let membership = manager.membership();
     let node = state.node(membership.node).filter(|node| node.raft_id == Some(membership.raft_id));
-    node.map(|node| node.raft_peer).unwrap_or_default()
+    node.map_or_default(|node| node.raft_peer)
 }
 
 /// Performs this manager's next step in the key rotation, and returns the change that records the

@@ -77,7 +77,7 @@ async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
         Err(error) => return Err(error.into()),
     }
     let view = manager.read().await?;
-    let chain = view.state.node(id).map(|node| node.certificate.clone()).unwrap_or_default();
+    let chain = view.state.node(id).map_or_default(|node| node.certificate.clone());
     let key = Zeroizing::new(csr.key.expose().to_vec());
     let roots = manager.tls().roots().to_string();
     Ok(Credentials { chain, key, roots })

@@ -414,7 +414,7 @@ impl RenderFailure {
         }
         let file =
             self.missing_file.as_ref().filter(|_| rights.may(Verb::Read, *class, name.as_str()));
-        let file = file.map(|file| format!(": {file}")).unwrap_or_default();
+        let file = file.map_or_default(|file| format!(": {file}"));
         if let Some(variable) = &self.grant.variable {
             return format!(
                 "volume {volume} cannot set {variable} from {class} {name}: {}{file}",

@@ -186,7 +186,7 @@ pub(super) fn decode_node(node: stored::Node) -> Result<Node, CodecError> {
         token,
         machine: decode_machine(node.machine)?,
         engine: node.engine.map(|engine| Engine { request: engine.request }),
-        trust: node.trust.map(root::decode_trust).unwrap_or_default(),
+        trust: node.trust.map_or_default(root::decode_trust),
         confirmed: node.confirmed.map(decode_confirmed).transpose()?,
     })
 }

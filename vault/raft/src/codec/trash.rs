@@ -31,7 +31,7 @@ pub(super) fn encode_change(change: &TrashChange) -> Stored {
         TrashStep::Purge => Step::Purge(stored::Blank {}),
         TrashStep::Expire => Step::Expire(stored::Blank {}),
         TrashStep::MakeRoom(writer) => {
-            Step::MakeRoom(writer.as_ref().map(ToString::to_string).unwrap_or_default())
+            Step::MakeRoom(writer.as_ref().map_or_default(ToString::to_string))
         }
     };
     let ids = change.ids.iter().map(ToString::to_string).collect();

@@ -113,7 +113,7 @@ impl Engine {
         let repository = percent_encode_for_docker(repository);
         let tag = percent_encode_for_docker(tag);
         let path = format!("/images/create?fromImage={repository}&tag={tag}");
-        let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
+        let header = (!registry.is_empty()).then_some(("X-Registry-Auth", registry));
         let empty_body = (JSON, String::new());
         let mut response = self.local.open_with(Method::POST, &path, empty_body, header).await?;
         let mut line = Vec::new();
@@ -135,7 +135,7 @@ impl Engine {
         registry: &str,
     ) -> Result<(), LocalError> {
         let path = format!("/distribution/{}/json", image_name(repository, tag));
-        let header = Some(("X-Registry-Auth", registry)).filter(|_| !registry.is_empty());
+        let header = (!registry.is_empty()).then_some(("X-Registry-Auth", registry));
         self.local.open_with(Method::GET, &path, (JSON, String::new()), header).await.map(drop)
     }
 

@@ -111,9 +111,10 @@ mod tests {
         let labels = json!({OVERSIZED_LABEL: "larger than 256 KiB"});
         let expected =
             json!({"Command": "", "Labels": labels, "Id": "b", "Mounts": [long], "Z": []});
-        assert!(pruned(&large) == expected);
-        assert!(
-            pruned(&json!([ordinary, large, ordinary])) == json!([ordinary, expected, ordinary])
+        assert_eq!(pruned(&large), expected);
+        assert_eq!(
+            pruned(&json!([ordinary, large, ordinary])),
+            json!([ordinary, expected, ordinary])
         );
     }
 }

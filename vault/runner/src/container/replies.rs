@@ -188,7 +188,7 @@ impl InspectedContainer {
             status: status.clone(),
             exit_code: *exit_code,
             error: error.clone(),
-            health: health.as_ref().map(|health| health.status.clone()).unwrap_or_default(),
+            health: health.as_ref().map_or_default(|health| health.status.clone()),
             restart_policy: self.host_config.restart_policy.name.clone(),
             was_killed: killed_at.is_some_and(|time| time > self.started_at()),
             belongs_to_swarm,

@@ -2,7 +2,7 @@
 //! The probe has its own thread because it may block forever.
 
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,8 +26,7 @@ impl LivenessProbe {
         let weak = Arc::downgrade(&last_response);
         let probe_loop = move || {
             while weak.upgrade().is_some() {
-                let last_response =
-                    Some(&weak).filter(|_| probe_file_system(&root)).and_then(Weak::upgrade);
+                let last_response = probe_file_system(&root).then(|| weak.upgrade()).flatten();
                 last_response.as_deref().map(record_response);
                 std::thread::sleep(PROBE_INTERVAL);
             }

@@ -190,7 +190,7 @@ impl CasePage {
     fn into_page(self) -> Page {
         let title =
             self.number.map_or_else(|| "Exposure".to_owned(), |number| format!("Case {number}"));
-        let status = self.error.as_ref().map(|error| error.status).unwrap_or_default();
+        let status = self.error.as_ref().map_or_default(|error| error.status);
         Page::new(Section::Access, &title, &self).with_status(status)
     }
 

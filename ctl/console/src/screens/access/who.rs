@@ -84,7 +84,7 @@ pub(super) async fn search(
     Query(permission): Query<Permission>,
 ) -> Page {
     let holders = permission.holders(&cluster, HOLDERS_SHOWN).await;
-    let status = holders.as_ref().err().map(|error| error.status).unwrap_or_default();
+    let status = holders.as_ref().err().map_or_default(|error| error.status);
     let page = WhoPage { now: cluster.now(), right: permission, found: holders };
     Page::new(Section::Access, "Who can", &page).with_status(status)
 }

@@ -130,6 +130,6 @@ mod tests {
             next = filters.trim_to_page(&mut rows, 2);
             paged_rows.append(&mut rows);
         }
-        assert!(paged_rows == records);
+        assert_eq!(paged_rows, records);
     }
 }

@@ -270,7 +270,7 @@ async fn page(
     let (secrets, volumes) =
         join(change.look_up(cluster), inspect_volumes(cluster, &change.volumes)).await;
     let secrets = secrets?;
-    let status = error.as_ref().map(|error| error.status).unwrap_or_default();
+    let status = error.as_ref().map_or_default(|error| error.status);
     let conflict = change.conflict(&secrets);
     let numbers = cluster.changes.numbers_in(&change.folders().next().unwrap_or_default());
     let body = ChangePage {

@@ -93,7 +93,7 @@ async fn page(cluster: &Cluster, pairs: &Pairs, depth: Depth) -> Page {
     let suggestions =
         if is_choosing { suggest(cluster, comparison.folders.first()).await } else { Vec::new() };
     inputs.resize(FOLDERS_MAX, String::new());
-    let status = error.as_ref().map(|error| error.status).unwrap_or_default();
+    let status = error.as_ref().map_or_default(|error| error.status);
     let body = ComparePage { inputs, depth, comparison, suggestions, error };
     Page::new(Section::Secrets, "Compare folders", &body).with_status(status)
 }

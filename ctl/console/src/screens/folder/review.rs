@@ -126,7 +126,7 @@ impl Review {
         }
         self.draft.warnings.extend(warning.filter(|_| !is_unchanged));
         let values = [old, new.as_deref()]
-            .map(|value| value.filter(|_| self.shows_values).map(preview).unwrap_or_default());
+            .map(|value| value.filter(|_| self.shows_values).map_or_default(preview));
         let action = match (new, secret) {
             (Some(value), Some(secret)) if !is_unchanged => {
                 self.batch.set(&name, secret, value, current.is_some_and(|plain| plain.is_object));

@@ -78,7 +78,7 @@ pub(in crate::screens) async fn page(
     let mut crumbs = crumbs("secret", folder);
     let body = TablePage {
         folder,
-        title: crumbs.pop().map(|link| link.text).unwrap_or_default(),
+        title: crumbs.pop().map_or_default(|link| link.text),
         crumbs,
         subfolders: listing.folders.iter().map(|path| folder_link("secret", path)).collect(),
         can_add: permissions.on(Kind::Secret, folder).write,

@@ -78,7 +78,7 @@ impl ManagePage {
 
     fn respond(mut self, error: Option<ConsoleError>) -> Response {
         self.error = error.map(|error| error.explain_conflict("secret"));
-        let status = self.error.as_ref().map(|error| error.status).unwrap_or_default();
+        let status = self.error.as_ref().map_or_default(|error| error.status);
         let title = format!("{}: {}", self.title, self.target.name);
         Kind::Secret.page(&title, &self).with_status(status).into_response()
     }
@@ -197,7 +197,7 @@ pub(super) async fn show_expiry(
 ) -> Outcome {
     let secret = form.inspect(&cluster).await?;
     let date = secret.expiry.map(|expiry| expiry.date.unsigned_abs()).filter(|date| *date > 0);
-    let text = date.map(|date| Timestamp::from_nanos(date).to_second()).unwrap_or_default();
+    let text = date.map_or_default(|date| Timestamp::from_nanos(date).to_second());
     Ok(expiry_page(&secret, text).respond(None))
 }
 

@@ -408,7 +408,7 @@ fn default_files() -> Vec<PathBuf> {
 
 fn directory_of(file: &Path) -> PathBuf {
     let file = path::absolute(file).unwrap_or_default();
-    file.parent().map(real_path).unwrap_or_default()
+    file.parent().map_or_default(real_path)
 }
 
 /// Turns each `${NAME:-default}` into `${NAME-default}`, and likewise for `:?` and `:+`.

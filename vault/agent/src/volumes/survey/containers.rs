@@ -331,7 +331,7 @@ impl Surveyor {
             launch.is_some_and(|launch| index.is_none() || !launch.references.is_empty());
         let can_start = inner.has(volume) && !(has_lost_variables && container.is_alive());
         let next = can_start.then(|| inner.visible_versions(volume));
-        let team = source.map(|source| source.team.clone()).unwrap_or_default();
+        let team = source.map_or_default(|source| source.team.clone());
 
         let Some(record) = record else { return Mount { held, next, team, ..Mount::default() } };
 

@@ -124,8 +124,7 @@ impl State {
             Action::Service(ServiceAction::Rollback(id, _)) => {
                 let service = self.services().get(id.object());
                 let previous = service.and_then(|service| service.previous.as_deref());
-                let growth =
-                    previous.map(|spec| self.growth_of(Some(*id), spec)).unwrap_or_default();
+                let growth = previous.map_or_default(|spec| self.growth_of(Some(*id), spec));
                 Growth { memory_bytes: 0, ..growth }
             }
             Action::Secret(_)

@@ -49,10 +49,10 @@ impl State {
         change: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let before = self.services.get(id.object()).cloned();
-        let mut old = before.as_ref().map(|old| self.service_links(old)).unwrap_or_default();
+        let mut old = before.as_ref().map_or_default(|old| self.service_links(old));
         let result = change(self);
         let after = self.services.get(id.object());
-        let mut new = after.map(|new| self.service_links(new)).unwrap_or_default();
+        let mut new = after.map_or_default(|new| self.service_links(new));
         if before.as_ref().map(|old| &old.team) != after.map(|new| &new.team) {
             old.extend(before.iter().flat_map(|old| self.placements(old)));
             new.extend(after.iter().flat_map(|new| self.placements(new)));

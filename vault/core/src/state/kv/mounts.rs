@@ -44,7 +44,7 @@ impl State {
         if is_key(class, &object.name) {
             return VersionLimit::ONE;
         }
-        let mount_limit = self.mount_of(class, object).map(|mount| mount.limit).unwrap_or_default();
+        let mount_limit = self.mount_of(class, object).map_or_default(|mount| mount.limit);
         let limit = object.limit.max(mount_limit);
         if limit.setting() == 0 && object.name.is_path() {
             VersionLimit::PATH_DEFAULT
@@ -55,7 +55,7 @@ impl State {
 
     /// Returns the rules for an object's new versions, including those of its mount.
     pub fn write_rules(&self, class: Class, object: &Secret) -> WriteRules {
-        let mount_rules = self.mount_of(class, object).map(|mount| mount.rules).unwrap_or_default();
+        let mount_rules = self.mount_of(class, object).map_or_default(|mount| mount.rules);
         object.lifecycle().rules.and(mount_rules)
     }
 

@@ -80,7 +80,7 @@ impl NodeTable {
     }
 
     fn unindex_keys(&mut self, id: NodeId) {
-        let pins = self.records.get(&id).map(|node| node.pins.clone()).unwrap_or_default();
+        let pins = self.records.get(&id).map_or_default(|node| node.pins.clone());
         for pin in pins {
             if self.keys.get(&pin) == Some(&id) {
                 self.keys.remove(&pin);

@@ -182,9 +182,8 @@ impl State {
         let is_staying = task.desired == TaskState::Running;
         if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service))
         {
-            let canary_version = Some(task)
-                .filter(|_| is_live)
-                .and_then(|task| self.canary_version_for(task, grant, orders));
+            let canary_version =
+                is_live.then(|| self.canary_version_for(task, grant, orders)).flatten();
             return canary_version.or_else(|| self.granted_version(task.service, grant));
         }
         // A task that has not started yet receives the versions that it was created with.

@@ -210,7 +210,7 @@ impl State {
             TrashStep::Purge => None,
             TrashStep::Expire => Some((String::new(), "purged after the retention period".into())),
             TrashStep::MakeRoom(writer) => {
-                let writer = writer.map(|name| name.to_string()).unwrap_or_default();
+                let writer = writer.map_or_default(|name| name.to_string());
                 Some((writer, "purged early to free memory".into()))
             }
         };

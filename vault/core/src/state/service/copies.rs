@@ -46,7 +46,7 @@ impl State {
         let keeps_newer = self.restore.keeps_newer();
         let grants = volume.spec.task.grants.iter().zip(versions).filter(|_| keeps_newer);
         Some(VolumeAssignment {
-            roots: authority.map(|authority| authority.bundle()).unwrap_or_default(),
+            roots: authority.map_or_default(|authority| authority.bundle()),
             restore_epoch: self.restore.epoch,
             restore_index: self.restore.index,
             keeps_newer,

@@ -117,7 +117,7 @@ fn stopping_task_or_removed_grant_gets_no_updates() {
             // A running task keeps its version, and one that has not started gets the version it
             // was created with.
             let when_stopping = (vec![None], 5);
-            let without_grant = (vec![Some(1).filter(|_| !is_running)], 5);
+            let without_grant = (vec![(!is_running).then_some(1)], 5);
             let mut stopped = state.clone();
             let stop = TaskChange::Desire(task, TaskState::Shutdown);
             stopped.run(6, at(40, Action::Service(ServiceAction::ChangeTasks(vec![stop]))));

@@ -96,7 +96,7 @@ impl NewConnection {
             }
             _ => Route::Direct,
         };
-        Ok(Self { wire, ahead: Some(first).filter(|_| route == Route::Direct), route })
+        Ok(Self { wire, ahead: (route == Route::Direct).then_some(first), route })
     }
 
     pub(in crate::api) async fn read_greeting(self) -> io::Result<Greeting> {

@@ -30,9 +30,7 @@ impl AcmeKeys for Daemon {
         Ok(Response::new(v1::CreateAcmeKeyResponse {
             id: id.to_string(),
             hmac_key: secret.to_string(),
-            directory: addr
-                .map(|addr| format!("https://{addr}/acme/directory"))
-                .unwrap_or_default(),
+            directory: addr.map_or_default(|addr| format!("https://{addr}/acme/directory")),
         }))
     }
 
@@ -62,8 +60,7 @@ impl AcmeKeys for Daemon {
                 .credential
                 .as_ref()
                 .filter(|_| rights.may(Verb::See, Kind::Access, "*"))
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+                .map_or_default(ToString::to_string),
             from: key.origin.from.iter().map(ToString::to_string).collect(),
             status: view.state.acme_key_status(key, now).to_string(),
         });

@@ -81,7 +81,7 @@ pub(super) async fn describe(
         member.listener.take_if(|listener| is_behind(listener));
     }
     let state = manager.read().await?.state;
-    let api = state.cluster().map(|cluster| cluster.settings.api.clone()).unwrap_or_default();
+    let api = state.cluster().map_or_default(|cluster| cluster.settings.api.clone());
     Ok(v1::ApiPortResponse {
         addr: api.addr.to_string(),
         consul_addr: api.consul.to_string(),

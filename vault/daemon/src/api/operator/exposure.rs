@@ -368,8 +368,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
         is_waiting: blocker.is_some(),
         round_problem: blocker
             .or(failure)
-            .map(|cause| rights.visible_reason(&cause).to_owned())
-            .unwrap_or_default(),
+            .map_or_default(|cause| rights.visible_reason(&cause).to_owned()),
     }
 }
 

@@ -242,7 +242,7 @@ pub(super) fn add_volume_holders(
         status.holders.push(v1::VolumeHolder {
             outdated: outdated.try_into().unwrap_or(u32::MAX),
             state: holder.map_or("", |holder| holder.state.as_str()).to_owned(),
-            reason: holder.map(Holder::reason).unwrap_or_default(),
+            reason: holder.map_or_default(Holder::reason),
             is_pending: holder.is_some_and(Holder::is_pending),
             node_hostname: state.node_name(node),
             kind: reported.kind.to_string(),

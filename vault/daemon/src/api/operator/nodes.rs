@@ -45,7 +45,7 @@ impl Nodes for Daemon {
         }
         let node = find(&view, &reference)?;
         let blocker = manager.role_blocker(node.id).await;
-        let role_blocker = blocker.map(|blocker| blocker.to_string()).unwrap_or_default();
+        let role_blocker = blocker.map_or_default(|blocker| blocker.to_string());
         let message = convert::node(node, &manager.consensus().raft_status());
         let response = v1::InspectNodeResponse {
             node: Some(v1::Node { role_obstacle: role_blocker, ..message }),

@@ -69,7 +69,7 @@ impl Policy for Daemon {
             effects: effects.listed.into_iter().map(encode_effect).collect(),
             has_more_effects: effects.is_truncated,
             notes,
-            refusal: refusal.map(|refusal| refusal.text).unwrap_or_default(),
+            refusal: refusal.map_or_default(|refusal| refusal.text),
         }))
     }
 

@@ -148,7 +148,7 @@ fn encode_request(
         reason: grant.reason.as_str().to_owned(),
         until: nanos(*until),
         status: decision.as_ref().map_or("open", |decision| decision.verdict.as_str()).to_owned(),
-        closed_by: closed_by.map(ToString::to_string).unwrap_or_default(),
+        closed_by: closed_by.map_or_default(ToString::to_string),
         effects: effects.unwrap_or_default().listed.into_iter().map(encode_effect).collect(),
     }
 }

@@ -84,7 +84,7 @@ pub(in crate::api) fn describe(rights: &Rights, rotation: &Rotation) -> v1::Rota
     v1::RotationStatus {
         every_secs: schedule.every_secs,
         job: job.unwrap_or_default().to_owned(),
-        users: schedule.users.as_ref().map(Users::to_string).unwrap_or_default(),
+        users: schedule.users.as_ref().map_or_default(Users::to_string),
         canary: schedule.canary.into(),
         length: u32::try_from(schedule.length).unwrap_or(u32::MAX),
         timeout_secs: schedule.timeout_secs,

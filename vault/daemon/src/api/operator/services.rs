@@ -62,7 +62,7 @@ impl Services for Daemon {
             .and_then(|context| Ok((context, specs::decode_spec(request.into_inner().spec)?)))?;
         let manager = self.manager()?;
         let Changed { index, objects, .. } = manager.create_service(context, spec).await?;
-        let id = objects.first().map(ToString::to_string).unwrap_or_default();
+        let id = objects.first().map_or_default(ToString::to_string);
         Ok(convert::response_for_objects(CreateServiceResponse { id, index }, objects))
     }
 

@@ -146,7 +146,7 @@ fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status
     policies.sort();
     let caller = v1::BearerSession {
         identity: rights.subjects().next().unwrap_or("root").to_owned(),
-        identity_id: rights.identity().map(|identity| identity.id.to_string()).unwrap_or_default(),
+        identity_id: rights.identity().map_or_default(|identity| identity.id.to_string()),
         policies,
         ..v1::BearerSession::default()
     };

@@ -161,7 +161,7 @@ impl Swarm for Daemon {
         let LeaveRequest { force: is_forced, unless_in_use } = request.into_inner();
         let can_leave = self.worker().is_some() || is_forced && is_owner;
         let volumes = self.volumes().filter(|_| unless_in_use && can_leave);
-        let holders = volumes.map(|volumes| volumes.holder_names()).unwrap_or_default();
+        let holders = volumes.map_or_default(|volumes| volumes.holder_names());
         if !holders.is_empty() {
             return Ok(Response::new(LeaveResponse { is_still_listed: true, holders }));
         }

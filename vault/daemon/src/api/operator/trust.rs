@@ -128,6 +128,6 @@ pub(super) async fn add_login(
         line,
         audience: jwt::audience(manager.membership().cluster.as_str()),
         token,
-        token_secret: secret.map(|secret| secret.expose().to_owned()).unwrap_or_default(),
+        token_secret: secret.map_or_default(|secret| secret.expose().to_owned()),
     })
 }

@@ -226,10 +226,7 @@ fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
             id: node.to_string(),
             hostname: state.node_name(node),
             state: copy_state.as_str().to_owned(),
-            error: copy
-                .filter(|_| shows_error)
-                .map(|copy| copy.status.error.clone())
-                .unwrap_or_default(),
+            error: copy.filter(|_| shows_error).map_or_default(|copy| copy.status.error.clone()),
             serves_docker: state.volume_report(node).is_some_and(|report| report.serves_docker),
             held: holders::held_versions(state, rights, held),
         });

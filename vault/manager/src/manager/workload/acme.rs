@@ -110,7 +110,7 @@ impl Manager {
         if let Some(account) = &sender.account {
             require_source(account.external_key)?;
         }
-        let address = address.map(|address| address.to_string()).unwrap_or_default();
+        let address = address.map_or_default(|address| address.to_string());
         let client = format!("account {account} at {address}");
         let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
         let (step, binding) = match state.plan_acme(&sender, new_id(), now, open_key)? {

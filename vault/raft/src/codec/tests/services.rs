@@ -285,7 +285,7 @@ fn largest_valid_service_round_trips() {
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
     let mut builder = StateBuilder::default();
     restore(decode_record(&record).unwrap(), &mut builder).unwrap();
-    assert!(builder.finish().services().get(service.id.object()).unwrap().as_ref() == &service);
+    assert_eq!(builder.finish().services().get(service.id.object()).unwrap().as_ref(), &service);
 }
 
 #[test]

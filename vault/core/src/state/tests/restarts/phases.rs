@@ -80,7 +80,7 @@ impl Node {
 }
 
 fn reason(holder: Option<ReportedHolder>) -> String {
-    holder.and_then(|holder| holder.failure).map(|failure| failure.reason).unwrap_or_default()
+    holder.and_then(|holder| holder.failure).map_or_default(|failure| failure.reason)
 }
 
 #[test]

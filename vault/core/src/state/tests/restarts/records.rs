@@ -51,7 +51,7 @@ fn simulate(situation: &str, policy: &'static str, code: i64) -> ContainerFacts 
     if situation.contains("rebooted") {
         container.shut_down(false);
         let files = if situation.ends_with("without-volume") { &no_files } else { &files };
-        container.boot(1, Some(files).filter(|_| !situation.ends_with("without-daemon")));
+        container.boot(1, (!situation.ends_with("without-daemon")).then_some(files));
     }
     container.facts(1)
 }

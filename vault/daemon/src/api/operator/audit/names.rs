@@ -28,7 +28,7 @@ pub(super) struct NameResolver {
 }
 
 pub(super) fn rights(nodes: &AuditFetcher, state: &State) -> Rights {
-    nodes.reader.as_ref().map(|reader| reader.rights_in(state)).unwrap_or_default()
+    nodes.reader.as_ref().map_or_default(|reader| reader.rights_in(state))
 }
 
 fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
@@ -80,7 +80,7 @@ impl NameResolver {
                     None => self.find_removed(nodes, &object.id).await,
                 };
                 (object.kind, object.name) =
-                    resolved.map(|resolved| (resolved.kind, resolved.name)).unwrap_or_default();
+                    resolved.map_or_default(|resolved| (resolved.kind, resolved.name));
             }
             if !may_see(&rights, object) {
                 (object.kind, object.name) = Default::default();

@@ -54,7 +54,7 @@ impl AuditFetcher {
 
     /// Returns this manager's local state, so that records can be read without a majority.
     pub(super) fn state(&self) -> State {
-        self.manager().map(|manager| manager.consensus().view().state).unwrap_or_default()
+        self.manager().map_or_default(|manager| manager.consensus().view().state)
     }
 
     /// Lists the nodes with records, starting with this one. Stock Docker Engines keep none.

@@ -150,7 +150,7 @@ async fn verify_one(
                 .cluster()
                 .is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
         let Chain { first, first_at, head, .. } =
-            reports.first().map(|reports| log.select(reports).chain).unwrap_or_default();
+            reports.first().map_or_default(|reports| log.select(reports).chain);
         let hostname = name.clone();
         let log = log.name().to_owned();
         response.logs.push(v1::VerifiedLog {

@@ -92,7 +92,7 @@ async fn summarize(
     rights.require_login().or_status()?;
     let mut overview = v1::ClusterOverview {
         status,
-        refusal: refusal.map(|error| error.message().to_owned()).unwrap_or_default(),
+        refusal: refusal.map_or_default(|error| error.message().to_owned()),
         silent_managers: silent.unwrap_or_default(),
         has_majority,
         ..v1::ClusterOverview::default()

@@ -42,7 +42,7 @@ pub(super) fn describe(schema: &str) -> Lines {
 
         let fields = types.get(name).unwrap_or_else(|| panic!("add the file of {name} to SCHEMA"));
         for field in fields {
-            let oneof = field.oneof.map(|name| format!(" in {name}")).unwrap_or_default();
+            let oneof = field.oneof.map_or_default(|name| format!(" in {name}"));
             lines.insert(format!("field {name} {} = {}{oneof}", field.number, field.declaration));
             pending.extend(field.nested_type());
         }
