@@ -93,6 +93,6 @@ pub fn target_dir() -> PathBuf {
 
 fn profile_dir() -> PathBuf {
     let test = std::env::current_exe().expect("the test executable should have a path");
-    // The path is target/PROFILE/deps/TEST.
-    test.ancestors().nth(2).expect("the test should be in cargo's target directory").to_owned()
+    // The path is target/PROFILE/build/PACKAGE/HASH/out/TEST.
+    test.ancestors().nth(5).expect("the test should be in cargo's target directory").to_owned()
 }
