@@ -146,7 +146,13 @@ fn prepare_container(run_dir: &Path, args: &[OsString]) -> io::Result<()> {
 
 /// Fills in the placeholders in a process's variables and arguments.
 fn fill_in(process: &mut Value, values: &Values) {
-    for key in ["env", "args"] {
+    // A whole command line in place of the program is a common mistake, and runc's error would quote
+    // it, with its values.
+    let program = entries(&process["args"]).next().unwrap_or_default();
+    let is_command_line = program.contains(' ') && placeholder::references(program).count() > 0;
+    let keys = if is_command_line { &["env"][..] } else { &["env", "args"] };
+
+    for &key in keys {
         let texts = entries(&process[key]).map(|text| {
             placeholder::fill(text, |reference| values.get(reference).map(String::as_str))
         });
