@@ -13,7 +13,7 @@ use coffer_tests::{Node, Run, binaries, cluster, needs, wait_until};
 
 use super::holders::docker;
 use super::volumes::{new_compose, node_for_engine, run_script};
-use crate::access::people::{as_root, assert_refused, words};
+use crate::access::people::{assert_refused, words};
 use crate::console::browser;
 use crate::secrets::environments::{QUOTED_FILE, edit, import, import_and_wait, undo};
 use crate::volumes::warning;
@@ -85,7 +85,9 @@ fn exec_and_health_checks_get_variables_without_the_daemon() {
         node.coffer(&words("audit reads prod/PW")).stdout.contains("container web")
     });
     assert!(import_and_wait(&node, "prod/", "A=2").stderr.contains("docker restart web"));
-    assert!(as_root(&node, "volume ps --format {{.Secrets}}").contains("prod/A@1"));
+    let holders = node.coffer(&words("volume ps --format {{.Secrets}}"));
+    assert!(holders.stdout.contains("prod/A@1"), "{holders:?}");
+    assert!(holders.stderr.contains("sets A itself"), "{holders:?}");
 
     daemon.stop();
     let output = run("docker exec web sh -c 'busybox rm -f /probed; echo $A $PW'").assert_ok();
