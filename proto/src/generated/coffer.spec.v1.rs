@@ -104,7 +104,7 @@ pub struct Environment {
     /// Unless it is empty, the full names of the only secrets that are followed.
     #[prost(string, repeated, tag = "4")]
     pub fixed_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The random part of a Compose app's placeholders. A volume that has one shows no files.
+    /// The key for the codes in a Compose app's placeholders. A volume that has one shows no files.
     #[prost(string, tag = "5")]
     pub placeholder_tag: ::prost::alloc::string::String,
 }

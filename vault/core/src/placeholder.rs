@@ -1,37 +1,46 @@
 //! Placeholders stand for secrets in a Compose app's settings, until a container starts.
 //!
-//! A placeholder is `{coffer:TAG:PATH:` and an ending. `TAG:PATH` is called its reference. The
+//! A placeholder is `{coffer:CODE:PATH:` and an ending. `CODE:PATH` is called its reference. The
 //! ending is a NUL byte and `}`: runc refuses a NUL, so a container that bypasses Coffer's runtime
 //! cannot take the placeholder for a password. A shell mangles the NUL, so any short ending counts.
 
 use std::fmt;
 use std::ops::Range;
 
+use data_encoding::HEXLOWER;
+use ring::hmac::{self, HMAC_SHA256};
+use subtle::ConstantTimeEq as _;
+
 const START: &str = "{coffer:";
-const TAG_BYTES: usize = 16;
+const TAG_DIGITS: usize = 32;
+const CODE_DIGITS: usize = 16;
 const ENDING_BYTES_MAX: usize = 8;
 
-/// The random part of a volume's placeholders. It keeps an image from naming the volume's values.
+/// The random key from which a volume derives each path's code. It is never in an app's files, so a
+/// container that knows one placeholder cannot name another value.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Tag(String);
 
 impl Tag {
-    pub fn from_entropy(bytes: [u8; 8]) -> Self {
-        Self(format!("{:016x}", u64::from_be_bytes(bytes)))
+    pub fn from_entropy(bytes: [u8; 16]) -> Self {
+        Self(HEXLOWER.encode(&bytes))
     }
 
     pub fn parse(text: &str) -> Option<Self> {
-        is_tag(text).then(|| Self(text.to_owned()))
+        (text.len() == TAG_DIGITS && is_hex(text)).then(|| Self(text.to_owned()))
     }
 
     /// Returns the reference to a path in the volume's folder.
     pub fn reference(&self, path: &str) -> String {
-        format!("{self}:{path}")
+        let key = hmac::Key::new(HMAC_SHA256, self.0.as_bytes());
+        let digits = HEXLOWER.encode(hmac::sign(&key, path.as_bytes()).as_ref());
+        format!("{digits:.CODE_DIGITS$}:{path}")
     }
 
-    /// Returns the path in a reference, unless it belongs to another volume.
+    /// Returns the path in a reference, unless it is forged or belongs to another volume.
     pub fn path_in<'a>(&self, reference: &'a str) -> Option<&'a str> {
-        reference.strip_prefix(&self.0)?.strip_prefix(':')
+        let (_, path) = split(reference);
+        bool::from(self.reference(path).as_bytes().ct_eq(reference.as_bytes())).then_some(path)
     }
 }
 
@@ -41,8 +50,8 @@ impl fmt::Display for Tag {
     }
 }
 
-fn is_tag(text: &str) -> bool {
-    text.len() == TAG_BYTES && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns whether a path may contain this character.
@@ -55,7 +64,7 @@ pub fn for_reference(reference: &str) -> String {
     format!("{START}{reference}:\0}}")
 }
 
-/// Splits a reference into its tag and its path.
+/// Splits a reference into its code and its path.
 pub fn split(reference: &str) -> (&str, &str) {
     reference.split_once(':').unwrap_or((reference, ""))
 }
@@ -88,8 +97,8 @@ fn find_all(text: &str) -> impl Iterator<Item = (Range<usize>, &str)> {
 
 /// Parses the text after [`START`], and returns the reference and what follows the placeholder.
 fn parse(text: &str) -> Option<(&str, &str)> {
-    let (tag, after_tag) = text.split_at_checked(TAG_BYTES).filter(|(tag, _)| is_tag(tag))?;
-    let after_path = after_tag.strip_prefix(':')?.trim_start_matches(is_path_char);
+    let (code, after_code) = text.split_at_checked(CODE_DIGITS).filter(|(code, _)| is_hex(code))?;
+    let after_path = after_code.strip_prefix(':')?.trim_start_matches(is_path_char);
 
     let ending = after_path.strip_prefix(':').and_then(|ending| {
         let length = ending.bytes().take(ENDING_BYTES_MAX).position(|byte| byte == b'}')?;
@@ -97,7 +106,7 @@ fn parse(text: &str) -> Option<(&str, &str)> {
     });
     match ending {
         Some(rest) => Some((text.strip_suffix(after_path)?, rest)),
-        None => Some((text.get(..=tag.len())?, after_path)),
+        None => Some((text.get(..=code.len())?, after_path)),
     }
 }
 
@@ -105,36 +114,47 @@ fn parse(text: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    const TAG: &str = "0123456789abcdef";
+    const CODE: &str = "0123456789abcdef";
 
     fn filled(text: &str) -> String {
-        let tag = Tag::parse(TAG).unwrap();
-        let nested = for_reference(&tag.reference("A"));
-        let text = fill(&text.replace("TAG", TAG), |reference| match tag.path_in(reference)? {
-            "A" => Some("a"),
-            "db.env/B" => Some(&nested),
-            _ => None,
-        });
-        text.replace(TAG, "TAG")
+        let nested = for_reference(&format!("{CODE}:A"));
+        let text =
+            fill(&text.replace("CODE", CODE), |reference| match reference.strip_prefix(CODE)? {
+                ":A" => Some("a"),
+                ":db.env/B" => Some(&nested),
+                _ => None,
+            });
+        text.replace(CODE, "CODE")
+    }
+
+    #[test]
+    fn reference_is_valid_only_for_its_path_and_volume() {
+        let [tag, other] = [[1; 16], [2; 16]].map(Tag::from_entropy);
+        let reference = tag.reference("web.env/KEY");
+        assert_eq!(references(&for_reference(&reference)).collect::<Vec<_>>(), [&reference]);
+
+        assert_eq!(tag.path_in(&reference), Some("web.env/KEY"));
+        assert_eq!(tag.path_in(&reference.replace("web", "db")), None);
+        assert_eq!(other.path_in(&reference), None);
     }
 
     #[test]
     fn placeholder_is_filled_whatever_its_ending() {
         for ending in ["\0", "\\0000", "0000", ""] {
-            let text = format!("\u{e4}:{{coffer:TAG:A:{ending}}}@{{coffer:TAG:A:{ending}}}}}");
+            let text = format!("\u{e4}:{{coffer:CODE:A:{ending}}}@{{coffer:CODE:A:{ending}}}}}");
             assert_eq!(filled(&text), "\u{e4}:a@a}");
         }
     }
 
     #[test]
     fn value_is_never_read_as_a_placeholder() {
-        assert_eq!(filled("{coffer:TAG:db.env/B:\0}"), "{coffer:TAG:A:\0}");
+        assert_eq!(filled("{coffer:CODE:db.env/B:\0}"), "{coffer:CODE:A:\0}");
     }
 
     #[test]
     fn other_text_stays_as_it_is() {
         for text in
-            ["{coffer:", "{coffer:A:\0}", "{coffer:TAG:C:\0}", "{coffer:fedcba9876543210:A:}"]
+            ["{coffer:", "{coffer:A:\0}", "{coffer:CODE:C:\0}", "{coffer:fedcba9876543210:A:}"]
         {
             assert_eq!(filled(text), text);
         }
@@ -143,8 +163,8 @@ mod tests {
     #[test]
     fn damaged_placeholder_is_found_but_names_nothing() {
         for rest in ["", "A", "A}", "A:", "A B:\0}", "A:0123456789}"] {
-            let text = format!("{START}{TAG}:{rest}");
-            assert_eq!(references(&text).map(split).collect::<Vec<_>>(), [(TAG, "")], "{rest:?}");
+            let text = format!("{START}{CODE}:{rest}");
+            assert_eq!(references(&text).map(split).collect::<Vec<_>>(), [(CODE, "")], "{rest:?}");
         }
     }
 }

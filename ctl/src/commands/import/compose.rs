@@ -16,15 +16,17 @@ mod volume;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, Metadata};
 use std::io::{self, IsTerminal as _};
+use std::path::Path;
 
 use coffer_core::environment::{Folder, SOCKET};
 use coffer_core::name::Folded;
-use coffer_core::placeholder::{self, Tag};
+use coffer_core::placeholder;
 use coffer_core::secret::Class;
 use coffer_core::words::{quoted, truncated_list};
-use serde_json::Value;
+use coffer_http::unix::percent_encode_for_docker;
+use serde_json::{Value, json};
 
 use super::report::{Line, Outcome, Report};
 use crate::args::{ImportComposeArgs, SetupDockerArgs};
@@ -53,6 +55,14 @@ struct Rewrite {
     expected: Value,
 }
 
+/// A file to write, and what it had before, unless it is new.
+struct Change<'a> {
+    path: &'a Path,
+    metadata: &'a Metadata,
+    old: Option<&'a str>,
+    new: &'a str,
+}
+
 /// Runs the import. `local` is this host's daemon, which may be a worker.
 pub(super) async fn import(
     host: &Host,
@@ -64,14 +74,19 @@ pub(super) async fn import(
     let is_table = format == Format::Table;
     let folder = &args.prefix;
 
-    let project = Project::open(&args.project)?;
+    let mut project = Project::open(&args.project)?;
+    // `check_host` reports an engine that does not respond.
+    let engine = setup::ask_engine("/info").await.unwrap_or_default();
+    project.default_runtime = engine["DefaultRuntime"].as_str().unwrap_or_default().to_owned();
+
     let client = Client::connect(host).await?;
-    let mut volume = AppVolume::find(&client, args, find_tag(&project)?).await?;
+    let mut volume = AppVolume::find(&client, args, &project).await?;
     volume.require_rights(&client, folder).await?;
     volume.place(host, &client, args).await?;
 
     let choices = choose(args, &project)?;
     let plan = Plan::new(&project, folder, &volume.tag, &choices.keep)?;
+    project.require_files_of(&running_containers(&plan).await)?;
     let paths: BTreeSet<_> =
         (project.references().map(|reference| placeholder::split(reference).1))
             .chain(plan.moved().map(|entry| entry.path.as_str()))
@@ -124,7 +139,7 @@ pub(super) async fn import(
     let client = Client::connect(host).await?;
     store(&client, &batch, &plan, folder).await?;
     volume.apply(&client, &paths).await?;
-    rewrite.apply(&project)?;
+    rewrite.apply(&project, &choices)?;
 
     let text = next_steps(&plan, folder);
     if is_table {
@@ -135,16 +150,12 @@ pub(super) async fn import(
     Ok(())
 }
 
-/// Returns the tag of the placeholders that the env files already have.
-fn find_tag(project: &Project) -> Result<Option<Tag>, Failure> {
-    let tags: BTreeSet<_> =
-        project.references().map(|reference| placeholder::split(reference).0).collect();
-    if tags.len() > 1 {
-        return Err(Failure::new(
-            "the env files have placeholders from more than one import: put the values of the other app back first",
-        ));
-    }
-    Ok(tags.first().and_then(|tag| Tag::parse(tag)))
+async fn running_containers(plan: &Plan<'_>) -> Value {
+    let name = plan.config["name"].as_str().unwrap_or_default();
+    let filters = json!({ "label": [format!("com.docker.compose.project={name}")] });
+    let path =
+        format!("/containers/json?filters={}", percent_encode_for_docker(&filters.to_string()));
+    setup::ask_engine(&path).await.unwrap_or_default()
 }
 
 /// Adds this command's choices to those of earlier imports.
@@ -158,7 +169,7 @@ fn choose(args: &ImportComposeArgs, project: &Project) -> Result<Choices, Failur
         }
         if values.any(|content| placeholder::references(&content.text).next().is_some()) {
             return Err(Failure::new(format_args!(
-                "cannot keep {name}, because it has already moved: write its value into the file first"
+                "cannot keep {name}, because it has already moved: run 'coffer export compose' first"
             )));
         }
     }
@@ -353,7 +364,7 @@ fn describe(plan: &Plan<'_>, choices: &Choices, volume: &AppVolume) -> String {
         lines.push(
             "A backup of this directory will no longer have the values that move.".to_owned(),
         );
-        lines.push("After a reboot, the app will wait for Coffer.".to_owned());
+        lines.push("After a reboot, the app starts once cofferd has its values.".to_owned());
     }
     lines.iter().map(|line| out::printable(line)).collect::<Vec<_>>().join("\n")
 }
@@ -366,6 +377,8 @@ fn next_steps(plan: &Plan<'_>, folder: &Folder) -> String {
     ];
 
     if plan.moved().next().is_some() {
+        lines
+            .push("Run it now: until then, no rotation reaches the running containers.".to_owned());
         lines.push(
             "The old values may remain in Docker's files and in Git, so rotate the secret ones:"
                 .to_owned(),
@@ -390,7 +403,8 @@ impl Rewrite {
             project.compose.require_builds()?;
         }
 
-        let texts = project.edited(plan.edits().chain(project.compose_file_edit(true)));
+        let edits = plan.edits().chain(plan.renewals()).chain(project.compose_file_edit(true));
+        let texts = project.edited(edits);
         let override_text = choices.render(config, volume);
         let expected = project.config_with(&texts, Some(&override_text))?.ok_or_else(|| {
             Failure::new("Compose cannot add Coffer's runtime and volume to this app's services. A newer Compose may help")
@@ -399,22 +413,27 @@ impl Rewrite {
     }
 
     /// Writes the files, and puts the old ones back if Compose does not read them as expected.
-    fn apply(&self, project: &Project) -> Result<(), Failure> {
+    fn apply(&self, project: &Project, choices: &Choices) -> Result<(), Failure> {
         project.env_files.iter().try_for_each(env_file::EnvFile::require_unchanged)?;
 
-        let model = &project.files[0];
+        // Nothing is read again here, because the directory's owner could have swapped a file.
+        let model = project.files[0].metadata().map_err(Failure::startup)?;
         let override_path = project.override_path();
-        let mut changes = vec![(&override_path, self.override_text.as_str())];
-        for (file, text) in
-            project.env_files.iter().zip(&self.texts).filter(|(file, text)| file.text != **text)
-        {
-            changes.push((&file.path, text));
+        let mut changes = vec![Change {
+            path: &override_path,
+            metadata: &model,
+            old: choices.text.as_deref(),
+            new: &self.override_text,
+        }];
+        for (file, text) in project.env_files.iter().zip(&self.texts) {
+            let old = file.metadata.is_some().then(|| file.text.as_str());
+            let metadata = file.metadata.as_ref().unwrap_or(&model);
+            let change = Change { path: &file.path, metadata, old, new: text };
+            changes.extend((file.text != *text).then_some(change));
         }
-        let previous: Vec<_> =
-            changes.iter().map(|(path, _)| super::env::read_text(path).ok()).collect();
 
-        for (path, text) in &changes {
-            env_file::write(path, text, model)?;
+        for change in changes.iter().filter(|change| change.old != Some(change.new)) {
+            env_file::write(change.path, change.new, change.metadata)?;
         }
         if project
             .config_as_used()
@@ -423,10 +442,10 @@ impl Rewrite {
             return Ok(());
         }
 
-        for ((path, _), text) in changes.iter().zip(previous).rev() {
-            match text {
-                Some(text) => env_file::write(path, &text, model)?,
-                None => drop(fs::remove_file(path)),
+        for change in changes.iter().rev() {
+            match change.old {
+                Some(text) => env_file::write(change.path, text, change.metadata)?,
+                None => drop(fs::remove_file(change.path)),
             }
         }
         Err(Failure::new(

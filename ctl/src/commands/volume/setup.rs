@@ -31,12 +31,16 @@ pub(crate) const DRIVER_HINT: &str = "add COFFERD_VOLUMES=1 to /etc/default/coff
 const SCRIPT: &str = "coffer-runtime";
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the program that the running engine has registered as the runtime.
-pub(crate) async fn registered_program() -> Result<Option<PathBuf>, LocalError> {
+/// Gets a resource from the engine that Compose would use.
+pub(crate) async fn ask_engine(path: &str) -> Result<Value, LocalError> {
     let host = lookup_env("DOCKER_HOST").unwrap_or_default();
     let socket = host.strip_prefix("unix://").unwrap_or("/var/run/docker.sock");
-    let info = UnixClient::at(socket.into()).call(Method::GET, "/info", None).await?;
-    Ok(info["Runtimes"][RUNTIME]["path"].as_str().map(PathBuf::from))
+    UnixClient::at(socket.into()).call(Method::GET, path, None).await
+}
+
+/// Returns the program that the running engine has registered as the runtime.
+pub(crate) async fn registered_program() -> Result<Option<PathBuf>, LocalError> {
+    Ok(ask_engine("/info").await?["Runtimes"][RUNTIME]["path"].as_str().map(PathBuf::from))
 }
 
 pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failure> {
@@ -44,6 +48,13 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
     let script_path = config_file.with_file_name(SCRIPT);
     let path = config_file.canonicalize().unwrap_or(config_file);
     let settings = read_settings(&path)?;
+    if args.remove && settings["default-runtime"] == RUNTIME {
+        return Err(Failure::new(format_args!(
+            "Docker would not start without its default runtime: first remove \"default-runtime\" from {}",
+            path.display()
+        )));
+    }
+
     let registered = registered_program().await.map_err(|error| {
         Failure::from(error).with_note("Start Docker, and run this command as root.")
     })?;

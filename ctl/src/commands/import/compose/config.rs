@@ -25,6 +25,15 @@ pub(super) fn secrets_and_configs(config: &Value) -> impl Iterator<Item = &Value
     tables.flat_map(|table| table.values())
 }
 
+/// Returns each service's name with each path of the host that it mounts.
+pub(super) fn binds(config: &Value) -> impl Iterator<Item = (&String, &str)> {
+    services(config).flat_map(|(name, service)| {
+        let mounts = service["volumes"].as_array().into_iter().flatten();
+        let binds = mounts.filter(|mount| mount["type"] == "bind");
+        binds.filter_map(move |mount| Some((name, mount["source"].as_str()?)))
+    })
+}
+
 /// Returns the references that each service's containers start with.
 pub(super) fn uses(config: &Value) -> BTreeMap<&str, BTreeSet<&str>> {
     let mut uses = BTreeMap::new();
@@ -39,11 +48,11 @@ pub(super) fn uses(config: &Value) -> BTreeMap<&str, BTreeSet<&str>> {
 }
 
 /// Finds a placeholder that the runtime could not fill in. Returns its reference and the reason.
-pub(super) fn find_misuse(config: &Value) -> Option<(String, String)> {
+pub(super) fn find_misuse(config: &Value, default_runtime: &str) -> Option<(String, String)> {
     let uses = uses(config);
     for (name, service) in services(config) {
         let started_with = uses.get(name.as_str()).cloned().unwrap_or_default();
-        if let Some((reference, reason)) = find_misuse_in(service, &started_with) {
+        if let Some((reference, reason)) = find_misuse_in(service, &started_with, default_runtime) {
             return Some((reference, format!("{name} {reason}")));
         }
     }
@@ -62,9 +71,13 @@ pub(super) fn find_misuse(config: &Value) -> Option<(String, String)> {
     None
 }
 
-fn find_misuse_in(service: &Value, started_with: &BTreeSet<&str>) -> Option<(String, String)> {
-    if let Some(runtime) =
-        service["runtime"].as_str().filter(|name| !["runc", RUNTIME].contains(name))
+fn find_misuse_in(
+    service: &Value,
+    started_with: &BTreeSet<&str>,
+    default_runtime: &str,
+) -> Option<(String, String)> {
+    let runtime = service["runtime"].as_str().unwrap_or(default_runtime);
+    if !["", "runc", "io.containerd.runc.v2", RUNTIME].contains(&runtime)
         && let Some(reference) = started_with.first()
     {
         return Some(((*reference).to_owned(), format!("runs under the runtime {runtime}")));
@@ -153,6 +166,16 @@ mod tests {
     }
 
     #[test]
+    fn default_runtime_counts_for_a_service_that_names_none() {
+        let command = [placeholder::for_reference(REFERENCE)];
+        for (runtime, is_kept) in [(None, true), (Some("runc"), false)] {
+            let config =
+                json!({ "services": { "web": { "command": command, "runtime": runtime } } });
+            assert_eq!(find_misuse(&config, "runsc").is_some(), is_kept);
+        }
+    }
+
+    #[test]
     fn only_four_settings_can_be_filled_in() {
         let check = json!({ "test": ["CMD", "ping", "PW"] });
         for (service, expected) in [
@@ -168,7 +191,7 @@ mod tests {
                 Some("web uses it in build:"),
             ),
         ] {
-            let misuse = find_misuse(&config_with(service));
+            let misuse = find_misuse(&config_with(service), "runc");
             assert_eq!(misuse.as_ref().map(|(_, reason)| reason.as_str()), expected);
         }
     }

@@ -1,6 +1,6 @@
 //! One env file of a Compose app, and the edits to its values.
 
-use std::fs;
+use std::fs::{self, Metadata};
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -21,6 +21,8 @@ pub(super) struct EnvFile {
     pub name: PathBuf,
     /// The file behind any symlinks.
     pub path: PathBuf,
+    /// Its owner and mode when it was read, unless it does not exist.
+    pub metadata: Option<Metadata>,
     pub text: Zeroizing<String>,
     pub variables: Vec<Variable>,
 }
@@ -32,11 +34,12 @@ impl EnvFile {
     /// Reads a file. One that does not exist yet is empty.
     pub(super) fn read(dir: &Path, path: &Path) -> Result<Self, Failure> {
         let name = path.strip_prefix(dir).unwrap_or(path).to_owned();
-        let text = if path.exists() { env::read_text(path)? } else { Zeroizing::default() };
+        let metadata = path.metadata().ok();
+        let text = if metadata.is_some() { env::read_text(path)? } else { Zeroizing::default() };
         let variables = dotenv::parse(&text)
             .map_err(|reason| Failure::new(format_args!("{}, {reason}", name.display())))?;
 
-        Ok(Self { name, path: real_path(path), text, variables })
+        Ok(Self { name, path: real_path(path), metadata, text, variables })
     }
 
     /// Returns the path of a variable's secret within the app's folder.
@@ -72,6 +75,13 @@ impl EnvFile {
 
     pub(super) fn references(&self) -> impl Iterator<Item = &str> {
         self.contents().flat_map(|content| placeholder::references(&content.text))
+    }
+
+    /// Returns whether a reference is in the line that its path was named after.
+    pub(super) fn defines(&self, reference: &str) -> bool {
+        let (_, path) = placeholder::split(reference);
+        let mut lines = self.variables.iter().filter(|line| self.secret_path(&line.name) == path);
+        lines.any(|line| line.value.as_ref().is_some_and(|value| value.text.contains(reference)))
     }
 
     pub(super) fn edited(&self, mut edits: Vec<Edit>) -> Zeroizing<String> {
@@ -110,15 +120,13 @@ pub(super) fn real_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// Replaces a file atomically, and keeps its owner and mode. A new one gets those of `model`.
-pub(super) fn write(path: &Path, text: &str, model: &Path) -> Result<(), Failure> {
+/// Replaces a file atomically, and gives it the owner and the mode in `original`.
+pub(super) fn write(path: &Path, text: &str, original: &Metadata) -> Result<(), Failure> {
     let temp_path = path.with_added_extension("coffer-new");
     fs::remove_file(&temp_path).ok();
     let mut file = private_file::create(&temp_path)?;
 
-    let original = path.metadata().or_else(|_| model.metadata());
-    let result: io::Result<()> = original.and_then(|original| {
-        file.write_all(text.as_bytes())?;
+    let result: io::Result<()> = file.write_all(text.as_bytes()).and_then(|()| {
         let created = file.metadata()?;
         let is_same_owner = (created.uid(), created.gid()) == (original.uid(), original.gid());
         if !is_same_owner
@@ -167,7 +175,7 @@ mod tests {
 
         let file = EnvFile::read(dir.path(), &link).unwrap();
         let edits = file.contents().map(|content| replace_value(content, "x\0")).collect();
-        write(&file.path, &file.edited(edits), dir.path()).unwrap();
+        write(&file.path, &file.edited(edits), file.metadata.as_ref().unwrap()).unwrap();
 
         let expected = "\u{feff}# one\r\nexport A = X # two\r\nC=X # three\nF: X";
         assert_eq!(fs::read_to_string(&link).unwrap(), expected.replace('X', r#""x\0000""#));

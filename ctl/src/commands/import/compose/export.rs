@@ -2,17 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
 use coffer_core::environment::{Folder, parse_value};
 use coffer_core::placeholder;
+use coffer_core::words::truncated_list;
 use zeroize::Zeroizing;
 
 use super::env_file::{self, DOTENV, replace_value};
 use super::override_file::{Choices, OVERRIDE};
 use super::project::Project;
-use super::{find_tag, volume};
+use super::{NAMES_SHOWN, volume};
 use crate::args::ExportComposeArgs;
 use crate::client::Client;
 use crate::commands::secret::confirm;
@@ -42,7 +45,6 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
             )));
         }
     }
-    confirm::proceed(host, args.yes, "this writes the app's secrets to disk")?;
 
     let values = read_values(host, args, &project, &references).await?;
     let mut edits = Vec::from_iter(project.compose_file_edit(false));
@@ -71,36 +73,46 @@ pub(crate) async fn export(host: &Host, args: &ExportComposeArgs) -> Result<(), 
         }
         if text.is_empty() && file.name == Path::new(DOTENV) {
             remove(&file.path)?;
-        } else {
-            env_file::write(&file.path, &text, &file.path)?;
+        } else if let Some(metadata) = &file.metadata {
+            env_file::write(&file.path, &text, metadata)?;
         }
     }
     remove(&override_path)?;
 
     Ok(out::line(format_args!(
-        "The env files have their values again, and {OVERRIDE} is gone. Coffer keeps its copies.\n\
+        "The env files have their values again, and {OVERRIDE} is gone. Coffer keeps its copies,\n\
+         but a rotation no longer reaches the app.\n\
          Recreate the containers, which then no longer need Coffer:\n  {} up -d",
         project.command(false)
     ))?)
 }
 
-/// Reads the current value for each reference.
+/// Says which values would be written, asks, and then reads the current one for each reference.
 async fn read_values<'a>(
     host: &Host,
     args: &ExportComposeArgs,
     project: &Project,
     references: &BTreeSet<&'a str>,
 ) -> Result<BTreeMap<&'a str, Zeroizing<String>>, Failure> {
-    let Some(tag) = find_tag(project)? else { return Ok(BTreeMap::new()) };
+    if references.is_empty() {
+        return Ok(BTreeMap::new());
+    }
     let client = Client::connect(host).await?;
 
-    let existing = volume::find_by_tag(&client, &tag).await?;
+    let existing = volume::find_for(&client, project).await?;
     let followed = existing
         .and_then(|volume| Folder::parse(volume::environment(&volume).folders.first()?).ok());
     let folder = args.prefix.clone().or(followed).ok_or_else(|| {
         Failure::new("the app's volume is gone, or hidden from you: name its folder with --prefix")
     })?;
 
+    let paths = references.iter().map(|reference| placeholder::split(reference).1.to_owned());
+    let list = truncated_list(&paths.collect::<Vec<_>>(), NAMES_SHOWN);
+    out::line(format_args!("These values in {folder} go into the env files: {list}"))?;
+    confirm::proceed(host, args.yes, "this writes the app's secrets to disk")?;
+
+    // The connection may have closed during the question.
+    let client = Client::connect(host).await?;
     let names = references
         .iter()
         .map(|reference| format!("{folder}{}@current", placeholder::split(reference).1));
@@ -126,21 +138,19 @@ fn remove(path: &Path) -> Result<(), WriteError> {
 /// Returns whether a file is in a repository, and Git does not say that it is untracked.
 fn may_be_tracked(path: &Path) -> bool {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return false };
-    if !dir.ancestors().any(|dir| dir.join(".git").exists()) {
+    let Some(repository) = dir.ancestors().find_map(|dir| dir.join(".git").metadata().ok()) else {
         return false;
-    }
+    };
 
-    // The repository often belongs to another user, whose settings must not run a program.
+    // A repository's settings can make Git run a program, so it runs as their owner.
     let mut git = Command::new("git");
-    git.args([
-        "-c",
-        "safe.directory=*",
-        "-c",
-        "core.fsmonitor=false",
-        "ls-files",
-        "--error-unmatch",
-        "--",
-    ]);
+    if rustix::process::geteuid().is_root() {
+        git.uid(repository.uid()).gid(repository.gid());
+    }
+    git.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    git.env("GIT_ALLOW_PROTOCOL", "");
+    git.args(["-c", "core.fsmonitor=false", "ls-files", "--error-unmatch", "--"]);
+
     let output = git.arg(name).current_dir(dir).output();
     !output.is_ok_and(|output| output.status.code() == Some(1))
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::fs;
 use std::path::Path;
 
 use coffer_core::environment::RUNTIME;
@@ -10,6 +9,7 @@ use coffer_core::restarts::docker::DRIVER;
 use serde_json::{Value, json};
 
 use super::config;
+use crate::commands::import::env;
 use crate::exit::Failure;
 
 pub(super) const OVERRIDE: &str = "compose.coffer.yml";
@@ -27,11 +27,15 @@ const VOLUME: &str = "coffer-values";
 pub(super) struct Choices {
     pub keep: BTreeSet<String>,
     pub no_restart: BTreeSet<String>,
+    /// The override that they were read from.
+    pub text: Option<String>,
 }
 
 impl Choices {
     pub(super) fn load(path: &Path) -> Result<Self, Failure> {
-        let Ok(text) = fs::read_to_string(path) else { return Ok(Self::default()) };
+        let Ok(metadata) = path.symlink_metadata() else { return Ok(Self::default()) };
+        let text =
+            if metadata.is_file() { env::read_text(path)?.to_string() } else { String::new() };
         if !text.starts_with(HEADER) {
             return Err(Failure::new(format_args!(
                 "Coffer did not write {}, and needs that name: rename the file",
@@ -42,7 +46,7 @@ impl Choices {
         let [keep, no_restart] = [KEEP, NO_RESTART].map(|prefix| {
             text.lines().filter_map(|line| Some(line.strip_prefix(prefix)?.to_owned())).collect()
         });
-        Ok(Self { keep, no_restart })
+        Ok(Self { keep, no_restart, text: Some(text) })
     }
 
     /// Returns whether a service is restarted when a value that it uses changes.
@@ -77,6 +81,8 @@ impl Choices {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use coffer_core::placeholder;
 
     use super::*;
@@ -90,14 +96,15 @@ mod tests {
             "proxy": { "command": command, "labels": { LABEL: "HUP" } },
             "plain": { "command": ["true"] },
         } });
-        let choices = Choices { keep: ["TZ".into()].into(), no_restart: ["db".into()].into() };
+        let choices =
+            Choices { keep: ["TZ".into()].into(), no_restart: ["db".into()].into(), text: None };
         let text = choices.render(&config, "shop");
         assert_eq!((text.matches("runtime:").count(), text.matches(LABEL).count()), (3, 1));
 
         let dir = coffer_testkit::temp_dir();
         let path = dir.path().join(OVERRIDE);
-        fs::write(&path, text).unwrap();
-        assert_eq!(Choices::load(&path).unwrap(), choices);
+        fs::write(&path, &text).unwrap();
+        assert_eq!(Choices::load(&path).unwrap(), Choices { text: Some(text), ..choices });
 
         fs::write(&path, "services: {}").unwrap();
         Choices::load(&path).unwrap_err();

@@ -10,7 +10,7 @@ use coffer_core::placeholder::{self, Tag};
 use serde_json::Value;
 
 use super::config;
-use super::env_file::{Edit, replace_value};
+use super::env_file::{Edit, real_path, replace_value};
 use super::project::Project;
 use crate::exit::Failure;
 use crate::progress::ProgressLine;
@@ -38,6 +38,8 @@ pub(super) struct Plan<'a> {
     pub entries: Vec<Entry<'a>>,
     /// The configuration with all placeholders, old and new.
     pub config: Value,
+    /// The new reference for each placeholder whose volume is gone.
+    pub renewed: BTreeMap<&'a str, String>,
 }
 
 impl Entry<'_> {
@@ -54,14 +56,15 @@ impl<'a> Plan<'a> {
         keep: &BTreeSet<String>,
     ) -> Result<Self, Failure> {
         let config = project.config()?;
-        if let Some((reference, reason)) = config::find_misuse(&config) {
+        if let Some((reference, reason)) = config::find_misuse(&config, &project.default_runtime) {
             return Err(Failure::new(format_args!(
                 "{} is in Coffer, but can no longer be filled in: {reason}. Change that, or run 'coffer export compose' and import again",
                 placeholder::split(&reference).1
             )));
         }
 
-        let mut plan = Self { project, entries: list_entries(project, tag), config };
+        let renewed = renew_references(project, tag)?;
+        let mut plan = Self { project, entries: list_entries(project, tag), config, renewed };
         for index in 0..plan.entries.len() {
             plan.entries[index].blocker = plan.find_blocker(index, folder, keep);
         }
@@ -85,6 +88,20 @@ impl<'a> Plan<'a> {
 
     pub(super) fn edits(&self) -> impl Iterator<Item = (usize, Edit)> {
         self.moved().map(Entry::edit)
+    }
+
+    /// Returns the edits that renew the placeholders whose volume is gone.
+    pub(super) fn renewals(&self) -> Vec<(usize, Edit)> {
+        let mut edits = Vec::new();
+        for (index, file) in self.project.env_files.iter().enumerate() {
+            for (old, new) in &self.renewed {
+                // The colon keeps a path from matching the start of a longer one.
+                let pattern = format!("{old}:");
+                let spans = file.text.match_indices(&pattern).map(|(at, _)| at..at + old.len());
+                edits.extend(spans.map(|span| (index, (span, new.clone().into()))));
+            }
+        }
+        edits
     }
 
     /// Returns a reason to keep a value that needs no question to Compose.
@@ -111,10 +128,14 @@ impl<'a> Plan<'a> {
             && config::services(&self.config)
                 .any(|(_, service)| !service["provider"].is_null() || !service["models"].is_null());
 
+        // Unlike a directory, a file is mounted only to be read.
+        let is_mounted = config::binds(&self.config)
+            .any(|(_, source)| real_path(source.as_ref()) == env_file.path);
+
         let reason = if keep.contains(*name) {
             "you chose --keep"
         } else if COMPOSE_SETTINGS.iter().any(|prefix| name.starts_with(prefix)) {
-            "it is a setting of Compose itself"
+            "its name is that of a setting of Compose"
         } else if content.has_variable {
             "it refers to other variables, and gets their values"
         } else if is_redefined {
@@ -123,6 +144,10 @@ impl<'a> Plan<'a> {
             "its name does not make a valid name of its own for a secret"
         } else if self.project.raw_files.contains(&env_file.path) {
             "a service reads its file with format: raw"
+        } else if is_mounted {
+            "a service mounts its file, and would read the placeholder"
+        } else if self.project.is_foreign(env_file) {
+            "its file is outside the project, and has another owner than the Compose file"
         } else if reaches_plugin {
             "Compose passes it to the program behind provider: or models:"
         } else {
@@ -182,7 +207,7 @@ impl<'a> Plan<'a> {
         let Some(config) = self.project.config_with(&texts, None)? else {
             return Ok(Err("Compose needs it for a port, a path, a number or the like".to_owned()));
         };
-        if let Some((_, reason)) = config::find_misuse(&config) {
+        if let Some((_, reason)) = config::find_misuse(&config, &self.project.default_runtime) {
             return Ok(Err(reason));
         }
 
@@ -194,6 +219,25 @@ impl<'a> Plan<'a> {
             Err(config::describe_difference(original, &filled))
         })
     }
+}
+
+/// Finds the placeholders that `tag` does not know, and gives each a new reference. That is safe
+/// only if an import could have written it, or else a file could name any value in the folder.
+fn renew_references<'a>(
+    project: &'a Project,
+    tag: &Tag,
+) -> Result<BTreeMap<&'a str, String>, Failure> {
+    let mut renewed = BTreeMap::new();
+    for reference in project.references().filter(|reference| tag.path_in(reference).is_none()) {
+        let (_, path) = placeholder::split(reference);
+        if !project.env_files.iter().any(|file| file.defines(reference)) {
+            return Err(Failure::new(format_args!(
+                "an env file has a placeholder for {path:?} that no import of this app wrote: put a value in its place"
+            )));
+        }
+        renewed.insert(reference, tag.reference(path));
+    }
+    Ok(renewed)
 }
 
 fn list_entries<'a>(project: &'a Project, tag: &Tag) -> Vec<Entry<'a>> {

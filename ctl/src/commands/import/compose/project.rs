@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{self, Path, PathBuf};
 
 use coffer_console::dotenv;
@@ -41,6 +42,8 @@ pub(super) struct Project {
     /// The Compose files, without Coffer's override.
     pub files: Vec<PathBuf>,
     pub env_files: Vec<EnvFile>,
+    /// The runtime of the services that name none.
+    pub default_runtime: String,
     /// The indexes of the env files from which Compose fills in `${NAME}`, the strongest last.
     pub interpolated: Vec<usize>,
     /// The files with `format: raw`, in which no placeholder can be written.
@@ -63,6 +66,7 @@ impl Project {
             dir: args.files.first().map_or(current, |file| directory_of(file)),
             files: args.files.clone(),
             env_files: Vec::new(),
+            default_runtime: String::new(),
             interpolated: Vec::new(),
             raw_files: Vec::new(),
             entries: BTreeMap::new(),
@@ -327,6 +331,39 @@ impl Project {
         let is_set_by_shell =
             lookup_env(COMPOSE_FILE).is_some_and(|list| Some(list) != self.setting(COMPOSE_FILE));
         self.args.files.is_empty() && self.args.env_files.is_empty() && !is_set_by_shell
+    }
+
+    /// Returns whether a file may not be the app's at all, such as `/etc/passwd` behind a symlink.
+    pub(super) fn is_foreign(&self, file: &EnvFile) -> bool {
+        let owner = self.files[0].metadata().ok().map(|metadata| metadata.uid());
+        !file.path.starts_with(&self.dir) && file.metadata.as_ref().map(Metadata::uid) != owner
+    }
+
+    /// Returns an override file that Compose would find by itself, if `COMPOSE_FILE` did not stop it.
+    pub(super) fn ignored_override(&self) -> Option<&'static str> {
+        let found = DEFAULT_OVERRIDES.into_iter().find(|name| Path::new(name).exists())?;
+        let is_listed = self.files.iter().any(|file| file.ends_with(found));
+        (self.args.files.is_empty() && !is_listed).then_some(found)
+    }
+
+    /// Fails if the app runs with a Compose file that this project does not have. The import would
+    /// miss the uses in that file, and the command that it prints would leave the file out.
+    pub(super) fn require_files_of(&self, containers: &Value) -> Result<(), Failure> {
+        let known: Vec<_> = self.files.iter().map(|file| real_path(file)).collect();
+
+        for container in containers.as_array().into_iter().flatten() {
+            let list = &container["Labels"]["com.docker.compose.project.config_files"];
+            let used = list.as_str().unwrap_or_default().split(',').map(Path::new);
+            let mut missing = used.filter(|file| file.is_file() && !file.ends_with(OVERRIDE));
+
+            if let Some(file) = missing.find(|file| !known.contains(&real_path(file))) {
+                return Err(Failure::new(format_args!(
+                    "the app's containers were started with {} too: pass the same -f flags as to Compose, or recreate them without that file",
+                    file.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn override_path(&self) -> PathBuf {

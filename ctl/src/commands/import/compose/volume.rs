@@ -9,6 +9,7 @@ use coffer_core::placeholder::Tag;
 use coffer_proto::spec::Environment;
 use coffer_proto::v1::{Volume, VolumeSpec};
 
+use super::project::Project;
 use crate::args::{ImportComposeArgs, VolumeWaitArgs};
 use crate::client::Client;
 pub(super) use crate::commands::volume::show::environment;
@@ -26,35 +27,47 @@ pub(super) struct AppVolume {
     node: String,
 }
 
-pub(super) async fn find_by_tag(client: &Client, tag: &Tag) -> Result<Option<Volume>, Failure> {
-    let mut volumes = client.list_volumes().await?.into_iter();
-    Ok(volumes.find(|volume| environment(volume).placeholder_tag == tag.to_string()))
+/// Finds the volume that the placeholders in a project's env files belong to.
+pub(super) async fn find_for(
+    client: &Client,
+    project: &Project,
+) -> Result<Option<Volume>, Failure> {
+    let mut volumes = client.list_volumes().await?;
+    volumes.retain(|volume| {
+        let tag = Tag::parse(&environment(volume).placeholder_tag);
+        tag.is_some_and(|tag| project.references().any(|used| tag.path_in(used).is_some()))
+    });
+
+    if volumes.len() > 1 {
+        return Err(Failure::new(
+            "the env files have placeholders from more than one import: put the values of the other app back first",
+        ));
+    }
+    Ok(volumes.pop())
 }
 
 impl AppVolume {
-    /// Finds the app's volume, or describes a new one. `tag` is that of the existing placeholders.
+    /// Finds the app's volume, or describes a new one.
     pub(super) async fn find(
         client: &Client,
         args: &ImportComposeArgs,
-        tag: Option<Tag>,
+        project: &Project,
     ) -> Result<Self, Failure> {
         let name = args.volume.clone().unwrap_or_else(|| default_name(&args.prefix));
         ServiceName::parse(&name).map_err(|error| {
             Failure::new(format_args!("cannot call the volume {name}: {error}; pass --volume"))
         })?;
 
-        let mut existing = None;
-        if let Some(tag) = &tag {
-            existing = find_by_tag(client, tag).await?;
-        }
+        let mut existing = find_for(client, project).await?;
+        let is_in_use = existing.is_some();
         if existing.is_none() {
             existing =
                 client.list_volumes().await?.into_iter().find(|volume| name_of(volume) == name);
         }
 
         let tag = match &existing {
-            Some(volume) => tag_of(volume, &args.prefix, tag.as_ref())?,
-            None => tag.unwrap_or_else(|| Tag::from_entropy(random::bytes())),
+            Some(volume) => tag_of(volume, &args.prefix, is_in_use)?,
+            None => Tag::from_entropy(random::bytes()),
         };
 
         let folders = vec![args.prefix.to_string()];
@@ -180,15 +193,13 @@ fn default_name(folder: &Folder) -> String {
 }
 
 /// Returns the tag of an existing volume, unless that volume is another app's.
-fn tag_of(volume: &Volume, folder: &Folder, expected: Option<&Tag>) -> Result<Tag, Failure> {
+fn tag_of(volume: &Volume, folder: &Folder, is_in_use: bool) -> Result<Tag, Failure> {
     let name = name_of(volume);
     let Environment { folders, placeholder_tag, .. } = environment(volume);
 
-    let tag =
-        Tag::parse(&placeholder_tag).filter(|tag| expected.is_none_or(|expected| expected == tag));
-    match tag {
+    match Tag::parse(&placeholder_tag) {
         Some(tag) if folders == [folder.as_str()] => Ok(tag),
-        Some(_) if expected.is_some() => Err(Failure::new(format_args!(
+        Some(_) if is_in_use => Err(Failure::new(format_args!(
             "this app's values are in {}: pass that as --prefix",
             folders.concat()
         ))),

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use coffer_core::environment::Folder;
+use coffer_core::placeholder;
 use coffer_core::words::truncated_list;
 
 use super::config::{self, FILES_GUIDE};
@@ -34,6 +35,25 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
         let list = truncated_list(&names, NAMES_SHOWN);
         warnings.push(format!("these stay in their files, but look like secrets: {list}"));
     }
+
+    let mut literal = literal_secrets(plan);
+    literal.retain(|name| !names.contains(name));
+    if !literal.is_empty() {
+        warnings.push(format!(
+            "these look like secrets, but come from a Compose file or a default, and so stay: {}. Set them in an env file, and import again",
+            truncated_list(&literal, NAMES_SHOWN)
+        ));
+    }
+    if let Some(file) = plan.project.ignored_override() {
+        warnings.push(format!("Compose ignores {file}, because COMPOSE_FILE does not list it"));
+    }
+    if !plan.renewed.is_empty() {
+        let paths = plan.renewed.keys().map(|old| placeholder::split(old).1.to_owned());
+        let list = truncated_list(&paths.collect::<Vec<_>>(), NAMES_SHOWN);
+        warnings.push(format!(
+            "these placeholders belong to no volume, and will get the values in {folder}: {list}"
+        ));
+    }
     for path in &plan.project.raw_files {
         warnings.push(format!("the values in {} stay, because it has format: raw", path.display()));
     }
@@ -58,6 +78,19 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
         }));
     }
     warnings
+}
+
+/// Returns the names of the services' variables that would still show a secret.
+fn literal_secrets(plan: &Plan<'_>) -> Vec<String> {
+    let mut names = BTreeSet::new();
+    for (_, service) in config::services(&plan.config) {
+        for (name, value) in service["environment"].as_object().into_iter().flatten() {
+            let value = value.as_str().unwrap_or_default();
+            let is_literal = !value.is_empty() && placeholder::references(value).next().is_none();
+            names.extend((is_literal && looks_secret(name, value)).then(|| name.clone()));
+        }
+    }
+    Vec::from_iter(names)
 }
 
 /// Guesses whether a line has a password, a key or a token of its own.
@@ -106,14 +139,11 @@ fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
         file.path.starts_with(&source) || dir.join(&file.name).starts_with(&source)
     };
 
-    let mut readers = Vec::new();
-    for (name, service) in config::services(&plan.config) {
-        let mounts = service["volumes"].as_array().into_iter().flatten();
-        let binds = mounts.filter(|mount| mount["type"] == "bind");
-        if binds.filter_map(|mount| mount["source"].as_str()).any(includes_file) {
-            readers.push(format!("service {name} mounts the file or its directory"));
-        }
-    }
+    let mounting = config::binds(&plan.config).filter(|(_, source)| includes_file(source));
+    let mut readers: Vec<_> =
+        mounting.map(|(name, _)| format!("service {name} mounts the file's directory")).collect();
+    readers.dedup();
+
     if config::secrets_and_configs(&plan.config)
         .filter_map(|source| source["file"].as_str())
         .any(includes_file)
@@ -121,7 +151,7 @@ fn other_readers(plan: &Plan<'_>, file: &EnvFile) -> Vec<String> {
         readers.push("a container gets the file through secrets: or configs:".to_owned());
     }
     if !file.path.starts_with(dir) {
-        readers.push("another project may share the file, which is outside this one".to_owned());
+        readers.push(format!("another project may share {}", file.path.display()));
     }
 
     let scripts = scripts_naming(dir, file);

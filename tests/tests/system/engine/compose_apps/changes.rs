@@ -146,11 +146,48 @@ fn placeholder_never_reaches_a_program() {
         app.starts("client") + &app.starts("other") == "db://oneinfo"
     });
 
-    // An image knows the names, but not the random part.
-    let guess = "docker compose run -T --rm -e 'A={coffer:0000000000000000:PASSWORD:}' other";
+    // A container that knows one placeholder cannot make another out of it.
+    let guess =
+        "docker compose run -T --rm -e \"$(sed -n '/^LEVEL/s/LEVEL/PASSWORD/gp' .env)\" other";
     assert_refused(app.run(guess), "belongs to no volume of this container");
     let named = "docker exec -e \"$(grep ^PASSWORD .env)\" shop-other-1 busybox env";
     assert!(!app.output(named).contains("one"));
+
+    let mistake = app.run("set -a; . ./.env; docker exec shop-client-1 \"check $PASSWORD\" 2>&1");
+    assert!(mistake.stdout.contains("check {coffer:"), "{mistake:?}");
+}
+
+#[test]
+#[ignore = "needs Compose 2: run .ci/interop docker"]
+fn project_of_another_user_gains_nothing_from_roots_import() {
+    let engine = Engine::for_test();
+    let node = node_for_engine(&engine);
+    let _daemon = node.start_cluster();
+    let app = shop(&engine, &node);
+
+    app.write("compose.yml", "services: {web: {<<: *app, env_file: [.env, web.env]}}");
+    app.output("echo root:x:0 >../passwd; ln -s ../passwd web.env; git init -q; chown -hR 1234 .");
+
+    app.output("ln -s /dev/zero compose.coffer.yml");
+    assert_refused(app.run(IMPORT), "Coffer did not write");
+    app.output("rm compose.coffer.yml");
+
+    node.create_secret("prod/shop/OTHER", b"other");
+    app.output("echo 'A={coffer:0000000000000000:OTHER:}' >>.env");
+    assert_refused(app.run(IMPORT), "that no import of this app wrote");
+
+    let report = app.output(&format!("sed -i /^A=/d .env; {IMPORT}"));
+    assert!(report.contains("has another owner"), "{report}");
+    assert_eq!(app.read("web.env"), "root:x:0\n");
+
+    // This stand-in for Git says that the file is untracked only if it is not run as root.
+    app.write("bin/git", "#!/bin/sh\ntest $(id -u) = 0");
+    let export = "chmod 755 .. bin/git; PATH=$PWD/bin:$PATH coffer export compose --yes";
+    assert!(app.output(export).contains("These values in prod/shop/"));
+
+    app.write("daemon.json", r#"{"default-runtime": "coffer"}"#);
+    let remove = app.run("coffer volume setup-docker --remove --yes --config-file daemon.json");
+    assert_refused(remove, "would not start without its default runtime");
 }
 
 #[test]
@@ -216,11 +253,14 @@ fn import_can_be_interrupted_and_repeated() {
     assert!(after["/shop-new-1"].1.ends_with(&["a".into(), "c".into()]), "{after:?}");
     assert!(after["/shop-web-1"].0.contains(&"B=other".to_owned()), "{after:?}");
 
-    let files = app.output("cat .env web.env compose.coffer.yml");
     app.remove_containers();
-    app.output(&format!("coffer volume rm --force prod-shop; {IMPORT}"));
-    assert_eq!(app.output("cat .env web.env compose.coffer.yml"), files);
+    let report = app.output(&format!("coffer volume rm --force prod-shop; {IMPORT}"));
+    assert!(report.contains("belong to no volume, and will get the values in prod/"), "{report}");
     assert_eq!(app.start("docker compose"), after);
+
+    app.write("compose.override.yml", "");
+    assert!(app.output(IMPORT).contains("Compose ignores compose.override.yml"));
+    app.output("rm compose.override.yml");
 
     app.write("compose.yml", "services: {web: {<<: *app, labels: ['a=${A}']}}");
     assert_refused(app.run(IMPORT), "A is in Coffer, but can no longer be filled in");

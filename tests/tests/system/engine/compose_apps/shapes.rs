@@ -59,12 +59,13 @@ services:
     profiles: [tools]
     extends: {file: parts/base.yml, service: base}
   files: {<<: *app, secrets: [token]}
-  plain: *app
+  plain: {<<: *app, environment: {ADMIN_PASSWORD: "${UNSET:-default}"}}
+  reader: {<<: *app, env_file: read.env, volumes: ["./read.env:/app/.env"]}
 secrets:
   token: {environment: INDIRECT}
 "#;
 
-const FILES: [(&str, &str); 9] = [
+const FILES: [(&str, &str); 10] = [
     ("app.conf", DOTENV),
     ("compose.yml", PROJECT),
     ("compose.override.yml", "services: {db: {environment: {EXTRA: '${PASSED}'}}}"),
@@ -73,6 +74,7 @@ const FILES: [(&str, &str); 9] = [
     ("env/one.env", "SAME=hush-one\r\nDB_PASSWORD=hush-db\r\n"),
     ("env/two.env", "SAME=hush-two\nSHADOWED=hush-shadowed\nBOTH=${SAME}+${PASSED}"),
     ("side.env", "SIDE_KEY=hush-side\n"),
+    ("read.env", "JWT=read-from-the-file\n"),
     ("backup.sh", ". ./app.conf"),
 ];
 
@@ -104,6 +106,8 @@ fn move_every_shape(compose_version: &str) {
         ("FILE_TOKEN", "docs/how-to/docker.md"),
         ("LABELED", "db uses it in labels:"),
         ("SIDE", "names an env file"),
+        ("JWT", "a service mounts its file"),
+        ("ADMIN_PASSWORD", "come from a Compose file or a default"),
         ("look like secrets", "PROBE_TOKEN, FILE_TOKEN"),
         ("rotate them together", "prod/shop/DB_PASSWORD, prod/shop/env/one.env/DB_PASSWORD"),
         ("service db mounts", "env/two.env"),
@@ -183,4 +187,8 @@ fn flags_select_the_project_and_the_command_is_printed() {
     assert_eq!(app.start(&command), before);
     assert!(app.read("prod.env").ends_with("}\"\nB=plain\n"));
     assert!(!app.read("deploy/compose.coffer.yml").contains("on-rotation"));
+
+    app.write("ports.yml", "services: {web: {labels: [a=b]}}");
+    app.start(&format!("{command} -f ports.yml"));
+    assert_refused(app.run(&format!("{IMPORT} {flags}")), "ports.yml too: pass the same -f flags");
 }

@@ -37,7 +37,7 @@ pub(super) fn app_volume(name: &str, folder: &str) -> ServiceSpec {
     let mut spec = volume(name, &[folder]);
     let environment = &mut Arc::make_mut(&mut spec.task).environment;
     environment.has_variables = false;
-    environment.tag = Some(crate::placeholder::Tag::from_entropy([1; 8]));
+    environment.tag = Some(crate::placeholder::Tag::from_entropy([1; 16]));
     spec
 }
 
