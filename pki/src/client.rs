@@ -130,7 +130,7 @@ mod tests {
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.serial_number = Some(SerialNumber::from_slice(&[0x4a, 0x3f]));
         change(&mut params);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         ClientCertificate::read(params.self_signed(&key).unwrap().der()).unwrap()
     }
 

@@ -61,7 +61,8 @@ fn root() -> (Issuer<'static, KeyPair>, Certificate) {
     let mut params = params("an external root", 3_000 * DAY);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().expect("key generation should succeed");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .expect("key generation should succeed");
     let certificate = params.self_signed(&key).expect("signing should succeed");
     (Issuer::new(params, key), certificate)
 }
@@ -75,7 +76,8 @@ impl Authority {
             .expect("the scratch directory should be writable");
         let mut server_params = params("an external CA", DAY);
         server_params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
-        let key = KeyPair::generate().expect("key generation should succeed");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("key generation should succeed");
         let chain = vec![
             server_params.signed_by(&key, &root).expect("signing should succeed").der().clone(),
         ];
@@ -192,7 +194,8 @@ impl Signer {
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let other_key = KeyPair::generate().expect("key generation should succeed");
+        let other_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .expect("key generation should succeed");
         let (mut key, mut issuer): (&dyn PublicKeyData, _) = (&request.public_key, &self.root);
         match path {
             "/other-key" => key = &other_key,

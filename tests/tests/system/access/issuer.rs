@@ -66,7 +66,7 @@ pub(crate) fn create_self_signed(address: &str, scratch: &Scratch) -> CertifiedK
     let mut params = rcgen::CertificateParams::new([address.to_owned()]).unwrap();
     let expiry_secs = coffer_os::clock::now().secs() + 90 * 86_400;
     params.not_after = (UNIX_EPOCH + Duration::from_secs(expiry_secs)).into();
-    let signing_key = rcgen::KeyPair::generate().unwrap();
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let identity = CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     std::fs::write(scratch.path("ca.pem"), identity.cert.pem()).unwrap();
     std::fs::write(scratch.path("key.pem"), identity.signing_key.serialize_pem()).unwrap();

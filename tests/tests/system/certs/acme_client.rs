@@ -171,7 +171,11 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(server: &Server) -> Self {
-        Self { server: server.clone(), key: KeyPair::generate().unwrap(), account: None }
+        Self {
+            server: server.clone(),
+            key: KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            account: None,
+        }
     }
 
     #[track_caller]

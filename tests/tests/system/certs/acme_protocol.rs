@@ -121,7 +121,11 @@ fn registration_needs_a_valid_external_account_binding() {
             eab.binding(server, &client.key, json!({"alg": "none"})),
             eab.binding(server, &client.key, json!({"nonce": server.nonce()})),
             eab.binding(server, &client.key, json!({"url": server.url("new-order")})),
-            eab.binding(server, &KeyPair::generate().unwrap(), json!({})),
+            eab.binding(
+                server,
+                &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+                json!({}),
+            ),
         ] {
             let reply = client.post("new-account", json!({"externalAccountBinding": binding}));
             assert_eq!(reply.json(403), expected);
@@ -199,7 +203,7 @@ fn orders_are_limited_to_the_keys_names() {
         for url in [&json!(client.account), orders, order_url, &order["authorizations"][0]] {
             other.read(url).problem(404, "malformed");
         }
-        let request = csr(&names, &KeyPair::generate().unwrap());
+        let request = csr(&names, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         other.finalize(&order, &request).problem(404, "malformed");
         let url = order["authorizations"][1].as_str().unwrap();
         client.post(url, json!({"status": "deactivated"})).json(200);
@@ -213,7 +217,7 @@ fn finalize_issues_one_certificate_for_the_ordered_names() {
     with_server(|node, server, eab| {
         let [client, other] = [(); 2].map(|()| Client::registered(server, eab));
         let names = ["a.shop.example", "b.shop.example"];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let order = client.order(&names, json!({})).json(201);
         let valid_csr = csr(&names, &key);
         let mut forged = valid_csr.clone();
@@ -312,7 +316,7 @@ fn key_never_exceeds_the_rights_of_its_creator() {
 
         let order = client.order(&names, json!({})).json(201);
         as_root(node, "access revoke pat admin shop-*");
-        let request = csr(&names, &KeyPair::generate().unwrap());
+        let request = csr(&names, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         client.finalize(&order, &request).problem(403, "unauthorized");
         Client::new(server).register(&eab).problem(403, "unauthorized");
         assert!(as_root(node, "cert acme ls").contains("suspended"));
@@ -358,7 +362,12 @@ fn state_survives_key_rotation_and_restart() {
     Client::registered(&Server::for_node(&node), &eab);
     server.post("new-order", &request).problem(400, "badNonce");
     client.send(client.account.as_ref().unwrap(), "", json!({"nonce": nonce})).json(200);
-    client.finalize(&order, &csr(WWW, &KeyPair::generate().unwrap())).json(200);
+    client
+        .finalize(
+            &order,
+            &csr(WWW, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
+        )
+        .json(200);
 }
 
 #[test]
@@ -388,5 +397,10 @@ fn nonces_and_accounts_work_on_every_manager() {
     cluster::demote(survivor, &leader_id);
     cluster::wait_for_newer_key(&[survivor], 1);
     Client::new(&client.server).register(&eab).problem(403, "unauthorized");
-    client.finalize(&order, &csr(WWW, &KeyPair::generate().unwrap())).json(200);
+    client
+        .finalize(
+            &order,
+            &csr(WWW, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()),
+        )
+        .json(200);
 }

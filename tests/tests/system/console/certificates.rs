@@ -10,7 +10,10 @@ use crate::access::people::{Person, as_root, serving_nodes};
 fn certificate_expiring_in_year(year: i32) -> String {
     let mut params = CertificateParams::default();
     params.not_after = date_time_ymd(year, 1, 2);
-    params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+    params
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem()
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Ca {
     fn new() -> Self {
         let mut params = params("clients", 2 * LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let root = params.self_signed(&key).unwrap();
         Self { issuer: Issuer::new(params, key), root }
     }
@@ -57,7 +57,7 @@ impl Ca {
         let mut params = params(name, LIFETIME);
         params.serial_number = Some(SerialNumber::from_slice(&[0x4a, 0x3f]));
         change(&mut params);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         CertAndKey { certificate: params.signed_by(&key, &self.issuer).unwrap(), key }
     }
 
@@ -223,7 +223,7 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let short_lived = [2, 8, 32, 64].into_iter().find_map(|secs| {
         let mut params = params("short", Duration::from_secs(secs));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &ca.issuer).unwrap();
         api.follow(&CertAndKey { certificate, key })
     });

@@ -17,7 +17,11 @@ fn csr(common_name: Option<&str>, names: &[&str]) -> String {
     if let Some(name) = common_name {
         params.distinguished_name.push(DnType::CommonName, name);
     }
-    params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+    params
+        .serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+        .unwrap()
+        .pem()
+        .unwrap()
 }
 
 #[test]

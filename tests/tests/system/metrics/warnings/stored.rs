@@ -18,7 +18,7 @@ fn certificate_expiring_in(remaining: Duration) -> String {
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) =
         (to_time(now + remaining - 365 * DAY), to_time(now + remaining));
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     key.serialize_pem() + &params.self_signed(&key).unwrap().pem()
 }
 
