@@ -32,6 +32,15 @@ impl<'a> Operator<'a> {
         Self { node, coffer: binaries::install_binaries(node.scratch()).0 }
     }
 
+    /// Gives the socket's group the roles `developer` and `operator`.
+    pub fn with_roles(self) -> Self {
+        for role in ["developer", "operator"] {
+            let grant = ["access", "grant", "--yes", "local:coffer", role, "*"];
+            self.node.coffer(&grant).assert_success();
+        }
+        self
+    }
+
     pub fn coffer(&self, args: &[&str]) -> Run {
         self.coffer_with_input(args, b"")
     }

@@ -130,15 +130,13 @@ fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
 }
 
 /// Creates the identities and their bindings, and maps each identity to a local user. Revokes the
-/// local group's default roles, so that a user has only the permissions of its own bindings.
+/// local group's default role, so that a user has only the permissions of its own bindings.
 async fn bind_all(daemon: &Daemon) -> Result<()> {
     let mut access = AccessClient::new(daemon.connect().await?);
-    for role in ["developer", "operator"] {
-        let subject = "local:coffer".to_owned();
-        let names = "*".to_owned();
-        let binding = Some(v1::Binding { subject, role: role.to_owned(), names, until: 0 });
-        access.revoke(RevokeRequest { binding }).await?;
-    }
+    let [subject, role, names] = ["local:coffer", "viewer", "*"].map(str::to_owned);
+    let binding = Some(v1::Binding { subject, role, names, until: 0 });
+    access.revoke(RevokeRequest { binding }).await?;
+
     let mut swarm = v1::swarm_client::SwarmClient::new(daemon.connect().await?);
     let node = swarm.inspect(v1::InspectSwarmRequest {}).await?.into_inner().node_id;
     let mut tasks = JoinSet::new();

@@ -13,7 +13,7 @@ fn access_state_survives_rotation_restart_and_restore() {
     let daemon = old.start_cluster();
     old.create_secret("db", b"value");
     let alice = Person::new("alice").invited(&old, "--role reader --names db");
-    as_root(&old, "access revoke local:coffer developer *");
+    as_root(&old, "access revoke local:coffer viewer *");
     let bindings = as_root(&old, "access ls");
     for args in [&["cluster", "rotate-keys"][..], &["cluster", "ca", "--rotate", "-q"]] {
         assert_eq!(old.coffer(args).code, Some(0), "{args:?}");
@@ -67,7 +67,7 @@ fn local_group_access_can_be_replaced_with_an_identity() {
     let _daemon = node.start_cluster();
     node.create_secret("shop-db", b"shop");
     node.create_secret("bank-db", b"bank");
-    let member = Operator::new(&node);
+    let member = Operator::new(&node).with_roles();
     assert_eq!(member.coffer(&["secret", "read", "bank-db"]).assert_ok(), "bank");
     assert_refused(
         member.coffer(&["access", "grant", "local:coffer", "admin", "*"]),

@@ -199,7 +199,7 @@ fn oidc_login_works_by_invitation_or_group() {
     let olga = log_in("olga", &login);
     assert!(olga.starts_with("corp.olga."), "{olga}");
     assert_eq!(laptop.coffer("secret read shop-db").assert_ok(), "value");
-    assert_eq!(as_root(&node, "access who read secret/shop-db -q"), "local:coffer\ncorp:Ops");
+    assert_eq!(as_root(&node, "access who read secret/shop-db -q"), "corp:Ops");
     assert_eq!(
         log_in("olga", "login"),
         olga,

@@ -39,7 +39,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     let worker = id(&worker[0]);
     // Try both the leader and a follower, which forwards calls.
     for node in managers {
-        let operator = Operator::new(node);
+        let operator = Operator::new(node).with_roles();
         for args in [
             &["cluster", "join-token", "-q", "manager"][..],
             &["cluster", "join-token", "-q", "--rotate", "manager"],

@@ -182,7 +182,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     let node = Node::for_test();
     raise_descriptor_limit(4_096);
     let daemon = node.start_cluster();
-    let operator = Operator::new(&node);
+    let operator = Operator::new(&node).with_roles();
     let before = proc_status_kib(&daemon, "VmRSS");
     let greetings = [
         [PREFACE, &frame(4, 0, 0, &[])].concat(),

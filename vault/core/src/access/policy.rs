@@ -74,16 +74,16 @@ pub struct Policy {
     pub(super) former_logins: OrdMap<Login, FormerLogin>,
 }
 
-/// Returns the policy of a new cluster, in which the socket group has the developer and operator
-/// roles. `--tls-ca` clients start with no rights.
+/// Returns the policy of a new cluster, in which the socket group is a viewer. `--tls-ca` clients
+/// start with no rights.
 impl Default for Policy {
     fn default() -> Self {
+        let subject =
+            SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
+        let role = Role::Viewer;
+
         let mut policy = Self::empty();
-        for role in [Role::Developer, Role::Operator] {
-            let subject =
-                SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
-            policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
-        }
+        policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
         policy
     }
 }

@@ -338,12 +338,16 @@ impl Rights {
     /// Returns a hint on how to request access. It is empty for callers without an identity, who
     /// cannot make requests.
     fn request_hint_for(&self, verb: Verb, kind: Kind, names: &str) -> String {
-        let role = Role::allowing(verb, kind).next().filter(|_| self.identity.is_some());
-        role.map_or_else(String::new, |role| {
-            format!(
+        let Some(role) = Role::allowing(verb, kind).next() else { return String::new() };
+        match (&self.identity, self.built_in) {
+            (Some(_), _) => format!(
                 ". To ask for it: coffer access request {role} '{names}' --for 1h --reason TEXT"
-            )
-        })
+            ),
+            (None, Some(group)) => {
+                format!(". Root can grant it: coffer access grant {group} {role} '{names}'")
+            }
+            (None, None) => String::new(),
+        }
     }
 
     fn expiry_of(&self, required: &RequiredRight) -> Timestamp {

@@ -67,12 +67,12 @@ impl Drop for QueueSlot {
 
 #[cfg(test)]
 mod tests {
-    use coffer_core::access::Caller;
+    use coffer_core::access::{Binding, Caller, Policy, PolicyChange, Role};
     use coffer_core::keys::seal::Plaintext;
     use coffer_core::name::SecretName;
     use coffer_core::secret::Class;
     use coffer_core::secret::expiry::ExpiryChange;
-    use coffer_core::state::command::Actor;
+    use coffer_core::state::command::{Action, Actor};
     use futures_util::FutureExt as _;
 
     use super::*;
@@ -83,6 +83,10 @@ mod tests {
     async fn queued_commands_count_against_the_memory_budget() {
         let dir = coffer_testkit::temp_dir();
         let manager = testing::manager(&dir).await;
+        let viewer = Policy::default().bindings().next().unwrap().clone();
+        let grant = PolicyChange::Grant(Binding { role: Role::Developer, ..viewer });
+        manager.act(Action::Access(grant)).await.unwrap();
+
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
         let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));

@@ -92,6 +92,11 @@ fn grant_role(text: &str, until: Timestamp) -> Action {
     Action::Access(PolicyChange::Grant(binding(text, until)))
 }
 
+/// Gives the socket's group all that it can have without being an admin.
+pub(super) fn socket_group_roles() -> [Action; 2] {
+    ["developer", "operator"].map(|role| grant_role(&format!("local:coffer {role} *"), FOREVER))
+}
+
 fn revoke_role(text: &str) -> Action {
     Action::Access(PolicyChange::Revoke(binding(text, FOREVER)))
 }
@@ -398,15 +403,18 @@ fn nested_groups_and_joining_built_in_groups_are_rejected() {
 fn default_policy_binds_only_the_socket_group() {
     let bindings =
         |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
-    let socket = ["local:coffer developer *", "local:coffer operator *"];
     let mut world = World::with_bindings(&[]);
-    assert_eq!(bindings(&world.state), socket);
+    assert_eq!(bindings(&world.state), ["local:coffer viewer *"]);
+
     let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::CLUSTER });
+    let refusal = world.apply(member(), token(Role::Worker)).unwrap_err().to_string();
+    assert!(refusal.ends_with("coffer access grant local:coffer operator '*'"), "{refusal}");
+    assert!(world.apply(member(), secret("a")).is_err());
+
+    world.apply_as_root(socket_group_roles());
     assert_eq!(world.apply(member(), token(Role::Worker)), Ok(()));
     assert!(matches!(world.apply(member(), token(Role::Manager)), Err(Refusal::RootOnly { .. })));
     assert!(world.apply(member(), grant_role("local:coffer admin *", FOREVER)).is_err());
-    world.apply_as_root([revoke_role(socket[0])]);
-    assert!(world.apply(member(), secret("a")).is_err());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests for root-only actions and node confirmation.
 
-use super::nodes::{admit, change, managers, node_id};
+use super::access::socket_group_roles;
+use super::nodes::{self, admit, change, node_id};
 use super::*;
 use crate::access::Caller;
 use crate::cluster::join_token::{NewToken, TokenDigest};
@@ -13,6 +14,15 @@ use crate::state::command::{
     Actor, ClusterAction, KeysAction, ManagerDescription, NodeAction, NodeUpdate, ServiceAction,
     UpdateService,
 };
+
+/// Returns a cluster in which the socket's group is a developer and an operator.
+fn managers(count: u8) -> State {
+    let mut state = nodes::managers(count);
+    for (index, grant) in (state.index() + 1..).zip(socket_group_roles()) {
+        state.run(index, at(0, grant));
+    }
+    state
+}
 
 fn command_from(caller: Caller, action: Action) -> Command {
     let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::CLUSTER };

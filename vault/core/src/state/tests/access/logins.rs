@@ -74,6 +74,7 @@ fn suspension_blocks_login_and_socket_group_rights() {
             ..Actor::CLUSTER
         })
     };
+    world.apply_as_root(socket_group_roles());
     world.apply_as_root([change("bob", |bob| bob.add_login = Some(Login::User(node, 1000)))]);
     assert_eq!(world.apply(user(node), secret("a")), Ok(()));
     world.apply_as_root([change("bob", |bob| bob.is_suspended = Some(true))]);

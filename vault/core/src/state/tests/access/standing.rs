@@ -154,6 +154,7 @@ fn case_blocks_a_local_user_until_it_is_reassigned() {
         Actor { uid: 1000, node: Some(node), caller: Some(Caller::Operator), ..Actor::CLUSTER };
 
     let mut world = company();
+    world.in_turn(socket_group_roles());
     world.in_turn([link("ann"), remove("ann")]);
     let mut reassigned = world.clone();
 
