@@ -23,8 +23,11 @@ use crate::{clock, human, out};
 const CREATED_WITHOUT_EXTERNAL_CA: &str = "The cluster was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer cluster ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after the output of `cluster init`.
 const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.";
+/// The decisions that end the output of `cluster init`.
+const BACKUPS_HINT: &str =
+    "No backups are taken. To schedule them, see: coffer cluster update --help";
 const AUTOLOCK_HINT: &str =
-    "\nWithout autolock, a stolen disk is readable. See: coffer doctor --production";
+    "A stolen disk is readable. To lock it: coffer cluster update --autolock=true";
 /// The maximum number of bytes read from standard input. A join token has only 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
@@ -101,8 +104,6 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
     if let Some(key) = &unlock_key {
         lock::print_and_activate(&client, dialect, "\n", key).await?;
         lock::wait_for_disks(&client, false).await?;
-    } else {
-        out::progress(AUTOLOCK_HINT)?;
     }
 
     // A new cluster has no services, so no task can have started in the meantime.
@@ -111,7 +112,15 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
         let change = UpdateNodeRequest { availability, ..UpdateNodeRequest::default() };
         client.update_node(&response.node_id, change).await?;
     }
-    if settings.has_api_settings() { api_port::confirm(&client).await } else { Ok(()) }
+    if settings.has_api_settings() {
+        api_port::confirm(&client).await?;
+    }
+
+    out::progress(format_args!("\n{BACKUPS_HINT}"))?;
+    if unlock_key.is_none() {
+        out::progress(AUTOLOCK_HINT)?;
+    }
+    Ok(())
 }
 
 /// Recovers from a lost quorum by creating a new cluster from this manager's data. First shows a

@@ -6,6 +6,9 @@ use std::process::Stdio;
 use crate::fake::{Fake, NODE};
 use crate::support::{Run, Scratch, coffer};
 
+const BACKUPS_HINT: &str =
+    "No backups are taken. To schedule them, see: coffer cluster update --help\n";
+
 pub(crate) fn successful_run(text: &str) -> Run {
     Run { code: Some(0), stdout: text.to_owned(), stderr: String::new() }
 }
@@ -20,7 +23,7 @@ fn init_and_join_token_output_matches_docker() {
     let worker_hint = "To add a worker to this swarm, run the following command:\n\n    \
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
     let init_output = format!(
-        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n\nWithout autolock, a stolen disk is readable. See: coffer doctor --production\n"
+        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker_hint}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires the API port; see 'coffer access --help'.\n\n{BACKUPS_HINT}A stolen disk is readable. To lock it: coffer cluster update --autolock=true\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), successful_run(&init_output));
     let already_joined = "This node is already part of a cluster.\n";
@@ -76,9 +79,10 @@ fn autolock_output_matches_docker() {
         )
     };
     let init = fake.run(&["swarm", "init", "--autolock"], b"");
-    assert!(
-        init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock_hint("SWMKEY-1-k")))
-    );
+    assert!(init.stdout.ends_with(&format!(
+        "'coffer access --help'.\n\n{}\n{BACKUPS_HINT}",
+        unlock_hint("SWMKEY-1-k")
+    )));
     let enabled = fake.run(&["swarm", "update", "--autolock=true"], b"");
     assert_eq!(enabled.stdout, format!("Swarm updated.\n{}", unlock_hint("SWMKEY-1-k")));
     assert!(

@@ -22,6 +22,9 @@ use crate::end_to_end::screens::type_in_terminal;
 use crate::engine::holders::{docker, remove};
 use crate::engine::volumes::node_for_engine;
 
+/// The start of a status that has only the note about backups, which always comes last.
+const NO_OTHER_NOTE: &str = "Healthy.\n\n-  this cluster has secrets";
+
 /// A program that reads the password once, and exits if it is wrong.
 const APP: &str = r#"read -r pw </run/secrets/pw; echo "read $pw"
 case $pw in bad*) exit 3; esac
@@ -89,14 +92,14 @@ fn all_screens_agree_in_every_state() {
         "--name=web --restart=always",
         &format!("until test -e /go; do sleep 0.1; done; {APP}"),
     );
-    assert_shown(1, "delivered", "Complete", "Healthy.\n\nCluster");
+    assert_shown(1, "delivered", "Complete", NO_OTHER_NOTE);
     let mut feed = console.stream("live-value?kind=secret&name=pw");
     feed.wait_for("1 delivered");
     let start = Instant::now();
     docker(&engine, &words("exec web touch /go")).assert_ok();
     feed.wait_for("1 opened");
     println!("the console showed the open after {:?}", start.elapsed());
-    assert_shown(1, "opened", "Complete", "Healthy.\n\nCluster");
+    assert_shown(1, "opened", "Complete", NO_OTHER_NOTE);
 
     assert_refused(rotate(manager, "--canary 1", "bad"), "the canary tested nothing");
     let activated = wait_for_change(manager, "secret activate --wait pw");

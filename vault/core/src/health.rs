@@ -48,6 +48,8 @@ pub(crate) use webhook::leaderless_warnings;
 
 /// The prefix of the missing-leader warning. The CLI matches on this text.
 pub const NO_LEADER: &str = "there is no leader";
+const SCHEDULE_BACKUPS: &str =
+    "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path";
 /// The maximum number of clients listed in one warning.
 const CLIENTS_SHOWN: usize = 3;
 /// The maximum number of certificates listed in one warning.
@@ -404,6 +406,17 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 }
 
+/// Returns a note for a young cluster that has the only copy of its secrets. After a day, it becomes
+/// a warning.
+pub fn backup_note(facts: &HealthFacts, has_secrets: bool) -> Option<(String, String)> {
+    let Backups { schedule, completed, restored_on, .. } = &facts.backups;
+    let is_young = facts.time.now.secs().saturating_sub(facts.founded_secs) < NO_BACKUPS_WARN_SECS;
+    let is_unprotected = schedule.is_none() && completed.is_none() && restored_on.is_none();
+
+    let text = "this cluster has secrets, and has never had a scheduled backup";
+    (has_secrets && is_unprotected && is_young).then(|| (text.into(), SCHEDULE_BACKUPS.into()))
+}
+
 fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
     let hostname_of = |id: NodeId| {
@@ -415,7 +428,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         warnings.push(warning(
             false,
             "no backups are scheduled: if all managers are lost, your secrets cannot be recovered",
-            "coffer cluster update --backup-every 6h --backup-recipient age1... --backup-dir /path",
+            SCHEDULE_BACKUPS,
             Topic::for_cluster("no-backups"),
         ));
     }

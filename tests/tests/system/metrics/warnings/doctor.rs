@@ -140,8 +140,16 @@ fn doctor_finds_machine_problems() {
 fn production_check_lists_each_risk_of_a_new_cluster() {
     let node = Node::for_test();
     let _daemon = node.start();
-    assert!(node.coffer(&["cluster", "init"]).assert_ok().contains("coffer doctor --production"));
+    let output = node.coffer(&["cluster", "init"]).assert_ok();
+    let last: Vec<_> = output.lines().rev().take(2).collect();
+    assert!(last[1].contains("No backups") && last[0].contains("--autolock=true"), "{output}");
+
+    let mentions_backups = || node.coffer(&["status"]).assert_ok().contains("has never had a");
+    assert!(!mentions_backups());
     node.create_secret("db", b"value");
+    assert!(mentions_backups());
+
+    node.coffer(&["access", "grant", "--yes", "local:coffer", "operator", "*"]).assert_success();
     node.coffer(&["volume", "create", "web", "--secret", "db", "--constraint", "node.labels.a!=b"])
         .assert_success();
     let run = node.coffer(&["doctor", "--production", "--format", "json"]);

@@ -110,6 +110,7 @@ pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusRespons
         notes: coffer_core::health::notes(&facts.delivery)
             .into_iter()
             .chain(facts.exposure.note())
+            .chain(coffer_core::health::backup_note(&facts, !state.secrets().is_empty()))
             .map(|(text, hint)| v1::Warning { text, hint, ..v1::Warning::default() })
             .collect(),
         disk_free: facts.disk_free,
