@@ -120,7 +120,10 @@ fn run_checks(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
     findings.push(findings::flush(flushes::measure(&args.state_dir)));
     findings.push(findings::port(probe::port(args.listen_addr), args.listen_addr));
     findings.push(findings::state_dir(&args.state_dir, probe::file_info(&args.state_dir)));
-    findings.push(findings::socket(socket, probe::file_info(socket), probe::may_connect(socket)));
+
+    // A dedicated manager's socket is behind a symlink.
+    let entry = probe::file_info(&socket.canonicalize().unwrap_or_else(|_| socket.to_owned()));
+    findings.push(findings::socket(socket, entry, probe::may_connect(socket)));
     findings
 }
 

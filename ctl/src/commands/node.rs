@@ -26,6 +26,7 @@ const COLUMNS: &[Column] = &[
     shown("Status", "STATUS"),
     shown("Availability", "AVAILABILITY"),
     shown("ManagerStatus", "MANAGER STATUS"),
+    shown("Mode", "MODE").hide_if_empty(),
     shown("EngineVersion", "ENGINE VERSION"),
     hidden("Self", "SELF"),
     hidden("Confirmed", "CONFIRMED"),
@@ -73,6 +74,7 @@ fn row(node: Node, self_id: &str) -> Row {
         capitalized(node.state().word()),
         capitalized(node.availability().word()),
         manager_status(&node),
+        if node.is_dedicated { "Dedicated" } else { "" }.to_owned(),
         node.engine_version + suffix,
         is_self.to_string(),
         (!node.unconfirmed).to_string(),
@@ -118,6 +120,7 @@ fn document(node: &Node) -> Value {
     engine["IsDockerEngine"] = node.is_engine.into();
     engine["RunsImages"] = (node.runs_images || node.is_engine).into();
     document["CertificateExpiry"] = node.certificate_expiry.into();
+    document["Dedicated"] = node.is_dedicated.into();
     document["Confirmed"] = (!node.unconfirmed).into();
     document["RenewalPending"] = node.renewal_pending.into();
     document

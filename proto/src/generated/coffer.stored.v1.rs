@@ -2700,6 +2700,9 @@ pub struct Machine {
     /// Whether the node's daemon runs as an unprivileged user.
     #[prost(bool, tag = "45")]
     pub is_rootless: bool,
+    /// Whether the node runs no tasks and serves no volumes.
+    #[prost(bool, tag = "7")]
+    pub is_dedicated: bool,
     /// The IP address at which a worker's tasks are listed in the catalog.
     #[prost(string, optional, tag = "440")]
     pub address: ::core::option::Option<::prost::alloc::string::String>,

@@ -2183,6 +2183,9 @@ pub struct Node {
     /// Whether the node can run images as well as commands.
     #[prost(bool, tag = "20")]
     pub runs_images: bool,
+    /// Whether the node runs no tasks and serves no volumes.
+    #[prost(bool, tag = "21")]
+    pub is_dedicated: bool,
     /// When the node's Docker Engine stopped responding, in nanoseconds since the Unix epoch. Unset
     /// while it responds.
     #[prost(int64, tag = "65")]

@@ -422,6 +422,9 @@ pub struct NodeDescription {
     /// Whether the node's daemon runs as an unprivileged user.
     #[prost(bool, tag = "1030")]
     pub coffer_is_rootless: bool,
+    /// Whether the node runs no tasks and serves no volumes.
+    #[prost(bool, tag = "1031")]
+    pub coffer_is_dedicated: bool,
     /// The IP address that the node advertises.
     #[prost(string, optional, tag = "1440")]
     pub coffer_address: ::core::option::Option<::prost::alloc::string::String>,

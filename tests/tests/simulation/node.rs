@@ -108,6 +108,7 @@ fn config(node: usize) -> Config {
         managers: ResolvedHosts::start(manager_addrs(node).into_iter().map(HostPort::Ip)),
         limits,
         is_rootless: false,
+        is_dedicated: false,
         engine: None,
         docker_host: None,
         inheritance: Inheritance::default(),

@@ -264,7 +264,7 @@ impl Agent {
             return self.reports.report_ended(id, TaskState::Rejected, reason, None);
         };
         if !self.setup.starts_tasks {
-            let reason = "this node's cofferd was started with --no-tasks";
+            let reason = "this node's cofferd was started with --no-tasks or --dedicated";
             return self.reports.report_ended(id, TaskState::Rejected, reason, None);
         }
         let job = self.new_job(id, Arc::clone(spec), task.facts.clone(), self.users.allocate());

@@ -55,6 +55,7 @@ fn description(worker: &WorkerDescription) -> swarmkit::NodeDescription {
         coffer_runs_images: machine.runs_images,
         coffer_engine_silent_since: machine.engine_silent_since.map_or(0, Timestamp::nanos),
         coffer_is_rootless: machine.is_rootless,
+        coffer_is_dedicated: machine.is_dedicated,
         coffer_address: machine.address.as_ref().map(ToString::to_string),
     }
 }

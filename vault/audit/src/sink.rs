@@ -16,6 +16,7 @@ use coffer_core::audit::{DAY_SECS, Log, SinkFacts};
 use coffer_core::id::ObjectId;
 use coffer_core::state::State as ClusterState;
 use coffer_os::clock;
+use coffer_os::sandbox;
 use coffer_storage::dir::{self, Dir};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -59,7 +60,8 @@ impl Sink {
                     .append(true)
                     .mode(0o600)
                     .custom_flags(flags)
-                    .open(path)?;
+                    .open(path)
+                    .map_err(|error| sandbox::explain(path.parent().unwrap_or(path), error))?;
                 let before = file.metadata()?;
                 let text = lines.iter().map(|line| format!("{line}\n"));
                 let written = file.write_all(text.collect::<Vec<_>>().concat().as_bytes());

@@ -103,6 +103,8 @@ pub struct Machine {
     pub engine_silent_since: Option<Timestamp>,
     /// Whether the daemon runs as an unprivileged user.
     pub is_rootless: bool,
+    /// Whether the daemon runs no tasks and serves no volumes, and so needs no privileges.
+    pub is_dedicated: bool,
     /// The address at which a worker's tasks are listed in the catalog. It is not authenticated.
     pub address: Option<IpAddr>,
 }

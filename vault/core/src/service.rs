@@ -298,11 +298,12 @@ impl ServiceSpec {
         !self.task.reads_secrets() || self.placement.is_confirmed_for(node)
     }
 
-    /// Returns whether a node can run this kind of task. Commands run on any Coffer node, and
-    /// images need a container engine. A stock engine can only deliver secrets as in-memory files,
-    /// and cannot renew certificates.
+    /// Returns whether a node can run this kind of task. Commands run on any Coffer node that is
+    /// not dedicated, and images need a container engine. A stock engine can only deliver secrets as
+    /// in-memory files, and cannot renew certificates.
     pub fn has_runner_on(&self, node: &Node) -> bool {
         match (&self.task.image, &node.engine) {
+            _ if node.machine.is_dedicated => false,
             (None, engine) => engine.is_none(),
             (Some(_), None) => node.machine.runs_images,
             (Some(_), Some(_)) => {

@@ -63,8 +63,8 @@ pub enum LogLevel {
     name = "cofferd",
     version,
     after_help = "'cofferd supervisor [OPTIONS]' runs the daemon under a supervisor, which keeps\n\
-                  tasks running while the daemon restarts or is upgraded. It requires root, and\n\
-                  is what the systemd unit starts.\n\n\
+                  tasks running while the daemon restarts or is upgraded. It requires root or\n\
+                  --dedicated, and is what the systemd unit starts.\n\n\
                   Example:\n  cofferd --state-dir /var/lib/coffer --run-dir /run/coffer"
 )]
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
@@ -167,6 +167,10 @@ pub struct Args {
     /// set
     #[arg(long, env = "COFFERD_METRICS_ADDR", value_name = "IP:PORT", value_parser = metrics::parse_addr)]
     pub metrics_addr: Option<SocketAddr>,
+
+    /// Be a dedicated manager, which runs no tasks, serves no volumes and needs no privileges
+    #[arg(long, env = "COFFERD_DEDICATED", value_parser = FalseyValueParser::new())]
+    pub dedicated: bool,
 
     /// Run as an unprivileged user, mapped to root in a new user namespace
     #[arg(long, env = "COFFERD_ROOTLESS", value_parser = FalseyValueParser::new())]

@@ -96,6 +96,7 @@ pub struct Config {
     pub managers: ResolvedHosts,
     pub limits: Limits,
     pub is_rootless: bool,
+    pub is_dedicated: bool,
     pub confiner: Confiner,
     /// The memory that this daemon may hold for tasks, in bytes.
     pub task_data_bytes: u64,

@@ -47,8 +47,12 @@ const DRAIN: Duration = Duration::from_secs(2);
 /// An error that stopped the daemon or prevented it from starting.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("cofferd must run as root or be started with --rootless")]
+    #[error("cofferd must run as root or be started with --rootless or --dedicated")]
     NotRoot,
+    #[error(
+        "a dedicated manager runs no tasks and serves no volumes: remove {0} from its flags, or its variable from /etc/default/coffer"
+    )]
+    NotDedicated(&'static str),
     #[error(transparent)]
     Rootless(#[from] RootlessError),
     #[error("--runner docker requires root: remove --rootless")]
@@ -121,7 +125,9 @@ pub fn main() -> ExitCode {
 
 fn run(args: Args) -> Result<(), StartError> {
     let is_root = rustix::process::geteuid().is_root();
-    if args.rootless && !is_root {
+    if args.dedicated {
+        refuse_work(&args)?;
+    } else if args.rootless && !is_root {
         rootless::enter()?;
     } else if !is_root {
         return Err(StartError::NotRoot);
@@ -130,7 +136,9 @@ fn run(args: Args) -> Result<(), StartError> {
     // Linux 5.10 counts tasks' BPF programs as locked memory, even for root. If the limit cannot be
     // raised, the failure is reported when a task starts.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).ok();
-    if let Err(error) = oom::protect() {
+    if let Err(error) = oom::protect()
+        && !args.dedicated
+    {
         tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing this requires root with CAP_SYS_RESOURCE");
     }
     // Keep new files private, regardless of the inherited umask.
@@ -150,6 +158,18 @@ fn run(args: Args) -> Result<(), StartError> {
     let runtime =
         runtime.map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
     runtime.block_on(serve(args, is_root))
+}
+
+/// Refuses the flags that contradict `--dedicated`.
+fn refuse_work(args: &Args) -> Result<(), StartError> {
+    let flags = [
+        ("--volumes", args.volumes),
+        ("--runner", args.runner == Runner::Docker),
+        ("--docker-host", args.docker_host.is_some()),
+        ("--rootless", args.rootless),
+    ];
+    let conflict = flags.into_iter().find(|(_, is_set)| *is_set);
+    conflict.map_or(Ok(()), |(flag, _)| Err(StartError::NotDedicated(flag)))
 }
 
 /// Raises the soft limit on open files, because each task needs several descriptors. The low
@@ -185,6 +205,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
     let delivery = match shared {
         Some(shared) => Delivery::from_inherited(shared, context),
+        None if args.dedicated => Delivery::start(false, true, context)?,
         None => start_delivery(args.delivery, context)?,
     };
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
@@ -235,14 +256,14 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     served.map_err(StartError::Serve)
 }
 
-/// Returns the volume service, and whether to offer it to Docker. A rootless daemon has no volume
-/// service.
+/// Returns the volume service, and whether to offer it to Docker. A rootless or dedicated daemon has
+/// no volume service.
 fn create_volume_service(
     args: &Args,
     is_rootless: bool,
     opens: &OpenLog,
 ) -> Result<(Option<Arc<Volumes>>, bool), StartError> {
-    if is_rootless {
+    if is_rootless || args.dedicated {
         return if args.volumes { Err(StartError::RootlessVolumes) } else { Ok((None, false)) };
     }
     let engine = Engine::at(args.docker_host().unwrap_or_else(|| DOCKER_SOCKET.into()));
@@ -270,6 +291,9 @@ fn config(
     let ports = [args.api_addr, args.metrics_addr].into_iter().flatten().map(|addr| addr.port());
     let ports = ports.filter(|port| *port != 0).collect();
     let confiner = Confiner::detect(&args.run_dir, args.tasks_memory, ports);
+    if !args.dedicated {
+        confiner.log_capabilities();
+    }
     let task_data_bytes = (confiner.memory_bytes() / 4).max(TASK_DATA_BYTES_MIN);
     let task_data_bytes = args.task_data_memory.unwrap_or(task_data_bytes);
     if let Some(volumes) = &volumes {
@@ -279,7 +303,7 @@ fn config(
     Config {
         confiner,
         task_data_bytes,
-        starts_tasks: !args.no_tasks,
+        starts_tasks: !args.no_tasks && !args.dedicated,
         network_pool: args.network_pool,
         engine: args.docker_host().filter(|_| args.runner == Runner::Docker),
         docker_host: args.docker_host(),
@@ -299,6 +323,7 @@ fn config(
             log: log::Options { segment_bytes: args.log_segment_bytes, ..log::Options::default() },
         },
         is_rootless,
+        is_dedicated: args.dedicated,
         inheritance,
         volumes,
         serve_nodes,
@@ -407,7 +432,7 @@ pub fn supervise() -> ExitCode {
         }
     };
     logging::start(parsed.log_format, parsed.log_level);
-    if parsed.rootless || !rustix::process::geteuid().is_root() {
+    if !parsed.dedicated && (parsed.rootless || !rustix::process::geteuid().is_root()) {
         tracing::error!(
             "the supervisor requires root. Start cofferd directly instead; its tasks will then stop when it does"
         );

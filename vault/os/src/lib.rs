@@ -18,6 +18,7 @@ pub mod per_key;
 pub mod poll_limiter;
 pub mod port_holder;
 pub mod rootless;
+pub mod sandbox;
 pub mod side_runtime;
 pub mod simulation;
 pub mod state_dir;

@@ -42,6 +42,11 @@ pub enum StateDirError {
     NotAFile { path: PathBuf },
     #[error("{} belongs to user {owner}, but this daemon runs as user {user}", path.display())]
     Owner { path: PathBuf, owner: u32, user: u32 },
+    #[error(
+        "{} belongs to user {owner}, but this daemon runs as user {user}. If a dedicated manager used it, start coffer-manager.service instead. To give it to this user, run: chown -hR {user} {}",
+        path.display(), path.display()
+    )]
+    StateOwner { path: PathBuf, owner: u32, user: u32 },
     #[error("{} is held by another cofferd{}", path.display(), format_lock_holder(*.pid))]
     Held { path: PathBuf, pid: Option<u32> },
 }
@@ -79,7 +84,7 @@ impl StateDir {
         }
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
-            return Err(StateDirError::Owner {
+            return Err(StateDirError::StateOwner {
                 path: path.to_owned(),
                 owner: metadata.uid(),
                 user,
@@ -238,7 +243,9 @@ impl RunDir {
     fn set_access(&self, path: &Path, mode: u32) -> Result<(), StateDirError> {
         let io_error =
             |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
-        if let Some(group) = self.group {
+        // A dedicated manager's files have this group already, and its sandbox forbids the call.
+        let current = fs::metadata(path).map_err(io_error("inspect"))?.gid();
+        if let Some(group) = self.group.filter(|group| *group != current) {
             std::os::unix::fs::chown(path, None, Some(group))
                 .map_err(io_error("change the group of"))?;
         }

@@ -70,7 +70,7 @@ impl Confiner {
                 .filter_map(|hierarchy| hierarchy.inherited_limit(controller))
                 .fold(max, u64::min)
         };
-        let confiner = Self {
+        Self {
             has_seccomp: seccomp::is_available(),
             memory_bytes: memory_bytes
                 .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, memory))),
@@ -82,9 +82,7 @@ impl Confiner {
             hierarchies,
             name,
             reserved_ports,
-        };
-        confiner.log_capabilities();
-        confiner
+        }
     }
 
     /// Returns a copy that also prevents tasks from binding `ports`.
@@ -104,7 +102,8 @@ impl Confiner {
         self.hierarchies.iter().any(|hierarchy| hierarchy.controllers.contains(&controller))
     }
 
-    fn log_capabilities(&self) {
+    /// Warns about the limits that tasks will not have.
+    pub fn log_capabilities(&self) {
         if !self.has_seccomp {
             tracing::warn!(
                 "tasks have no seccomp filter: it is not supported on this kernel or architecture"

@@ -334,7 +334,7 @@ pub(super) fn socket(
         return Finding::bad(
             check,
             message,
-            format!("run 'chmod o= {name}'; anyone who can connect can control the cluster"),
+            "restart cofferd, which creates the socket with the right mode",
         );
     }
     match connected {

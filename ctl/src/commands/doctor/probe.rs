@@ -201,6 +201,7 @@ pub(super) struct FileInfo {
     pub(super) mode: u32,
     pub(super) uid: u32,
     pub(super) is_link: bool,
+    /// Whether the file belongs to this user, or to a dedicated manager's.
     pub(super) is_ours: bool,
 }
 
@@ -209,7 +210,11 @@ pub(super) fn file_info(path: &Path) -> Result<FileInfo, ProbeError> {
     let metadata = fs::symlink_metadata(path)?;
     let mode = metadata.mode() & 0o7777;
     let uid = metadata.uid();
-    Ok(FileInfo { mode, uid, is_link: metadata.is_symlink(), is_ours: uid == euid })
+
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let is_managers =
+        users.lines().any(|line| line.starts_with(&format!("coffer-manager:x:{uid}:")));
+    Ok(FileInfo { mode, uid, is_link: metadata.is_symlink(), is_ours: uid == euid || is_managers })
 }
 
 /// Checks that this user can connect to `socket`.

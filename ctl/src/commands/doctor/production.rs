@@ -1,5 +1,7 @@
 //! `coffer doctor --production`: lists the choices that leave a healthy cluster exposed.
 
+use std::collections::BTreeSet;
+
 use coffer_core::access::{Kind, Role, SOCKET_GROUP, Verb};
 use coffer_core::words::{quoted, truncated_list};
 use coffer_proto::v1::{Availability, Node, StatusResponse, Subject, Volume};
@@ -109,10 +111,12 @@ fn audit_sink(status: &StatusResponse) -> Finding {
 
 fn manager_tasks(status: &StatusResponse, nodes: &[Node]) -> Finding {
     let check = "manager-tasks";
-    let is_drained = |id: &str| {
-        nodes.iter().any(|node| node.id == id && node.availability() == Availability::Drain)
-    };
-    let exposed = status.managers.iter().filter(|manager| !is_drained(&manager.node_id));
+    let closed = nodes.iter();
+    let closed =
+        closed.filter(|node| node.is_dedicated || node.availability() == Availability::Drain);
+    let closed: BTreeSet<_> = closed.map(|node| &node.id).collect();
+
+    let exposed = status.managers.iter().filter(|manager| !closed.contains(&manager.node_id));
     let commands: Vec<_> = exposed
         .map(|manager| format!("coffer node update --availability drain {}", manager.node_id))
         .collect();
@@ -126,7 +130,7 @@ fn manager_tasks(status: &StatusResponse, nodes: &[Node]) -> Finding {
                 &warning.hint,
             );
         }
-        return Finding::fine(check, "the managers are drained");
+        return Finding::fine(check, "the managers are dedicated or drained");
     }
     Finding::bad(
         check,

@@ -64,6 +64,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
 fn supported_task_kinds(node: &Node) -> &'static str {
     match (node.is_engine, node.runs_images) {
         _ if node.os.is_empty() => "",
+        _ if node.is_dedicated => "nothing (dedicated)",
         (true, _) => "images",
         (false, true) => "commands and images",
         (false, false) => "commands",

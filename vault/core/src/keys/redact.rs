@@ -9,6 +9,9 @@ const WORD_BYTES_MAX: usize = 15;
 /// The only words with several capital letters that are kept.
 const ACRONYMS: &[&str] = &["HTTP", "JWE", "KMS", "PCR", "TCTI", "TLS", "TPM", "TPM2", "URL"];
 
+/// The setting that the TPM's recipe asks for.
+const TPM_SETTING: &str = "SupplementaryGroups=tss";
+
 /// Returns the last line that consists mostly of ordinary words, with `[...]` in place of the rest.
 pub fn last_message(output: &[u8]) -> Option<String> {
     let lines = output.rsplit(|byte| *byte == b'\n');
@@ -32,8 +35,11 @@ fn is_ordinary(word: &str) -> bool {
         !rest.is_empty() && rest.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'-' | b'\''))
     });
     let is_hex = bare.bytes().all(|byte| byte.is_ascii_hexdigit());
-    word.len() <= WORD_BYTES_MAX
-        && (is_word && !is_hex || matches!(bare, "a" | "be" | "bad") || ACRONYMS.contains(&bare))
+    word == TPM_SETTING
+        || word.len() <= WORD_BYTES_MAX
+            && (is_word && !is_hex
+                || matches!(bare, "a" | "be" | "bad")
+                || ACRONYMS.contains(&bare))
 }
 
 #[cfg(test)]

@@ -93,6 +93,7 @@ pub fn desired_tasks(state: &State, service: &Service) -> u64 {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Blocker {
     Closed,
+    Dedicated,
     Unsuitable,
     Platform,
     Unconfirmed,
@@ -110,6 +111,7 @@ impl Blocker {
         match self {
             Self::Resources | Self::Port | Self::Full | Self::SilentEngine => true,
             Self::Closed
+            | Self::Dedicated
             | Self::Unsuitable
             | Self::Platform
             | Self::Unconfirmed
@@ -123,6 +125,7 @@ impl Blocker {
         let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
         match self {
             Self::Closed => format!("{nodes} not available for new tasks"),
+            Self::Dedicated => format!("{nodes} dedicated to managing the cluster"),
             Self::Unsuitable => format!("scheduling constraints not satisfied on {nodes}"),
             Self::Platform => format!("unsupported platform on {nodes}"),
             Self::Unconfirmed => format!("host name or engine labels not confirmed on {nodes}"),
@@ -170,6 +173,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
                 Some(Shortage::Port) => Blocker::Port,
                 Some(Shortage::Engine) => Blocker::SilentEngine,
             },
+            NodeEligibility::Unsuitable if node.machine.is_dedicated => Blocker::Dedicated,
             NodeEligibility::Unsuitable
                 if node.engine.is_some() && !service.spec.task.certificates.is_empty() =>
             {

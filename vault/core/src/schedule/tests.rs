@@ -263,6 +263,33 @@ fn images_run_only_on_nodes_with_an_engine() {
 }
 
 #[test]
+fn dedicated_manager_gets_no_work() {
+    let mut bench = Bench::with(1, spec("web"));
+    let Node { id, addr, hostname, engine_version, .. } =
+        Node::clone(bench.state.nodes().next().unwrap());
+    let machine = Some(Machine { is_dedicated: true, ..Machine::default() });
+    let description =
+        ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, description)));
+
+    bench.settle(0);
+    assert!(bench.live().is_empty());
+    let service = bench.state.services().iter().next().unwrap();
+    let reason = placement_blocker(&bench.state, service).unwrap();
+    assert!(reason.contains("1 node dedicated"), "{reason}");
+
+    // A service that already exists can still be changed.
+    let spec = Box::new(ServiceSpec { replicas: 0, ..service.spec.clone() });
+    let update = UpdateService { id: service.id, expected: None, spec };
+    assert_eq!(bench.apply(0, Action::Service(ServiceAction::Update(update))), Outcome::Done);
+
+    let create =
+        ServiceAction::Create(ServiceId::from_entropy([8; 17]), Box::new(self::spec("new")));
+    let outcome = format!("{:?}", bench.apply(0, Action::Service(create)));
+    assert!(outcome.contains("only dedicated managers match new"), "{outcome}");
+}
+
+#[test]
 fn certificates_keep_tasks_off_stock_engines() {
     let mut bench = Bench::with(1, image());
     let first = Node::clone(bench.state.nodes().next().unwrap());

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::access::required_rights::on_certificates;
 use super::secret::granted_files::require_servable;
 use super::{Stamp, State, no_version, not_found};
-use crate::access::{Approver, Verb, add_authors};
+use crate::access::{Approver, RefusalKind, Verb, add_authors};
 use crate::id::{ObjectId, ServiceId, TaskId};
 use crate::limits::FORMER_SPECS_MAX;
 use crate::name::Named;
@@ -43,6 +43,7 @@ impl State {
             return Err(Refusal::NameTaken { kind: existing.spec.kind(), name });
         }
         self.require_certifiable(&service.spec)?;
+        self.refuse_dedicated(&service.spec, None)?;
         let (spec, is_incomplete) = self.resolve_folders(stamp, None, service.spec)?;
         let spec = self.resolve_grants(spec)?;
         self.deregister_name(stamp, spec.name.as_str());
@@ -61,6 +62,7 @@ impl State {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
         }
         self.require_frozen_grants(id, &spec)?;
+        self.refuse_dedicated(&spec, Some(&service.spec))?;
         if service.spec.is_volume() {
             return self.update_volume(stamp, service, *spec);
         }
@@ -81,6 +83,39 @@ impl State {
             Service { meta, previous, changed_by, ..changed },
         );
         Ok(Outcome::Done)
+    }
+
+    /// Refuses a new placement that names a dedicated manager, or that matches nothing else.
+    fn refuse_dedicated(
+        &self,
+        spec: &ServiceSpec,
+        before: Option<&ServiceSpec>,
+    ) -> Result<(), Refusal> {
+        let before = before.map(|before| &before.placement);
+        if before == Some(&spec.placement) {
+            return Ok(());
+        }
+
+        let added = spec.placement.nodes.iter();
+        let added = added.filter(|id| before.is_none_or(|before| !before.nodes.contains(id)));
+        let named = added.filter_map(|id| self.node(*id)).find(|node| node.machine.is_dedicated);
+
+        let problem = match named {
+            Some(node) => format!("{} is a dedicated manager", node.hostname),
+            None if self.matches_only_dedicated(spec) => {
+                format!("only dedicated managers match {}", spec.name)
+            }
+            None => return Ok(()),
+        };
+        Err(RefusalKind::Invalid.with_message(format!(
+            "{problem}, and those run no tasks and serve no volumes. Choose a worker with --constraint, or add one: coffer cluster join-token worker"
+        )).into())
+    }
+
+    /// Returns whether a placement matches some nodes, but none that accepts any work.
+    pub(super) fn matches_only_dedicated(&self, spec: &ServiceSpec) -> bool {
+        let mut matching = self.nodes().filter(|node| spec.placement.admits(node)).peekable();
+        matching.peek().is_some() && matching.all(|node| node.machine.is_dedicated)
     }
 
     /// Swaps the current and previous specs.

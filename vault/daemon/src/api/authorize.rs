@@ -438,13 +438,14 @@ fn is_one_change(path: &str) -> bool {
 }
 
 /// Determines the kind of caller. A local peer has already passed the socket's permission check.
-/// The user who runs a rootless daemon appears as root in the daemon's user namespace.
+/// The user who runs a rootless daemon appears as root in the daemon's user namespace. A dedicated
+/// manager has two roots: the host's, and its own user, who can read all of its data anyway.
 pub(super) fn classify_caller(peer: &Peer, is_rootless: bool) -> Caller {
     static DAEMON_UID: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {
         Some(Proof::Key(_) | Proof::Anonymous) => Caller::Remote,
         None if peer.uid == *DAEMON_UID && is_rootless => Caller::Owner,
-        None if peer.uid == *DAEMON_UID => Caller::Root,
+        None if [0, *DAEMON_UID].contains(&peer.uid) => Caller::Root,
         Some(Proof::Certificate(_)) | None => Caller::Operator,
     }
 }

@@ -424,6 +424,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         engine_labels: node.machine.labels.as_map().clone(),
         is_engine: node.engine.is_some(),
         runs_images: node.machine.runs_images,
+        is_dedicated: node.machine.is_dedicated,
         engine_silent_since: node.machine.engine_silent_since.map_or(0, nanos),
         unconfirmed: !node.is_confirmed(),
         renewal_pending: node.trust.renewal_requested_secs.is_some(),

@@ -6,13 +6,13 @@ use coffer_core::node::{Machine, WorkerDescription};
 use coffer_core::state::command::ManagerDescription;
 use coffer_os::hostname;
 
-use super::Daemon;
+use super::{Config, Daemon};
 
 impl Daemon {
     /// Returns the description that is sent to the managers.
     pub(super) fn description(&self) -> WorkerDescription {
         let engine_version = env!("CARGO_PKG_VERSION").to_owned();
-        let machine = machine(self.config.engine.is_some(), self.config.is_rootless);
+        let machine = machine(&self.config);
         WorkerDescription {
             hostname: hostname(),
             engine_version,
@@ -36,7 +36,7 @@ impl Daemon {
     }
 }
 
-fn machine(runs_images: bool, is_rootless: bool) -> Machine {
+fn machine(config: &Config) -> Machine {
     let uname = rustix::system::uname();
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let memory = rustix::system::sysinfo();
@@ -49,10 +49,11 @@ fn machine(runs_images: bool, is_rootless: bool) -> Machine {
         nano_cpus: u64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),
         memory_bytes: total.saturating_mul(unit),
         labels: Labels::default(),
-        runs_images,
+        runs_images: config.engine.is_some(),
         // This changes over time, so the code that sends the description fills it in.
         engine_silent_since: None,
-        is_rootless,
+        is_rootless: config.is_rootless,
+        is_dedicated: config.is_dedicated,
         address: None,
     }
 }

@@ -16,6 +16,7 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction};
 use coffer_core::time::Timestamp;
 use coffer_os::disk_space::RESERVE_BYTES;
+use coffer_os::sandbox;
 use coffer_raft::View;
 use coffer_storage::keyring::Keyring;
 use ring::digest::{Context, Digest, SHA256};
@@ -198,7 +199,10 @@ fn write_backup_file(
 }
 
 fn prepare_dir(dir: &Path, needed: u64) -> Result<(), ScheduledBackupError> {
-    fs::create_dir_all(dir).map_err(failed("creating", dir))?;
+    let writable = fs::create_dir_all(dir)
+        .and_then(|()| Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?));
+    writable.map_err(|error| sandbox::explain(dir, error)).map_err(failed("creating", dir))?;
+
     let metadata = fs::metadata(dir).map_err(failed("inspecting", dir))?;
     let path = dir.display().to_string();
     if metadata.permissions().mode() & 0o022 != 0 {

@@ -67,6 +67,7 @@ fn encode_machine(machine: &Machine) -> Option<stored::Machine> {
         runs_images: machine.runs_images,
         engine_silent_since: machine.engine_silent_since.map_or(0, Timestamp::nanos),
         is_rootless: machine.is_rootless,
+        is_dedicated: machine.is_dedicated,
         address: machine.address.as_ref().map(ToString::to_string),
     };
     (*machine != Machine::default()).then(stored)
@@ -85,6 +86,7 @@ fn decode_machine(machine: Option<stored::Machine>) -> Result<Machine, CodecErro
         runs_images: stored.runs_images,
         engine_silent_since: (silent_since > 0).then(|| Timestamp::from_nanos(silent_since)),
         is_rootless: stored.is_rootless,
+        is_dedicated: stored.is_dedicated,
         address: address.map_err(|_| CodecError::Range { field: "address" })?,
     })
 }

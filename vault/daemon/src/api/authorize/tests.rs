@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use coffer_agent::Delivery;
 use coffer_audit::{Filter, Span};
-use coffer_core::access::{Policy, PolicyChange};
+use coffer_core::access::{Binding, Policy, PolicyChange, Role};
 use coffer_core::node::election::ElectionTimeout;
 use coffer_core::state::command::Action;
 use coffer_manager::Limits;
@@ -51,6 +51,7 @@ async fn daemon() -> (TestDir, Arc<Daemon>) {
             audit: coffer_audit::Settings::default(),
         },
         is_rootless: false,
+        is_dedicated: false,
         engine: None,
         docker_host: None,
         inheritance: Inheritance::default(),
@@ -99,6 +100,10 @@ async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bo
 async fn disallowed_calls_are_rejected_and_audited() {
     let (_dir, daemon) = daemon().await;
     let path = Call::SecretsCreate.path();
+    let viewer = Policy::default().bindings().next().unwrap().clone();
+    let grant = PolicyChange::Grant(Binding { role: Role::Developer, ..viewer });
+    daemon.manager().unwrap().act(Action::Access(grant)).await.unwrap();
+
     let unknown_paths = [
         "/coffer.v1.Secrets/Reveal",
         "/coffer.v1.Secrets/create",
@@ -238,8 +243,6 @@ fn successful_polls_have_their_own_audit_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_read_never_reaches_its_handler() {
     let (_dir, daemon) = daemon().await;
-    let developer = Policy::default().bindings().next().unwrap().clone();
-    daemon.manager().unwrap().act(Action::Access(PolicyChange::Revoke(developer))).await.unwrap();
     let peer = Peer { uid: rustix::process::geteuid().as_raw().wrapping_add(1), ..PEER };
     for read in [Call::SecretsRead, Call::KvGet] {
         assert_eq!(

@@ -75,6 +75,7 @@ fn parse_description(
         engine_silent_since: (reported.coffer_engine_silent_since > 0)
             .then(|| Timestamp::from_nanos(reported.coffer_engine_silent_since)),
         is_rootless: reported.coffer_is_rootless,
+        is_dedicated: reported.coffer_is_dedicated,
         address: advertised
             .into_iter()
             .chain(origin)

@@ -49,7 +49,9 @@ impl Daemon {
     ) -> Result<Option<&Arc<Volumes>>, Status> {
         match self.volumes() {
             _ if !is_requested => Ok(None),
-            None => Err(Status::failed_precondition("--volumes requires cofferd to run as root")),
+            None => Err(Status::failed_precondition(
+                "--volumes requires cofferd to run as root, and not as a dedicated manager",
+            )),
             Some(_) if !is_owner => {
                 Err(Status::permission_denied("only root may use --volumes. Retry as root"))
             }

@@ -17,6 +17,7 @@ fn machine() -> Machine {
         runs_images: false,
         engine_silent_since: None,
         is_rootless: false,
+        is_dedicated: false,
         address: None,
     }
 }

@@ -95,7 +95,12 @@ impl<'a> Round<'a> {
         let frozen = job.filter(|job| self.state.is_frozen(job.id)).map(|_| {
             format!("job {name} is frozen until someone adopts it. See: coffer exposure ls")
         });
-        let reason = job.map_or_else(missing, |job| job_problem(job, self.secret)).or(frozen);
+        let unplaced = job.filter(|job| self.state.matches_only_dedicated(&job.spec)).map(|_| {
+            format!("only dedicated managers match job {name}, and they run no tasks: add a worker")
+        });
+
+        let reason = job.map_or_else(missing, |job| job_problem(job, self.secret));
+        let reason = reason.or(frozen).or(unplaced);
         reason.map_or(Ok(job), |reason| Err(Failure { service: name.to_string(), reason }))
     }
 
