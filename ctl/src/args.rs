@@ -210,7 +210,13 @@ pub(crate) enum Command {
     },
     /// Show the version
     #[command(after_help = "Example:\n  coffer version")]
-    Version(JsonArgs),
+    Version {
+        /// Exit with 1 unless the daemon responds
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        format: JsonArgs,
+    },
 }
 
 /// The `--format` flag of commands that print either text or JSON.

@@ -117,7 +117,7 @@ pub(crate) async fn run(command: Command, selection: &HostSelection) -> Result<(
         Command::Completion { shell } => completion::print_script(shell),
         Command::Complete { typed: words } => completion::complete(&host()?, &words).await,
         Command::Man { directory } => man::write(&directory),
-        Command::Version(format) => version::show(selection, format).await,
+        Command::Version { check, format } => version::show(selection, check, format).await,
     }
 }
 

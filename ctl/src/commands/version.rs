@@ -23,12 +23,20 @@ struct Component {
     version: String,
 }
 
-/// Prints both versions. An unreachable daemon is reported, but is not a failure: scripts run this
+/// Prints both versions. An unreachable daemon is a failure only with `check`, because scripts run this
 /// command to check that the client is installed.
-pub(crate) async fn show(selection: &HostSelection, format: JsonArgs) -> Result<(), Failure> {
+pub(crate) async fn show(
+    selection: &HostSelection,
+    check: bool,
+    format: JsonArgs,
+) -> Result<(), Failure> {
     let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
     let server = timeout(TIMEOUT, Box::pin(server_version(selection))).await;
     let server = server.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
+    if check && let Err(error) = server {
+        return Err(Failure::new(error));
+    }
+
     if format.is_json() {
         let error = server.as_ref().err();
         let server = server.as_ref().ok();

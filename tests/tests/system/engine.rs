@@ -7,6 +7,7 @@ mod failures;
 pub(crate) mod holders;
 mod images;
 mod import;
+mod managers;
 mod mixed;
 mod real_stacks;
 mod stacks;
