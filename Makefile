@@ -1,7 +1,8 @@
 # make                  builds the programs; this takes several minutes
-# sudo make install     copies them to /usr/local, with man pages, completions, recipes and a unit
+# sudo make install     copies them to /usr/local, with man pages, completions, recipes and units
 # sudo make uninstall   removes these files, and lists what remains
 # make deb              builds a package for Debian and Ubuntu
+# make image            builds a container image of a dedicated manager and the client
 # make release          builds and signs all release files; see docs/how-to/release.md
 # make bench            compares Coffer with other systems, as root; see docs/notes/performance.md
 #
@@ -39,12 +40,12 @@ zsh = $(DESTDIR)$(ZSHDIR)/_coffer
 fish = $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/coffer.fish
 # systemd looks for units and groups only under these two prefixes.
 systemd = $(DESTDIR)$(if $(filter /usr /usr/local,$(PREFIX)),$(PREFIX)/lib,/etc)
-unit = $(systemd)/systemd/system/coffer.service
+units = $(systemd)/systemd/system
 group = $(systemd)/sysusers.d/coffer.conf
 recipes = $(DESTDIR)$(PREFIX)/share/coffer/recipes
 settings = $(DESTDIR)/etc/default/coffer
 
-.PHONY: build install uninstall deb release bench
+.PHONY: build install uninstall deb image release bench
 .ONESHELL:
 .SHELLFLAGS = -ec
 
@@ -58,7 +59,7 @@ install:
 	made=$$(mktemp -d)
 	trap 'rm -rf "$$made"' EXIT
 	packaging/pages "$(NATIVE)" "$$made"
-	sed 's|/usr/local|$(PREFIX)|' packaging/coffer.service >"$$made/unit"
+	for unit in packaging/*.service; do sed 's|/usr/local|$(PREFIX)|' $$unit >"$$made/$${unit##*/}"; done
 	install -D -m 755 -t "$(bin)" "$(PROGRAMS)/coffer" "$(PROGRAMS)/cofferd"
 	[ ! -e "$(PROGRAMS)/coffer-init" ] || install -m 755 -t "$(bin)" "$(PROGRAMS)/coffer-init"
 	install -D -m 644 -t "$(man)/man1" "$$made"/*.1
@@ -66,7 +67,7 @@ install:
 	install -D -m 644 "$$made/bash" "$(bash)"
 	install -D -m 644 "$$made/zsh" "$(zsh)"
 	install -D -m 644 "$$made/fish" "$(fish)"
-	install -D -m 644 "$$made/unit" "$(unit)"
+	install -D -m 644 -t "$(units)" "$$made"/*.service
 	install -D -m 644 packaging/coffer.sysusers "$(group)"
 	install -D -m 755 -t "$(recipes)" $(filter-out %.sh,$(wildcard packaging/recipes/*))
 	install -m 644 -t "$(recipes)" packaging/recipes/*.sh
@@ -74,11 +75,14 @@ install:
 	[ -e "$(settings)" ] || install -D -m 644 packaging/coffer.default "$(settings)"
 
 uninstall:
-	@if [ -z "$(DESTDIR)" ] && { systemctl -q is-active coffer || systemctl -q is-enabled coffer; } 2>/dev/null; then
-		echo "coffer is in use. Stop it and the tasks on this node first: systemctl disable --now coffer" >&2
-		exit 1
-	fi
-	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(bin)/coffer-init" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(unit)" "$(group)"
+	@for unit in coffer coffer-manager; do
+		if [ -z "$(DESTDIR)" ] && { systemctl -q is-active $$unit || systemctl -q is-enabled $$unit; } 2>/dev/null; then
+			echo "coffer is in use. Stop it and the tasks on this node first: systemctl disable --now $$unit" >&2
+			exit 1
+		fi
+	done
+	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(bin)/coffer-init" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(group)"
+	rm -f "$(units)/coffer.service" "$(units)/coffer-manager.service"
 	for recipe in packaging/recipes/*; do rm -f "$(recipes)/$${recipe##*/}"; done
 	rmdir "$(recipes)" "$(DESTDIR)$(PREFIX)/share/coffer" 2>/dev/null || true
 	# Remove only the pages that some version of Coffer generated.
@@ -88,9 +92,13 @@ uninstall:
 	[ ! -e "$(DESTDIR)/var/lib/coffer" ] ||
 		echo "$(DESTDIR)/var/lib/coffer was kept because it may hold the only copy of this node's keys and secrets"
 	! grep -qs '^coffer:' "$(DESTDIR)/etc/group" || echo "the coffer group was kept; to remove it, run: groupdel coffer"
+	! grep -qs '^coffer-manager:' "$(DESTDIR)/etc/passwd" || echo "the coffer-manager user was kept; to remove it, run: userdel coffer-manager"
 
 deb: build
 	@packaging/deb "$(ARCH)" "$(built)" PROGRAMS="$(PROGRAMS)" NATIVE="$(NATIVE)"
+
+image: build
+	@packaging/image "$(PROGRAMS)" "$(built)/coffer-image.tar"
 
 release:
 	@packaging/release

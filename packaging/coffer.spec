@@ -17,7 +17,7 @@ Summary: Secrets and PKI vault for clusters
 License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= %{coffer_glibc}
-Requires(post): /usr/sbin/groupadd
+Requires(post): /usr/sbin/groupadd, /usr/sbin/useradd
 Recommends: ca-certificates
 
 %description
@@ -36,21 +36,26 @@ if command -v systemd-sysusers >/dev/null; then
 	systemd-sysusers coffer.conf
 else
 	groupadd --force --system coffer
+	getent passwd coffer-manager >/dev/null ||
+		useradd --system --home-dir / --shell /sbin/nologin coffer-manager
 fi
+# The owner of the state tells which unit this host uses.
+unit=coffer.service
+[ "$(stat -c %%U /var/lib/coffer 2>/dev/null)" != coffer-manager ] || unit=coffer-manager.service
 # The argument is the number of installed versions, which is 2 during an upgrade.
 if [ "$1" = 1 ] && command -v systemctl >/dev/null; then
-	systemctl --quiet enable coffer.service
+	systemctl --quiet enable $unit
 fi
 
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload
 if [ "$1" = 1 ]; then
-	systemctl start coffer.service ||
-		echo "coffer: cofferd did not start: see journalctl -u coffer" >&2
-elif systemctl --quiet is-active coffer.service; then
+	systemctl start $unit ||
+		echo "coffer: cofferd did not start: see journalctl -u $unit" >&2
+elif systemctl --quiet is-active $unit; then
 	# A reload starts the new cofferd and keeps the tasks running. A restart would stop them.
-	systemctl reload coffer.service ||
-		echo "coffer: the new cofferd did not become ready: see journalctl -u coffer" >&2
+	systemctl reload $unit ||
+		echo "coffer: the new cofferd did not become ready: see journalctl -u $unit" >&2
 	if coffer status --format json 2>/dev/null | grep -q '"Locked": *true'; then
 		echo "coffer: this manager is now locked. Unless it unlocks automatically, run
         'coffer cluster unlock' before you upgrade the next one." >&2
@@ -59,8 +64,8 @@ fi
 
 %preun
 [ "$1" = 0 ] || exit 0
-[ ! -d /run/systemd/system ] || systemctl stop coffer.service
-systemctl --quiet disable coffer.service 2>/dev/null || true
+[ ! -d /run/systemd/system ] || systemctl stop coffer.service coffer-manager.service
+systemctl --quiet disable coffer.service coffer-manager.service 2>/dev/null || true
 
 %postun
 [ "$1" = 0 ] || exit 0
@@ -74,7 +79,7 @@ echo "coffer: $state was kept because it may hold the only copy of this node's k
 %config(noreplace) /etc/default/coffer
 %license /usr/share/licenses/coffer
 /usr/bin/*
-/usr/lib/systemd/system/coffer.service
+/usr/lib/systemd/system/coffer*.service
 /usr/lib/sysusers.d/coffer.conf
 /usr/share/bash-completion/completions/coffer
 /usr/share/coffer

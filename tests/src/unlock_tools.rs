@@ -8,8 +8,8 @@ use crate::needs;
 use crate::node::clean_command;
 use crate::packages::debian_image;
 
-const PACKAGES: [&str; 8] =
-    ["clevis", "socat", "ssss", "strace", "swtpm", "systemd", "tang", "tpm2-tools"];
+const PACKAGES: [&str; 9] =
+    ["clevis", "clevis-tpm2", "socat", "ssss", "strace", "swtpm", "systemd", "tang", "tpm2-tools"];
 
 /// A script that adds the image `$0` to `/usr`, below the host's own files, and executes `$@`.
 pub(crate) const OVERLAY: &str = r#"

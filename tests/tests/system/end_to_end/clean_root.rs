@@ -14,6 +14,7 @@ use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
 use coffer_tests::{Run, Scratch, needs, wait_until};
 
+mod dedicated;
 mod release;
 
 /// The time limit for setting up a clean machine and delivering the first secret to a running
@@ -204,7 +205,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", fs::read_to_string(self.scratch.path("log")).unwrap_or_default());
-            eprintln!("{}", self.try_run("journalctl --no-pager -u coffer").stdout);
+            eprintln!("{}", self.try_run("journalctl --no-pager -u 'coffer*'").stdout);
         }
         // `wait` closes the script's stdin first, which stops the machine.
         self.keeper.wait().ok();

@@ -46,6 +46,7 @@ fn uninstall_removes_exactly_what_was_installed() {
         "usr/local/bin/coffer",
         "usr/local/bin/cofferd",
         "usr/local/lib/systemd/system/coffer.service",
+        "usr/local/lib/systemd/system/coffer-manager.service",
         "usr/local/lib/sysusers.d/coffer.conf",
         "usr/local/share/bash-completion/completions/coffer",
         "usr/local/share/coffer/recipes/rotate-common.sh",

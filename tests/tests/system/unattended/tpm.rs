@@ -187,6 +187,25 @@ fn unlock_recipes_refuse_unusable_settings() {
 #[test]
 #[ignore = "needs swtpm and systemd: run .ci/interop unlock"]
 fn unlock_recipes_work_under_the_packaged_unit() {
+    unlock_under_a_unit("coffer");
+}
+
+#[test]
+#[ignore = "needs swtpm and systemd: run .ci/interop unlock"]
+fn unlock_recipes_work_on_a_dedicated_manager() {
+    let machine = unlock_under_a_unit("coffer-manager");
+
+    let setting = "COFFERD_UNLOCK_COMMAND=/usr/share/coffer/recipes/unlock-tpm";
+    machine
+        .run(&format!("echo {setting} >/etc/default/coffer && systemctl restart coffer-manager"));
+    machine.run("coffer cluster init --autolock");
+    wait_until("the status says which line to add", || {
+        machine.try_run("coffer status").stdout.contains("SupplementaryGroups=tss")
+    });
+}
+
+/// Tries both recipes.
+fn unlock_under_a_unit(unit: &str) -> Machine {
     let tools = UnlockTools::for_test();
     let machine = Machine::for_test();
     let wait_for_success = |line: &str| wait_until(line, || machine.try_run(line).code == Some(0));
@@ -194,24 +213,27 @@ fn unlock_recipes_work_under_the_packaged_unit() {
     let wrapper = include_str!("tpm/systemd-creds");
     machine.run(&format!("install /dev/fd/0 /usr/local/bin/systemd-creds <<'END'\n{wrapper}END"));
     machine.run("dpkg --install /media/coffer.deb && /usr/libexec/tangd-keygen /srv");
+    machine.run("systemctl stop coffer");
     machine.run(&format!("systemd-run --working-directory=/srv {SWTPM}"));
     machine.run("systemd-run socat TCP-LISTEN:80,fork 'EXEC:/usr/libexec/tangd /srv'");
     wait_for_success("test -S /srv/tpm && curl --noproxy '*' -fo /srv/adv http://127.0.0.1/adv");
+    machine.run("chgrp coffer /srv/tpm* && chmod g+w /srv/tpm*");
 
     for settings in [
         "unlock-tpm\nCOFFER_TPM_DEVICE=swtpm:path=/srv/tpm",
         "unlock-tang\nCOFFER_TANG_SERVERS=http://127.0.0.1=/srv/adv",
     ] {
         let settings = format!("COFFERD_UNLOCK_COMMAND=/usr/share/coffer/recipes/{settings}");
-        machine.run(&format!("echo '{settings}' >/etc/default/coffer && systemctl restart coffer"));
+        machine.run(&format!("echo '{settings}' >/etc/default/coffer && systemctl restart {unit}"));
         machine.run("coffer cluster init --autolock");
         wait_for_success("test -e /var/lib/coffer/cluster/unlock-key.1");
         // A reload replaces the daemon without restarting the unit, as an upgrade does.
         for action in ["restart", "reload"] {
-            machine.run(&format!("systemctl {action} coffer"));
+            machine.run(&format!("systemctl {action} {unit}"));
             wait_for_success("coffer secret ls && coffer status");
         }
         machine.run("coffer cluster leave --force");
     }
     assert!(!machine.run("journalctl --no-pager").contains("SWMKEY"));
+    machine
 }
