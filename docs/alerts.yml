@@ -10,7 +10,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "cofferd on {{ $labels.instance }} is not responding"
-          description: "Check its log with journalctl -u coffer. A three-manager cluster tolerates only one failure."
+          description: "Check its log with journalctl -u 'coffer*'. A three-manager cluster tolerates only one failure."
       - alert: CofferNoLeader
         expr: coffer_raft_leader_known == 0
         for: 30s
