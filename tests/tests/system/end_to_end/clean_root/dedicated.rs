@@ -58,7 +58,7 @@ fn dedicated_manager_does_a_managers_work_and_nothing_else() {
     machine.run(&format!("{SETTINGS}\n{SWITCH}"));
     machine.run("systemd-analyze security --threshold=20 coffer-manager");
 
-    machine.run("coffer cluster init --api-addr 127.0.0.1:2376");
+    machine.run("coffer cluster init");
     machine.run("printf one | coffer secret create pw -");
     let status = machine.daemon_status();
     assert!(
@@ -104,6 +104,9 @@ fn places_work_only_on_others(machine: &Machine) {
 
 fn reports_to_other_programs(machine: &Machine) {
     machine.run("bash -c 'exec 3<>/dev/tcp/127.0.0.1/9238; printf \"GET /metrics HTTP/1.0\\r\\n\\r\\n\" >&3; grep ^coffer_secrets <&3'");
+
+    // Both daemons are on one machine, so while there were two managers, either could get the port.
+    machine.run("coffer cluster update --api-addr 127.0.0.1:2376");
     machine.run("bash -c ': </dev/tcp/127.0.0.1/2376' && coffer cluster api");
     machine.wait_for("journalctl -t coffer-audit | grep Secrets");
 
