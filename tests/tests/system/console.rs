@@ -4,7 +4,7 @@ mod access;
 mod audit;
 pub(crate) mod browser;
 mod certificates;
-mod folder;
+pub(crate) mod folder;
 mod list;
 mod live;
 mod rollout;

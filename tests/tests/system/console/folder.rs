@@ -8,25 +8,30 @@ use super::value::{Fields, assert_shows, submit};
 use crate::access::people::{Person, as_root, serving_nodes, words};
 use crate::secrets::environments::import;
 
-/// The table of `prod/`, as the script would submit it.
-struct Table<'a> {
+/// A folder's table, as the script would submit it.
+pub(crate) struct Table<'a> {
     console: &'a Console,
+    folder: &'a str,
     seen: Vec<(String, String)>,
 }
 
 impl<'a> Table<'a> {
     fn load(console: &'a Console) -> Self {
-        let page = console.get("secrets?folder=prod/").body;
+        Self::of(console, "prod/")
+    }
+
+    pub(crate) fn of(console: &'a Console, folder: &'a str) -> Self {
+        let page = console.get(&format!("secrets?folder={folder}")).body;
         let seen = page.split("data-name=").skip(1).map(|row| {
             let parts = Vec::from_iter(row.splitn(5, '"'));
             (format!("seen:{}", parts[1]), parts[3].to_owned())
         });
-        Self { console, seen: seen.collect() }
+        Self { console, folder, seen: seen.collect() }
     }
 
     fn post(&self, action: &str, edits: &Fields) -> Response {
         let seen = self.seen.iter().map(|(key, index)| (key.as_str(), index.as_str()));
-        let fields = seen.chain([("folder", "prod/")]).chain(edits.iter().copied());
+        let fields = seen.chain([("folder", self.folder)]).chain(edits.iter().copied());
         self.console.post(action, &Vec::from_iter(fields))
     }
 
@@ -36,7 +41,7 @@ impl<'a> Table<'a> {
         self.post("save", &[edits, &[("reviewed", fingerprint.unwrap())]].concat())
     }
 
-    fn save(&self, edits: &Fields) -> Response {
+    pub(crate) fn save(&self, edits: &Fields) -> Response {
         self.save_reviewed(&self.post("review", edits), edits)
     }
 }
@@ -135,7 +140,7 @@ fn concurrent_changes_are_never_overwritten() {
     }
 
     // The page for pasting has no table, so only the review shows what is replaced.
-    let no_table = Table { console: &console, seen: Vec::new() };
+    let no_table = Table { console: &console, folder: "prod/", seen: Vec::new() };
     let paste = [("paste", "A=mine\nB=mine")];
     let review = no_table.post("review", &paste);
     import(&node, "prod/", "A=later");

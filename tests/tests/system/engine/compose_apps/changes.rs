@@ -1,9 +1,11 @@
 //! Tests what happens to an app after its import: rotations, removals, new services and new hosts.
 
+use coffer_tests::console::Console;
 use coffer_tests::{cluster, wait_until};
 
 use super::*;
 use crate::access::people::{Person, serving_nodes};
+use crate::console::folder::Table;
 use crate::engine::volumes::{link_driver, node_for_engine};
 use crate::volumes::warning;
 
@@ -84,6 +86,11 @@ fn rotation_restarts_only_its_users_and_servers_first() {
     assert!(unfit.contains("stays at version 1"), "{unfit}");
     app.output("docker restart shop-other-1");
     assert_eq!(app.starts("other"), "info");
+
+    let console = Console::start(&node);
+    let saved = Table::of(&console, "prod/shop/").save(&[("set:LEVEL", "debug")]);
+    assert_eq!(saved.status, 303, "{}", saved.text());
+    wait_until("the console's edit reaches the app", || app.starts("other") == "info debug");
 }
 
 #[test]

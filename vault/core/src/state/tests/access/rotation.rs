@@ -7,6 +7,7 @@ use crate::exposure::{CaseAction, ItemState};
 use crate::keys::seal::Plaintext;
 use crate::limits::CASE_PATIENCE_SECS;
 use crate::name::ServiceName;
+use crate::node::{Machine, Node};
 use crate::schedule::plan;
 use crate::secret::canary::{Decision, Failure};
 use crate::secret::rotation::{
@@ -14,6 +15,7 @@ use crate::secret::rotation::{
     ScheduleError, Users,
 };
 use crate::service::{Grant, Mode};
+use crate::state::command::{ManagerDescription, NodeAction};
 
 const DAY: u64 = 86_400;
 
@@ -256,6 +258,20 @@ fn schedule_needs_rights_and_a_suitable_job() {
     assert!(world.take_steps()[0].contains("job bank-job does not exist"));
     assert!(world.error_for("dev", change_rotation(RotationChange::Start)).contains("bank-job"));
     assert_ne!(world.error_for("dev", world.create_version_action(false)), "");
+}
+
+#[test]
+fn job_that_matches_only_dedicated_managers_stops_the_schedule() {
+    let mut world = world_with_due_round(daily("shop-job"));
+    let Node { id, addr, hostname, engine_version, level, .. } =
+        Node::clone(world.state.nodes().next().unwrap());
+    let machine = Some(Machine { is_dedicated: true, ..Machine::default() });
+    let description = ManagerDescription { addr, hostname, engine_version, level, machine };
+    world.apply_as_root([Action::Node(NodeAction::DescribeManager(id, description))]);
+
+    let steps = world.take_steps();
+    assert!(steps.concat().contains("only dedicated managers match job shop-job"), "{steps:?}");
+    assert_eq!(world.db().versions.len(), 1);
 }
 
 #[test]
