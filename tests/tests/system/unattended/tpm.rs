@@ -194,6 +194,8 @@ fn unlock_recipes_work_under_the_packaged_unit() {
 #[ignore = "needs swtpm and systemd: run .ci/interop unlock"]
 fn unlock_recipes_work_on_a_dedicated_manager() {
     let machine = unlock_under_a_unit("coffer-manager");
+    let as_root = machine.try_run("/usr/share/coffer/recipes/unlock-tang decrypt");
+    assert_fails(&as_root, "runuser -u coffer-manager");
 
     let setting = "COFFERD_UNLOCK_COMMAND=/usr/share/coffer/recipes/unlock-tpm";
     machine
