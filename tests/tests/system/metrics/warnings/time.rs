@@ -460,7 +460,8 @@ fn revocation_stays_published_during_a_hold() {
 fn workers_reconnect_after_all_clocks_were_behind() {
     let nodes = faketime::nodes::<3>();
     let [manager, renewed, joined] = &nodes;
-    let daemons = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
+    let _manager = WatchedNode::start(manager, &[]);
+    let founder = WatchedNode::start(renewed, &[]);
     // The founder of a cluster would take its own expired certificate for an outage, after which
     // all workers may return.
     run(renewed, "cluster init");
@@ -477,9 +478,13 @@ fn workers_reconnect_after_all_clocks_were_behind() {
     nodes.iter().for_each(|node| faketime::step(node, -JUMP));
     wait_for_expiry(manager, -310);
     wait_for_expiry(renewed, -310);
+
+    // A running process notices a step only after a while, and this one has no certificate to show it.
+    let newcomer = WatchedNode::start(joined, &[]);
     add_worker(joined, manager);
+
     nodes.iter().for_each(|node| faketime::step(node, 0));
-    for worker in &daemons[1..] {
+    for worker in [&founder, &newcomer] {
         worker.kill();
         worker.restart(&[]);
         wait_for_expiry(worker.node, 90);
