@@ -31,8 +31,15 @@ pub struct Endpoints {
     pub device: Option<HttpsUrl>,
     /// Whether the provider's redirects include the `iss` parameter (RFC 9207).
     pub sends_issuer: bool,
-    /// Whether the client secret goes into the request's body instead of a header.
-    pub needs_secret_in_body: bool,
+    /// The ways to send the client secret, in the order in which to try them.
+    pub secret_methods: &'static [SecretMethod],
+}
+
+/// The place of the client secret in a request (RFC 6749, section 2.3.1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretMethod {
+    Header,
+    Body,
 }
 
 /// The result of exchanging a code. It deliberately does not implement `Debug`.
@@ -77,6 +84,16 @@ impl Endpoints {
         let optional = |field| fields.get(field).and_then(Value::as_str).map(|_| url(field));
         let methods = fields.get("token_endpoint_auth_methods_supported").and_then(Value::as_array);
         let supports = |name| methods.is_some_and(|methods| methods.iter().any(|m| m == name));
+
+        // The header is the default, but some providers forget to decode it, and so reject a secret
+        // with punctuation.
+        let secret_methods: &[_] =
+            match (supports("client_secret_basic"), supports("client_secret_post")) {
+                (_, false) => &[SecretMethod::Header],
+                (true, true) => &[SecretMethod::Header, SecretMethod::Body],
+                (false, true) => &[SecretMethod::Body],
+            };
+
         let sends_issuer = fields.get("authorization_response_iss_parameter_supported");
         Ok(Self {
             authorization: url("authorization_endpoint")?,
@@ -84,8 +101,7 @@ impl Endpoints {
             user_info: optional("userinfo_endpoint").transpose()?,
             device: optional("device_authorization_endpoint").transpose()?,
             sends_issuer: sends_issuer.is_some_and(|flag| flag == true),
-            needs_secret_in_body: supports("client_secret_post")
-                && !supports("client_secret_basic"),
+            secret_methods,
         })
     }
 }
@@ -124,6 +140,14 @@ impl DeviceCodes {
             lifetime_secs: secs("expires_in", 600).clamp(60, 900),
         })
     }
+}
+
+/// Returns whether a response rejects the client's credentials.
+pub fn is_invalid_client(status: u16, body: &[u8]) -> bool {
+    matches!(
+        parse_response(status, body),
+        Err(ResponseError::Refused { code: "invalid_client", .. })
+    )
 }
 
 /// Returns the fields of a successful response. Providers differ in the status of their errors.
@@ -185,8 +209,28 @@ mod tests {
         for field in ["authorization_endpoint", "token_endpoint", "userinfo_endpoint"] {
             assert_eq!(parse(field, json!("http://id")), Err(DiscoveryError::Endpoint(field)));
         }
-        let methods = parse("token_endpoint_auth_methods_supported", json!(["client_secret_post"]));
-        assert!(methods.unwrap().needs_secret_in_body);
+    }
+
+    #[test]
+    fn secret_goes_into_the_body_only_if_offered() {
+        use SecretMethod::{Body, Header};
+
+        for (offered, expected) in [
+            (json!(null), &[Header][..]),
+            (json!(["client_secret_basic"]), &[Header]),
+            (json!(["client_secret_post"]), &[Body]),
+            (json!(["client_secret_post", "client_secret_basic"]), &[Header, Body]),
+        ] {
+            let document = json!({
+                "issuer": "https://id",
+                "authorization_endpoint": "https://id/a",
+                "token_endpoint": "https://id/t",
+                "token_endpoint_auth_methods_supported": offered,
+            });
+
+            let endpoints = Endpoints::parse(document.to_string().as_bytes(), "https://id");
+            assert_eq!(endpoints.unwrap().secret_methods, expected, "{offered}");
+        }
     }
 
     #[test]

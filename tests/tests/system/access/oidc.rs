@@ -110,6 +110,9 @@ fn confidential_client_logs_in_through_a_follower_and_keeps_its_secret() {
     let refusal = assert_refused(office.log_in("gail", "login"), "the claim hd=example.com");
     assert!(refusal.contains("groups") && refusal.contains("Missing: hd"), "{refusal}");
 
+    fs::write(office.scratch.path("fault"), "misreads").unwrap();
+    office.log_in("rita", "login").assert_success();
+
     for (fault, expected) in [
         ("hangs", "no usable response"),
         ("floods", "no usable response"),

@@ -23,6 +23,10 @@ const FAULTS = {
     while (fs.existsSync('fault')) await setTimeout(20);
     proceed();
   }],
+  // Some providers compare the header with the secret without decoding it.
+  misreads: ['/token', (response, proceed) => response.req.headers.authorization
+    ? response.writeHead(401).end(JSON.stringify({ error: 'invalid_client' }))
+    : proceed()],
   echoes: ['/token', (response) => response.writeHead(400).end(JSON.stringify({ error: CLIENT_SECRET }))],
   lies: ['/me', (response) => response.end(JSON.stringify({ sub: 'olga', hd: 'example.com', groups: ['Ops'] }))],
 };

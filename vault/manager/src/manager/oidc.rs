@@ -17,7 +17,9 @@ use coffer_core::state::State;
 use coffer_http::{Body, encode_form, percent_encode};
 use coffer_os::error_chain::chain;
 use coffer_pki::jwt::Jwt;
-use coffer_pki::oidc::{DeviceCodes, Endpoints, ResponseError, Tokens};
+use coffer_pki::oidc::{
+    DeviceCodes, Endpoints, ResponseError, SecretMethod, Tokens, is_invalid_client,
+};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::url::HttpsUrl;
 use hyper::Request;
@@ -199,9 +201,27 @@ impl<'a> Exchange<'a> {
         Tokens::parse(status, &body).map_err(|error| self.rejection(error))
     }
 
-    /// Posts a form with the client's credentials (RFC 6749, section 2.3.1).
+    /// Posts a form with the client's credentials, in a second way if the first is rejected.
     async fn post(
         &self,
+        url: &HttpsUrl,
+        fields: &[(&str, &str)],
+    ) -> Result<(u16, Body), JwtLoginError> {
+        let mut methods = self.endpoints.secret_methods.iter().copied();
+        let first = methods.next().unwrap_or(SecretMethod::Header);
+        let (status, body) = self.post_with(first, url, fields).await?;
+
+        match methods.next().filter(|_| self.attempt.client.secret.is_some()) {
+            Some(second) if is_invalid_client(status, &body) => {
+                self.post_with(second, url, fields).await
+            }
+            Some(_) | None => Ok((status, body)),
+        }
+    }
+
+    async fn post_with(
+        &self,
+        method: SecretMethod,
         url: &HttpsUrl,
         fields: &[(&str, &str)],
     ) -> Result<(u16, Body), JwtLoginError> {
@@ -211,7 +231,7 @@ impl<'a> Exchange<'a> {
         let mut request =
             Request::post(url.target()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         match &secret {
-            Some(secret) if self.endpoints.needs_secret_in_body => {
+            Some(secret) if method == SecretMethod::Body => {
                 fields.extend([("client_id", id.as_str()), ("client_secret", secret)]);
             }
             Some(secret) => {
