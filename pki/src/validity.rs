@@ -23,6 +23,11 @@ pub struct Validity {
 }
 
 impl Validity {
+    /// Like `from_first_certificate`, if only whitespace comes before the certificate.
+    pub fn from_leading_certificate(text: &[u8]) -> Option<Self> {
+        text.trim_ascii_start().starts_with(BEGIN).then(|| Self::from_first_certificate(text))?
+    }
+
     /// Returns the validity of the first PEM certificate in `text`, which is the leaf in a server's
     /// chain. Returns `None` if it is missing or malformed.
     pub fn from_first_certificate(text: &[u8]) -> Option<Self> {

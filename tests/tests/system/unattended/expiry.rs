@@ -83,6 +83,46 @@ fn expiry_date_stays_with_its_value() {
 }
 
 #[test]
+fn secret_expires_with_its_certificate() {
+    const CERTIFICATE: &str = include_str!("../../../../pki/vectors/authority-p384.pem");
+    const NOT_AFTER: &str = "2046-12-12T16:54:41Z";
+    let node = Node::for_test();
+    let daemon = node.start_cluster();
+
+    let put =
+        |data| Client::socket(&node).post("coffer/data/tls", &json!({ "data": data })).expect(200);
+    put(json!({ "cert": CERTIFICATE, "key": "k" }));
+    assert_eq!(expiry(&node, "tls", "ExpiresAt"), NOT_AFTER);
+    as_root(&node, "secret cp tls copy");
+    put(json!({ "cert": "-----BEGIN CERTIFICATE-----\nnone\n-----END CERTIFICATE-----" }));
+    write(&node, "secret rotate --field cert copy", "gone").assert_success();
+    assert_eq!(list_secrets(&node, "any"), "");
+
+    // An object keeps its date, unless a new certificate expires sooner.
+    as_root(&node, "secret update --expires 2100-01-31 tls");
+    put(json!({ "cert": CERTIFICATE }));
+    assert_eq!(expiry(&node, "tls", "ExpiresAt"), NOT_AFTER);
+    as_root(&node, "secret update --expires 2100-01-31 tls");
+    put(json!({ "cert": CERTIFICATE, "note": "n" }));
+    assert_eq!(expiry(&node, "tls", "ExpiresAt"), DATE);
+    as_root(&node, "secret rm tls");
+
+    write(&node, "secret create --warn-before 9999d pem", CERTIFICATE).assert_success();
+    daemon.kill();
+    let _daemon = node.start();
+    assert!(as_root(&node, "status").contains("pem on 2046-12-12"));
+
+    as_root(&node, "secret update --expires 2100-01-31 pem");
+    assert_eq!(expiry(&node, "pem", "ExpiresAt"), DATE);
+    as_root(&node, "secret update --expires never pem");
+    assert_eq!(list_secrets(&node, "any"), "");
+
+    // The override belongs to one version.
+    write(&node, "secret rotate pem", &format!("\n{CERTIFICATE}")).assert_success();
+    assert_eq!(expiry(&node, "pem", "ExpiresAt"), NOT_AFTER);
+}
+
+#[test]
 fn expiry_survives_copy_rename_undelete_and_restart() {
     let node = Node::for_test();
     let daemon = node.start_cluster();

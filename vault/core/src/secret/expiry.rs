@@ -19,7 +19,8 @@ const GROWTH_BYTES: u64 = 200 + SETTINGS_BYTES + DATE_BYTES;
 /// A secret's expiry settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Expiry {
-    /// The expiry dates by version. A date describes one value, so a rollback restores it.
+    /// The expiry dates by version. A date describes one value, so a rollback restores it. It is
+    /// zero for a certificate that should never expire.
     pub dates: BTreeMap<u32, Timestamp>,
     /// How long after its creation each version expires, or 0 for never.
     pub max_age_secs: u32,
@@ -163,34 +164,53 @@ impl Secret {
     }
 
     /// Returns when the current version expires: on its date or at the maximum age, whichever comes
-    /// first.
+    /// first. Without a date, a certificate's own counts.
     pub fn deadline(&self) -> Option<Deadline> {
-        let expiry = &self.versions.lifecycle()?.expiry;
+        let expiry = self.expiry();
         let version = self.current_version()?;
+
         let age = expiry.max_age_secs;
         let by_age = (age > 0).then(|| version.created_at.plus(nanos(age)));
-        let by_date = expiry.dates.get(&version.number).copied();
+        let by_date = match expiry.dates.get(&version.number) {
+            Some(date) => Some(*date).filter(|date| date.nanos() > 0),
+            None => version.form.certificate_expiry(),
+        };
+
         let expires_at = by_date.into_iter().chain(by_age).min()?;
         let warn_ns = expires_at.nanos().saturating_sub(nanos(expiry.lead_secs()));
         Some(Deadline { warn_at: Timestamp::from_nanos(warn_ns), expires_at })
     }
 
+    /// Returns when the certificate at the start of the current version, or of a field, expires.
+    pub fn certificate_expiry(&self) -> Option<Timestamp> {
+        self.current_version()?.form.certificate_expiry()
+    }
+
     /// Returns the settings for a copy of the current version. The deadline becomes the copy's
     /// date, because copying a value does not reset its age.
     pub fn expiry_of_copy(&self) -> ExpiryChange {
+        // The copy has the same certificate, whose date a renewal must not inherit.
+        let deadline = self.deadline().map(|deadline| deadline.expires_at);
+        let date = deadline.filter(|date| Some(*date) != self.certificate_expiry());
+
         let if_set = |secs| (secs > 0).then_some(secs);
         ExpiryChange {
-            date: self.deadline().map(|deadline| deadline.expires_at),
+            date: date.or_else(|| self.expiry().dates.get(&self.current()).copied()),
             max_age_secs: if_set(self.expiry().max_age_secs),
             warn_secs: if_set(self.expiry().warn_secs),
         }
     }
 
     /// Returns the date that a new version inherits. Raw bytes replace the whole value, but an
-    /// object may still have the field that expires, so its warning must not end silently.
+    /// object may still have the field that expires, so its warning must not end silently. Nor
+    /// may that date hide a new certificate's.
     pub(crate) fn inherited_date(&self, form: &Form) -> Option<Timestamp> {
         let dates = &self.versions.lifecycle()?.expiry.dates;
-        dates.get(&self.current()).copied().filter(|_| form.is_object())
+        let date = dates.get(&self.current()).copied().filter(|_| form.is_object())?;
+
+        let new_certificate =
+            form.certificate_expiry().filter(|end| Some(*end) != self.certificate_expiry());
+        new_certificate.is_none_or(|end| date.nanos() > 0 && date < end).then_some(date)
     }
 
     /// Applies a change, whose date is for version `number`.
@@ -198,10 +218,18 @@ impl Secret {
         let Some(ExpiryChange { date, max_age_secs, warn_secs }) = change.non_empty() else {
             return;
         };
+        let version = self.version(number);
+        let has_certificate =
+            version.is_some_and(|version| version.form.certificate_expiry().is_some());
+
         self.change_lifecycle(|lifecycle| {
             let expiry = &mut lifecycle.expiry;
-            expiry.dates.extend(date.map(|date| (number, date)));
-            expiry.dates.retain(|_, date| date.nanos() > 0);
+            match date {
+                Some(date) if date.nanos() == 0 && !has_certificate => expiry.dates.remove(&number),
+                Some(date) => expiry.dates.insert(number, date),
+                None => None,
+            };
+
             expiry.max_age_secs = max_age_secs.unwrap_or(expiry.max_age_secs);
             expiry.warn_secs = warn_secs.unwrap_or(expiry.warn_secs);
         });

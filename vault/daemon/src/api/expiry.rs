@@ -50,6 +50,8 @@ pub(super) fn replaces_dated(state: &State, ids: &[ObjectId], numbers: &[u32]) -
         let Some(secret) = state.secrets().get(*id) else { return false };
         let replaced = Some(secret.current()).filter(|current| current != number);
         let replaced = replaced.or_else(|| secret.tags.get(&VersionLabel::previous()));
-        replaced.is_some_and(|number| secret.expiry().dates.contains_key(&number))
+
+        let date = replaced.and_then(|number| secret.expiry().dates.get(&number));
+        date.is_some_and(|date| date.nanos() > 0)
     })
 }

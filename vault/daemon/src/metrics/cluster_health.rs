@@ -142,7 +142,7 @@ impl ClusterHealth {
             backups: cluster.map_or_default(|cluster| cluster.backups.clone()),
             webhook: state.webhook().map_or_default(|webhook| webhook.status.clone()),
             silent_engines: silent_engines(state),
-            stored_certificates: manager.metrics().stored_certificates.list_with_names(state),
+            stored_certificates: manager.metrics().stored_certificates.list_undated(state),
             expiry: ExpiryProblems::default(),
             services: ServiceProblems::default(),
             rotations: Vec::new(),

@@ -178,7 +178,8 @@ impl Manager {
         versions.iter().map(seal_one).collect()
     }
 
-    /// Returns the form of a new value, with its fingerprints if it is a secret.
+    /// Returns the form of a new value, with its fingerprints and any certificate's expiry if it is
+    /// a secret.
     pub(super) fn form_of(
         &self,
         class: Class,
@@ -190,6 +191,8 @@ impl Manager {
         if !class.is_secret() {
             return Ok(form);
         }
+
+        let form = form.with_certificate_expiry(value);
         Ok(form.with_fingerprints(fingerprints(self.fingerprint_key()?, id, is_object, value)))
     }
 

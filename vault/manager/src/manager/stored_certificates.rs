@@ -43,9 +43,18 @@ impl StoredCertificates {
 
     /// Returns all entries with their objects' names.
     pub fn list_with_names(&self, state: &State) -> Vec<StoredCertificate> {
+        self.list_where(state, |_| true)
+    }
+
+    /// Leaves out the secrets that expire with their certificates, and so have their own warning.
+    pub fn list_undated(&self, state: &State) -> Vec<StoredCertificate> {
+        self.list_where(state, |object| object.certificate_expiry().is_none())
+    }
+
+    fn list_where(&self, state: &State, is_listed: fn(&Secret) -> bool) -> Vec<StoredCertificate> {
         let findings = self.0.lock();
         let certificates = findings.iter().filter_map(|((class, id), (_, validity))| {
-            let name = &state.of_class(*class).get(*id)?.name;
+            let name = &state.of_class(*class).get(*id).filter(|object| is_listed(object))?.name;
             Some(StoredCertificate { object: format!("{class} {name}"), validity: *validity })
         });
         certificates.collect()

@@ -31,9 +31,17 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
     let watched = [&managers[0], &managers[1], &managers[2]];
     nodes[0].create_secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
     nodes[0].create_secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
+
+    // Without the key before it, a certificate gives its secret a date, which has its own warning.
+    let bundle = certificate_expiring_in(DAY);
+    let certificate = &bundle[bundle.find("-----BEGIN CERTIFICATE").unwrap()..];
+    nodes[0].create_secret("dated", certificate.as_bytes());
+
     wait_for_warning(TEXT, &watched);
     let output = nodes[1].coffer(&["status"]).stdout;
     assert!(output.contains("secret web-tls on ") && !output.contains("api-tls"), "{output}");
+    assert!(output.contains("dated on ") && !output.contains("secret dated"), "{output}");
+
     let rotate_args = ["secret", "rotate", "web-tls", "-"];
     nodes[1]
         .coffer_with_input(&rotate_args, certificate_expiring_in(300 * DAY).as_bytes())

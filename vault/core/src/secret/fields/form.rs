@@ -2,13 +2,15 @@
 
 use std::sync::{Arc, LazyLock};
 
+use coffer_pki::validity::Validity;
 use ring::digest;
 
-use super::{FIELDS_MAX, FieldName, FieldsError, parse_members};
+use super::{FIELDS_MAX, FieldName, FieldsError, parse_members, split};
 use crate::environment::{is_word, parse_value};
 use crate::exposure::Fingerprint;
 use crate::id::ObjectId;
 use crate::keys::seal::Plaintext;
+use crate::time::Timestamp;
 
 /// The size of the two allocations that hold an object's digests, excluding the digests.
 const OVERHEAD_BYTES: usize = 64;
@@ -26,7 +28,7 @@ type NameDigest = [u8; 8];
 /// protect a granted field. They confirm a guessed name, but reveal nothing about its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Form {
-    structure: Option<Arc<Structure>>,
+    details: Option<Arc<Details>>,
     /// Empty for a config.
     fingerprints: Fingerprints,
 }
@@ -53,6 +55,13 @@ impl FieldDigest {
 
 /// Any form but a word.
 #[derive(Debug, PartialEq, Eq)]
+struct Details {
+    structure: Structure,
+    /// When the certificate at the start of the value, or of one of its fields, expires.
+    expiry_secs: Option<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Structure {
     /// Text that a shell might expand.
     Text,
@@ -81,7 +90,45 @@ impl Form {
     }
 
     fn new(structure: Structure) -> Self {
-        Self { structure: Some(Arc::new(structure)), ..Self::default() }
+        Self {
+            details: Some(Arc::new(Details { structure, expiry_secs: None })),
+            ..Self::default()
+        }
+    }
+
+    fn structure(&self) -> Option<&Structure> {
+        Some(&self.details.as_ref()?.structure)
+    }
+
+    /// Adds the expiry of the certificate that the value starts with, or the earliest in its fields.
+    /// A malformed certificate has none, and neither has one that lasts beyond the year 2106.
+    #[must_use]
+    pub fn with_certificate_expiry(self, value: &Plaintext) -> Self {
+        let value = value.expose();
+        let expiry_of =
+            |text: &[u8]| Some(Validity::from_leading_certificate(text)?.not_after_secs);
+
+        let expiry_secs = if !self.is_object() {
+            expiry_of(value)
+        } else if str::from_utf8(value).is_ok_and(|text| text.contains("-BEGIN CERTIFICATE-")) {
+            split(value).iter().flatten().filter_map(|(_, field)| expiry_of(field.expose())).min()
+        } else {
+            None
+        };
+
+        // A time of zero would mean "never".
+        self.expiring(expiry_secs.and_then(|secs| secs.max(1).try_into().ok()))
+    }
+
+    fn expiring(mut self, expiry_secs: Option<u32>) -> Self {
+        if let Some(structure) = self.structure().filter(|_| expiry_secs.is_some()).cloned() {
+            self.details = Some(Arc::new(Details { structure, expiry_secs }));
+        }
+        self
+    }
+
+    pub fn certificate_expiry(&self) -> Option<Timestamp> {
+        Some(Timestamp::from_secs(self.details.as_ref()?.expiry_secs?.into()))
     }
 
     #[must_use]
@@ -114,22 +161,35 @@ impl Form {
 
     /// Parses the result of `to_stored`. Returns `None` if its length is invalid.
     pub fn parse_stored(stored: Option<&[u8]>) -> Option<Self> {
-        match stored.map(<[u8]>::as_chunks) {
-            None => Some(Self::default()),
-            Some((digests, [])) => Self::of_digests(digests.into()),
-            Some(([], [0])) => Some(BINARY.clone()),
-            Some(([], [1])) => Some(TEXT.clone()),
-            Some(_) => None,
-        }
+        let Some(stored) = stored else { return Some(Self::default()) };
+
+        let (digests, rest) = stored.as_chunks();
+        let (kind, expiry_secs) = match rest.split_last_chunk() {
+            Some((kind, expiry)) => (kind, Some(u32::from_be_bytes(*expiry))),
+            None => (rest, None),
+        };
+
+        let form = match (digests, kind) {
+            (digests, []) => Self::of_digests(digests.into())?,
+            ([], [0]) => BINARY.clone(),
+            ([], [1]) => TEXT.clone(),
+            _ => return None,
+        };
+        Some(form.expiring(expiry_secs))
     }
 
-    /// Returns an object's concatenated digests, `None` for a word, and otherwise one byte.
+    /// Returns an object's concatenated digests, `None` for a word, and otherwise one byte. A
+    /// certificate's expiry follows in four more.
     pub fn to_stored(&self) -> Option<Vec<u8>> {
-        Some(match self.structure.as_deref()? {
+        let Details { structure, expiry_secs } = self.details.as_deref()?;
+
+        let mut stored = match structure {
             Structure::Binary => vec![0],
             Structure::Text => vec![1],
             Structure::Object(digests) => digests.concat(),
-        })
+        };
+        stored.extend(expiry_secs.iter().flat_map(|secs| secs.to_be_bytes()));
+        Some(stored)
     }
 
     pub fn is_object(&self) -> bool {
@@ -138,20 +198,21 @@ impl Form {
 
     /// Returns whether the value is raw text that fits in an environment variable.
     pub fn is_text(&self) -> bool {
-        matches!(self.structure.as_deref(), None | Some(Structure::Text))
+        matches!(self.structure(), None | Some(Structure::Text))
     }
 
     /// Returns whether the value is text with only letters, digits, `-` and `_`.
     pub fn is_word(&self) -> bool {
-        self.structure.is_none()
+        self.details.is_none()
     }
 
     fn digests(&self) -> Option<&[NameDigest]> {
-        if let Structure::Object(digests) = self.structure.as_deref()? {
-            Some(digests)
-        } else {
-            None
-        }
+        if let Structure::Object(digests) = self.structure()? { Some(digests) } else { None }
+    }
+
+    /// Returns the digests of an object's fields.
+    pub(crate) fn fields(&self) -> impl Iterator<Item = FieldDigest> {
+        self.digests().into_iter().flatten().map(|digest| FieldDigest(u64::from_be_bytes(*digest)))
     }
 
     /// Returns whether the value is an object with this field. `id` is the secret's ID.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coffer_core::access::{Kind, Rights, Verb};
 use coffer_core::health::timeline::Timeline;
+use coffer_core::name::Folded;
 use coffer_core::node::{NodeStatus, Role};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
@@ -146,8 +147,14 @@ fn expiries(manager: &Manager, state: &State, rights: &Rights) -> Vec<v1::Upcomi
     };
     let now = manager.now();
     let secrets = state.next_expiries(rights, now, ENTRIES_MAX).into_iter();
-    let secrets = secrets.map(|secret| entry(Kind::Secret, &secret.name, secret.expires_at, false));
-    let stored = manager.metrics().stored_certificates.list_with_names(state);
+    let secrets = secrets.map(|secret| {
+        let stored = state.secrets().by_name(&Folded::of(&secret.name));
+        let certificate_expiry = stored.and_then(|stored| stored.certificate_expiry());
+        let is_certificate = certificate_expiry == Some(secret.expires_at);
+        entry(Kind::Secret, &secret.name, secret.expires_at, is_certificate)
+    });
+
+    let stored = manager.metrics().stored_certificates.list_undated(state);
     let certificates = stored.iter().filter_map(|certificate| {
         let (kind, name) = certificate.object.split_once(' ')?;
         let kind = Kind::parse(kind).ok()?;
