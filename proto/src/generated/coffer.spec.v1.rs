@@ -91,7 +91,7 @@ pub struct ServiceSpec {
     pub has_roots: bool,
 }
 /// The folders that a service or volume follows.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Environment {
     /// Paths that end with "/". Later folders override earlier ones.
     #[prost(string, repeated, tag = "1")]
@@ -107,6 +107,18 @@ pub struct Environment {
     /// The key for the codes in a Compose app's placeholders. A volume that has one shows no files.
     #[prost(string, tag = "5")]
     pub placeholder_tag: ::prost::alloc::string::String,
+    /// The managers keep this list. Leaving an entry out fixes its names anew.
+    #[prost(message, repeated, tag = "6")]
+    pub field_sources: ::prost::alloc::vec::Vec<FieldSource>,
+}
+/// A granted secret whose fields become variables.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FieldSource {
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    /// With fixed names, the digests of the only fields that do.
+    #[prost(uint64, repeated, tag = "2")]
+    pub fixed_fields: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Platform {

@@ -56,6 +56,8 @@ pub(super) enum RunError {
     Value { class: Class, name: String, source: ValueError },
     #[error("{class} {name}")]
     Template { class: Class, name: String, source: RenderError },
+    #[error("{0}")]
+    Fields(String),
     #[error("certificate {0}: {1}")]
     Certificate(String, String),
     #[error("cannot render the task's environment and hostname")]

@@ -28,7 +28,7 @@ use crate::reports::Reports;
 use crate::task_start::RunError;
 use crate::task_versions::TaskVersions;
 use crate::templates::Recipient;
-use crate::volumes::{RestoreState, Source, Volumes};
+use crate::volumes::{RestoreState, Source, Volumes, field_files};
 use crate::{Agent, Value, Work, task_files};
 
 /// The pause before a failed update is repeated, in case it lacked memory or a certificate.
@@ -355,6 +355,10 @@ impl Updater {
                 inputs.extend(included.map(|included| (key, included.clone())));
             }
         }
+
+        let fields = field_files(&self.recipient.spec, &files, self.published.as_ref());
+        files.extend(fields.map_err(RunError::Fields)?);
+
         if let Some(volume) = assignment.volume.as_ref().filter(|volume| !volume.roots.is_empty()) {
             files.push(certificates::public_file(self.facts.service, ROOTS_FILE, &volume.roots)?);
         }

@@ -7,6 +7,7 @@
 mod containers;
 pub mod credentials;
 mod driver;
+mod fields;
 mod files;
 mod ledger;
 mod manifest;
@@ -41,6 +42,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+pub(crate) use fields::field_files;
 use files::Files;
 use ledger::Ledger;
 use observer::{OpenWatch, PendingOpens};

@@ -1,14 +1,20 @@
 //! Environments: folders of secrets, and the rules that turn them into variables.
 
-use std::collections::BTreeSet;
+pub mod fields;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::LazyLock;
 
+use crate::id::ObjectId;
 use crate::name::{Folded, SecretName, VariableName};
 use crate::placeholder::Tag;
+use crate::secret::fields::FieldDigest;
 
 /// The file in a volume that lists its variables, each as a line `NAME=PATH`. It holds no values.
 pub const INDEX_FILE: &str = ".coffer-variables";
+/// The directory in a volume that has a file for each variable that comes from a field.
+pub const FIELDS_DIR: &str = ".coffer-fields";
 /// The systemd credential that holds all of a volume's variables.
 pub const CREDENTIAL: &str = "coffer.env";
 /// The socket in the run directory from which the container runtime gets variables.
@@ -62,10 +68,13 @@ pub struct Environment {
     /// Later folders override earlier ones.
     pub folders: Vec<Folder>,
     pub has_variables: bool,
-    /// The dangerous variables that the folders may set.
+    /// The dangerous variables that the folders and fields may set.
     pub allowed: BTreeSet<VariableName>,
     /// Unless it is empty, the full names of the only secrets that are followed.
     pub fixed_names: BTreeSet<Folded>,
+    /// The granted objects whose fields become variables. With fixed names, each has the digests of
+    /// the only fields that do. The state keeps this up to date.
+    pub field_sources: BTreeMap<ObjectId, BTreeSet<FieldDigest>>,
     /// Set for a volume whose secrets only fill in placeholders. It shows no files.
     pub tag: Option<Tag>,
 }
@@ -146,7 +155,13 @@ impl Environment {
         let folders = self.folders.iter().map(Folder::as_str);
         let allowed = self.allowed.iter().map(VariableName::as_str);
         let texts = folders.chain(allowed).chain(self.fixed_names.iter().map(Folded::as_str));
-        texts.map(|text| text.len().saturating_add(size_of::<String>())).sum()
+        let texts = texts.map(|text| text.len().saturating_add(size_of::<String>()));
+        texts.chain([self.field_entries().saturating_mul(size_of::<String>())]).sum()
+    }
+
+    /// Returns the number of field sources and of their fixed fields.
+    pub(crate) fn field_entries(&self) -> usize {
+        self.field_sources.values().map(|fixed| fixed.len().saturating_add(1)).sum()
     }
 }
 

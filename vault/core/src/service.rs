@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::access::{Approver, Names, SubjectName};
 use crate::catalog::labels::{self as catalog_labels, CatalogLabelError};
-use crate::environment::{FOLDERS_MAX, INDEX_FILE};
+use crate::environment::{FIELDS_DIR, FOLDERS_MAX, INDEX_FILE};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{
@@ -63,6 +63,7 @@ pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
 pub use start::LaunchSettings;
 pub use target::TargetPathError;
+pub(crate) use task_spec::PUBLIC_MODE;
 pub use task_spec::{
     Delivery, Follow, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RawFileOptions,
     RunAs, SecretUpdate, Stop, TaskSpec, TaskSpecError, Workdir,
@@ -103,7 +104,7 @@ pub enum SpecError {
         "this volume fills in a Compose app's placeholders and shows no files, so it can only follow one folder: create another volume for files or variables"
     )]
     Placeholders,
-    #[error("the target {INDEX_FILE} is reserved for the list of a volume's variables")]
+    #[error("the targets {INDEX_FILE} and {FIELDS_DIR} are reserved for a volume's variables")]
     ReservedTarget,
     #[error("too many folders: the limit is {FOLDERS_MAX}")]
     FoldersTooMany,
@@ -218,6 +219,7 @@ impl ServiceSpec {
             ("environment entries", self.task.env.len()),
             ("allowed variables", self.task.environment.allowed.len()),
             ("fixed names", self.task.environment.fixed_names.len()),
+            ("fixed fields", self.task.environment.field_entries()),
             ("labels", self.labels.as_map().len()),
         ];
         let oversized = counts.into_iter().find(|(_, count)| *count > SERVICE_ENTRIES_MAX);

@@ -13,6 +13,7 @@ mod crl;
 pub mod disk_lock;
 pub mod enrollment;
 mod external_ca;
+mod field_variables;
 mod files;
 mod growth;
 mod holder_reports;

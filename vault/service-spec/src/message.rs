@@ -7,6 +7,7 @@ use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target, VariableName};
 use coffer_core::placeholder::Tag;
+use coffer_core::secret::fields::FieldDigest;
 use coffer_core::secret::fields::FieldName;
 use coffer_core::secret::{Class, VersionRef};
 use coffer_core::service::volume::VolumeSpec;
@@ -18,6 +19,7 @@ use coffer_core::service::{
 use coffer_core::time::Timestamp;
 use coffer_proto::{bound, spec, v1};
 use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use crate::container::{decode_container, encode_container, port_from_message, port_message};
 pub use crate::message_error::MessageError;
@@ -182,8 +184,14 @@ fn encode_environment(environment: &Environment) -> Option<spec::Environment> {
         has_variables: environment.has_variables,
         allowed: environment.allowed.iter().map(ToString::to_string).collect(),
         fixed_names: environment.fixed_names.iter().map(|name| name.as_str().to_owned()).collect(),
+        field_sources: environment.field_sources.iter().map(encode_field_source).collect(),
         placeholder_tag: environment.tag.as_ref().map_or_default(ToString::to_string),
     })
+}
+
+fn encode_field_source((id, fixed): (&ObjectId, &BTreeSet<FieldDigest>)) -> spec::FieldSource {
+    let fixed_fields = fixed.iter().map(|digest| digest.0).collect();
+    spec::FieldSource { secret: id.to_string(), fixed_fields }
 }
 
 fn decode_environment(message: &spec::Environment) -> Result<Environment, MessageError> {
@@ -192,8 +200,15 @@ fn decode_environment(message: &spec::Environment) -> Result<Environment, Messag
         return Err(MessageError::Range { field: "placeholder_tag" });
     }
 
+    let mut field_sources = BTreeMap::new();
+    for source in &message.field_sources {
+        let fixed = source.fixed_fields.iter().copied().map(FieldDigest).collect();
+        field_sources.insert(ObjectId::parse(&source.secret)?, fixed);
+    }
+
     Ok(Environment {
         tag,
+        field_sources,
         folders: message
             .folders
             .iter()

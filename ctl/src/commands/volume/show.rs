@@ -425,7 +425,7 @@ fn to_json(volume: &Volume) -> Value {
             "Certificates": holder.certificates,
         })
     };
-    let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag } =
+    let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag, .. } =
         environment(volume);
     json!({
         "ID": volume.id,

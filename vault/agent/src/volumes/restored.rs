@@ -14,6 +14,7 @@ use coffer_fusefs::File;
 use serde::{Deserialize, Serialize};
 
 use super::Source;
+use super::fields::is_from;
 
 /// The bit that marks a version number as lost.
 pub(super) const LOST: u32 = 1 << 31;
@@ -35,10 +36,6 @@ impl RestoreState {
     pub(super) fn precedes(&self, volume: &VolumeAssignment) -> bool {
         self.epoch != volume.restore_epoch
     }
-}
-
-fn is_from(file: &File, grant: &Grant) -> bool {
-    grant.name_in_directory() == Some(file.name.as_str()) && grant.object.as_str() == file.object
 }
 
 fn was_removed(file: &File, volume: &VolumeAssignment) -> bool {

@@ -14,6 +14,7 @@ use coffer_fusefs::File;
 use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
 
+use super::fields::variable_of;
 use super::observer::Queue;
 use super::restored::{RestoreState, is_certified};
 use crate::opens::{FileSet, TemplateInputs, TrackedFile};
@@ -71,8 +72,15 @@ impl Source {
             spec.grants.iter().filter_map(Grant::name_in_directory).collect();
         let variable_paths = self.variable_paths(spec);
         paths.extend(self.restore.ungranted.iter().chain(&variable_paths).map(String::as_str));
+        let sources = spec.environment.field_sources.keys().map(ObjectId::as_str);
+        let sources: BTreeSet<_> = sources.collect();
+
         let count = self.files.len();
-        self.files.retain(|file| paths.contains(file.name.as_str()) || is_certified(file, spec));
+        self.files.retain(|file| {
+            let is_field = variable_of(file).is_some() && sources.contains(file.object.as_str());
+            is_field || paths.contains(file.name.as_str()) || is_certified(file, spec)
+        });
+
         if let Err(error) = self.prune_index() {
             tracing::warn!(error, "cannot update a volume's list of variables");
         }

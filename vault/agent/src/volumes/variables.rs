@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use super::containers::parse_container_id;
+use super::fields::variable_of;
 use super::ledger::Record;
 use super::plugin::{ListenerGuard, accept, listen};
 use super::{Source, VolumeError, Volumes};
@@ -86,6 +87,10 @@ impl Source {
             checked.map_err(|reason| format!("cannot set {name} from {}: {reason}", grant.name))?;
             variables.insert(name.as_str(), file);
         }
+
+        // Fields are granted by name, so they override the folders.
+        variables.extend(self.files.iter().filter_map(|file| Some((variable_of(file)?, file))));
+
         let index = self.build_index(&variables)?;
         self.files.push(index);
         Ok(())

@@ -277,7 +277,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
         warnings.push(warning(
             false,
             format!(
-                "these {kind}s do not get everything in their folders: {}",
+                "these {kind}s do not get everything in their folders or fields: {}",
                 truncated_list(names, NAMES_SHOWN)
             ),
             format!("see what is missing, and why: coffer {kind} inspect --pretty {first}"),

@@ -71,6 +71,7 @@ pub enum Purpose {
 /// The highest allowed file mode. It covers only the permission bits, so a file cannot be setuid or
 /// setgid.
 const MODE_MAX: u32 = 0o777;
+pub(crate) const PUBLIC_MODE: u32 = 0o444;
 
 /// The unparsed file options of a grant. An empty string means unset.
 #[derive(Clone, Copy, Debug)]
@@ -160,6 +161,11 @@ impl Grant {
 
     pub fn is_followed(&self) -> bool {
         self.purpose == Purpose::Followed
+    }
+
+    /// Returns whether its file has the default owner and mode, so that any user can read it.
+    pub(crate) fn is_public(&self) -> bool {
+        (self.uid, self.gid, self.mode) == (None, None, PUBLIC_MODE)
     }
 
     /// Returns the name by which a program knows a followed secret: its variable, or else its path.

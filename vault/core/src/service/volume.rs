@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::environment::{Environment, INDEX_FILE};
+use crate::environment::{Environment, FIELDS_DIR, INDEX_FILE};
 use crate::id::{ObjectId, TaskId};
 use crate::limits::{HELD_REPORTED_MAX, HOLDER_TEXT_BYTES_MAX, HOLDERS_REPORTED_MAX};
 use crate::name::ServiceName;
@@ -322,7 +322,8 @@ impl ServiceSpec {
         if self.task.environment.tag.is_some() && !self.task.only_follows_one_folder() {
             return Err(SpecError::Placeholders);
         }
-        if self.paths().any(|path| path.split('/').next() == Some(INDEX_FILE)) {
+        if self.paths().any(|path| matches!(path.split('/').next(), Some(INDEX_FILE | FIELDS_DIR)))
+        {
             return Err(SpecError::ReservedTarget);
         }
         let mut paths: Vec<_> = self.paths().collect();

@@ -61,6 +61,11 @@ impl ClusterHealth {
         if health.facts.has_leader {
             health.facts.services = service_problems(&health.view.state, health.facts.time.now);
             health.facts.delivery = health.view.state.delivery_problems(health.facts.time.now);
+
+            let incomplete = &mut health.facts.delivery.incomplete_volumes;
+            incomplete.extend(manager.volumes_without_fields(&health.view.state));
+            incomplete.sort_unstable();
+            incomplete.dedup();
         }
         health
     }

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::CallError;
 use super::client_certificates::Clients;
+use super::field_variables::FieldFindings;
 use super::stored_certificates::StoredCertificates;
 
 /// All of a manager's counters.
@@ -32,6 +33,7 @@ pub struct Metrics {
     pub forged: ForgedCertificates,
     pub clients: Clients,
     pub stored_certificates: StoredCertificates,
+    pub(super) field_findings: FieldFindings,
 }
 
 /// A counter for certificates that were signed by the root CA but not issued by a manager.

@@ -4,6 +4,7 @@
 //! concurrent changes can still conflict, so a node keeps its files if it cannot render new ones.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{Kind, RefusalKind, Rights, Verb};
@@ -14,7 +15,7 @@ use coffer_core::name::Target;
 use coffer_core::secret::{VersionLabel, VersionRef, fields};
 use coffer_core::service::task::TaskMetadata;
 use coffer_core::service::volume::VolumeSpec;
-use coffer_core::service::{Attribute, Grant, Service, ServiceSpec};
+use coffer_core::service::{Attribute, Grant, Service, ServiceSpec, TaskSpec};
 use coffer_core::state::State;
 use coffer_core::state::command::{
     Action, Command, NodeAction, Outcome, Refusal, SecretAction, ServiceAction, UpdateService,
@@ -273,22 +274,13 @@ impl Manager {
             team: String::new(),
         };
         let task = TaskId::from_entropy(entropy::random());
+        let contents = Arc::clone(&volume.spec.task);
+
         Ok(blocking_or_never(move || {
             let _turn = turn;
-            let variables = inputs
-                .iter()
-                .filter(|input| !input.is_template && is_checked_variable(&input.grant));
-            let mut failures: Vec<_> = variables
-                .filter_map(|input| {
-                    let reason = parse_value(input.content.expose()).err()?.to_string();
-                    Some(RenderFailure {
-                        grant: input.grant.clone(),
-                        version: input.version,
-                        reason,
-                        missing_file: None,
-                    })
-                })
-                .collect();
+            let mut failures: Vec<_> =
+                inputs.iter().filter_map(|input| input.check_variables(&contents)).collect();
+
             for node in nodes {
                 let subject = Subject {
                     task,
@@ -338,8 +330,8 @@ impl Manager {
 
 /// Returns whether a grant is a variable whose value can fail its volume. For a followed one,
 /// `State::apply` can tell a bad value without decrypting it, and holds it back.
-fn is_checked_variable(grant: &Grant) -> bool {
-    grant.variable.is_some() && !grant.is_followed()
+fn is_checked_variable(contents: &TaskSpec, grant: &Grant) -> bool {
+    grant.variable.is_some() && !grant.is_followed() || contents.takes_fields_of(grant)
 }
 
 /// Returns the volumes with templates or checked variables whose files an action changes.
@@ -349,19 +341,35 @@ fn volumes_to_render<'a>(state: &'a State, action: &Action) -> BTreeMap<ServiceI
         Action::Secret(_) => objects.iter().flat_map(|id| state.readers_of(*id)).collect(),
         _ => objects.iter().filter_map(|id| Some(state.services().get(*id)?.as_ref())).collect(),
     };
-    let can_fail = |grant: &Grant| {
-        is_checked_variable(grant)
+    let can_fail = |contents: &TaskSpec, grant: &Grant| {
+        is_checked_variable(contents, grant)
             || state.any_value(grant.object).is_some_and(|object| object.is_template)
     };
     let mut volumes: BTreeMap<_, _> =
         changed.into_iter().map(|volume| (volume.id, volume)).collect();
     volumes.retain(|_, volume| {
-        volume.spec.is_volume() && volume.spec.task.grants.iter().any(can_fail)
+        let contents = &volume.spec.task;
+        volume.spec.is_volume() && contents.grants.iter().any(|grant| can_fail(contents, grant))
     });
     volumes
 }
 
 impl Input {
+    /// Checks that the value fits into the variable that it sets, or its fields into theirs.
+    fn check_variables(&self, contents: &TaskSpec) -> Option<RenderFailure> {
+        let value = self.content.expose();
+        let reason = if contents.takes_fields_of(&self.grant) {
+            contents.field_variables(&self.grant, value).err()?.to_string()
+        } else if !self.is_template && is_checked_variable(contents, &self.grant) {
+            parse_value(value).err()?.to_string()
+        } else {
+            return None;
+        };
+
+        let grant = self.grant.clone();
+        Some(RenderFailure { grant, version: self.version, reason, missing_file: None })
+    }
+
     /// Renders this template and discards the result, which is wiped when it is freed.
     fn render(
         &self,

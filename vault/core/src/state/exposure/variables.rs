@@ -21,7 +21,8 @@ pub const VARIABLES_PREFIX: &str = "variables:";
 pub(super) fn variable_sources(spec: &TaskSpec) -> impl Iterator<Item = Names> {
     let folders = spec.environment.folders.iter().filter(|_| spec.environment.sets_variables());
     let named = spec.grants.iter().filter(|grant| {
-        grant.variable.is_some() && grant.class.is_secret() && !grant.is_followed()
+        let is_variable = grant.variable.is_some() || spec.takes_fields_of(grant);
+        is_variable && grant.class.is_secret() && !grant.is_followed()
     });
 
     let patterns = folders.map(|folder| format!("{folder}*"));

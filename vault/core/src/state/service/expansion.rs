@@ -6,17 +6,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::environment::{
-    Folder, INDEX_FILE, STAGE, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, is_dangerous, variable_for,
+    FIELDS_DIR, Folder, INDEX_FILE, STAGE, TOTAL_BYTES_MAX, VALUE_BYTES_MAX, is_dangerous,
+    variable_for,
 };
 use crate::id::ObjectId;
 use crate::limits::{GRANTS_MAX, TARGET_DEPTH_MAX};
 use crate::name::{Folded, SecretName, Target, VariableName};
 use crate::secret::fields::Form;
 use crate::secret::{Class, Secret, VersionLabel, VersionRef};
-use crate::service::{Grant, Purpose, ServiceSpec, TaskSpec};
+use crate::service::{Grant, PUBLIC_MODE, Purpose, ServiceSpec, TaskSpec};
 use crate::state::State;
 
-const PUBLIC_MODE: u32 = 0o444;
 /// The number of secrets that are examined for one spec, including overridden ones.
 const EXAMINED_MAX: usize = 4 * GRANTS_MAX;
 
@@ -71,7 +71,7 @@ pub enum Omission {
         "a shell would run it, unless it is one plain word; to accept that, pass --allow {STAGE}"
     )]
     Stage,
-    #[error("it has fields; grant them by name, with source=SECRET,field=FIELD")]
+    #[error("it has fields; grant it by name, with --secret")]
     Fields,
     #[error("it is a template, which must be granted by name")]
     Template,
@@ -142,6 +142,7 @@ impl State {
         let grants = grants.cloned().collect();
         named.task = Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) });
         self.name_variables(&mut named);
+        self.list_field_sources(&mut named);
         let mut selection = Selection::new(self, &named, present);
         let is_unapproved = additions == Additions::None;
         #[cfg(any(test, feature = "planted"))]
@@ -192,11 +193,34 @@ impl State {
             let secret = self.secrets().get(grant.object).filter(|secret| !secret.is_template);
             let version = secret.and_then(|secret| secret.resolve(&grant.version));
             if version.is_some_and(|version| grant.field.is_some() || version.form.is_text())
-                && (grant.uid, grant.gid, grant.mode) == (None, None, PUBLIC_MODE)
+                && grant.is_public()
                 && grant.variable.is_none()
             {
                 grant.variable = grant.name_in_directory().and_then(variable_for);
             }
+        }
+    }
+
+    /// Lists the objects whose fields a volume for variables takes. With fixed names, a new one is
+    /// limited to the fields that it has now.
+    fn list_field_sources(&self, spec: &mut ServiceSpec) {
+        let takes_fields = spec.is_volume() && spec.task.environment.has_variables;
+        let TaskSpec { grants, environment, .. } = Arc::make_mut(&mut spec.task);
+        let previous = std::mem::take(&mut environment.field_sources);
+
+        for grant in grants.iter().filter(|grant| takes_fields && grant.may_give_fields()) {
+            let version =
+                self.secrets().get(grant.object).and_then(|secret| secret.resolve(&grant.version));
+            let Some(version) = version.filter(|version| version.form.is_object()) else {
+                continue;
+            };
+
+            let fixed = match previous.get(&grant.object) {
+                _ if environment.fixed_names.is_empty() => BTreeSet::new(),
+                Some(fixed) => fixed.clone(),
+                None => version.form.fields().collect(),
+            };
+            environment.field_sources.insert(grant.object, fixed);
         }
     }
 }
@@ -224,7 +248,7 @@ impl<'a> Selection<'a> {
             delivered: followed
                 .map(|grant| ((grant.object, grant.target.as_str()), grant))
                 .collect(),
-            paths: spec.paths().chain([INDEX_FILE]).collect(),
+            paths: spec.paths().chain([INDEX_FILE, FIELDS_DIR]).collect(),
             variables: variables.chain(literals).collect(),
             grants: Vec::new(),
             problems: Vec::new(),

@@ -87,9 +87,9 @@ impl Volumes for Daemon {
         &self,
         request: Request<v1::InspectVolumeRequest>,
     ) -> Reply<v1::Volume> {
-        let (_, view, rights) = self.view_for(&request).await?;
+        let (manager, view, rights) = self.view_for(&request).await?;
         let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
-        let message = details(&view.state, &rights, volume);
+        let message = details(&manager, &view.state, &rights, volume);
         Ok(convert::response_for_named_object(
             message,
             volume.id.object(),
@@ -104,11 +104,13 @@ impl Volumes for Daemon {
         let (_, view, rights) = self.view_for(&request).await?;
         let volume = rights.find_volume(&view.state, &request.get_ref().reference).or_status()?;
         let name = volume.spec.name.to_string();
-        let changes =
-            Reader::from_request(self, &request)?.watch(Kind::Service, move |_, view, rights| {
+        let changes = Reader::from_request(self, &request)?.watch(
+            Kind::Service,
+            move |manager, view, rights| {
                 let volume = rights.find_volume(&view.state, &name).or_status()?;
-                Ok(details(&view.state, rights, volume))
-            });
+                Ok(details(manager, &view.state, rights, volume))
+            },
+        );
         Ok(convert::response_for_named_object(
             changes,
             volume.id.object(),
@@ -215,7 +217,7 @@ fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
     }
 }
 
-fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
+fn details(manager: &Manager, state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
     let mut message = summary(state, rights, volume);
     let copies = state.copies(volume);
     let includes_held = copies.len() * volume.spec.task.grants.len() <= HELD_SHOWN_MAX / 2;
@@ -232,6 +234,7 @@ fn details(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
         });
     }
     message.warnings = rights.folder_warnings(state, volume);
+    message.warnings.extend(manager.field_warnings(state, rights, volume));
     holders::add_volume_holders(state, rights, volume, &mut message);
     message
 }

@@ -1,0 +1,65 @@
+//! Gives a volume a file for each variable that comes from a field, so that the rest of the node,
+//! and `coffer-init`, can treat it like any other variable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coffer_core::environment::FIELDS_DIR;
+use coffer_core::limits::GRANTS_MAX;
+use coffer_core::service::{Grant, TaskSpec};
+use coffer_fusefs::{File, FileName};
+use coffer_memory::Guarded;
+
+use super::Source;
+
+/// Returns the variable that a file is for, if it comes from a field.
+pub(super) fn variable_of(file: &File) -> Option<&str> {
+    file.name.as_str().strip_prefix(FIELDS_DIR)?.strip_prefix('/')
+}
+
+/// Returns whether a file is the one that a grant delivers, or holds one of its fields.
+pub(super) fn is_from(file: &File, grant: &Grant) -> bool {
+    let is_named = grant.name_in_directory() == Some(file.name.as_str());
+    grant.object.as_str() == file.object && (is_named || variable_of(file).is_some())
+}
+
+/// Builds the files for the fields of the objects among `files`. A later grant overrides an earlier.
+pub(crate) fn field_files(
+    spec: &TaskSpec,
+    files: &[File],
+    previous: Option<&Source>,
+) -> Result<Vec<File>, String> {
+    let previous = previous.map_or_default(Source::files_by_path);
+
+    let mut built = BTreeMap::new();
+    for grant in spec.grants.iter().filter(|grant| spec.takes_fields_of(grant)) {
+        let Some(object) = files.iter().find(|file| is_from(file, grant)) else { continue };
+        let variables = spec.field_variables(grant, object.content.expose());
+        let variables = variables.map_err(|error| format!("secret {}: {error}", grant.name))?;
+
+        for (variable, value) in variables.values {
+            let name = FileName::parse(&format!("{FIELDS_DIR}/{variable}"));
+            let name = name.map_err(|error| format!("cannot set {variable}: {error}"))?;
+
+            // The node recognizes an unchanged file by its buffer.
+            let value = value.expose();
+            let content = match previous.get(name.as_str()) {
+                Some(old)
+                    if old.modified_ns == object.modified_ns && old.content.expose() == value =>
+                {
+                    Arc::clone(&old.content)
+                }
+                Some(_) | None => {
+                    let copy = Guarded::filled(value.len(), |buffer| buffer.copy_from_slice(value));
+                    Arc::new(copy.map_err(|error| error.to_string())?)
+                }
+            };
+            built.insert(variable, File { name, content, ..object.clone() });
+        }
+
+        if built.len() > GRANTS_MAX {
+            return Err(format!("its secrets have more than {GRANTS_MAX} fields in all"));
+        }
+    }
+    Ok(built.into_values().collect())
+}
