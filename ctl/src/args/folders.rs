@@ -12,10 +12,10 @@ pub(crate) struct FolderArgs {
     /// override earlier ones, and an update replaces the list (repeatable)
     #[arg(long = "folder", value_name = "FOLDER/", value_parser = Folder::parse)]
     pub(crate) folders: Vec<Folder>,
-    /// Let the folders set these variables, although they can run code
+    /// Let the folders or fields set these variables, although they can run code
     #[arg(long, value_name = "VARIABLE,...", value_delimiter = ',', value_parser = VariableName::parse)]
     pub(crate) allow: Vec<VariableName>,
-    /// Follow only the names that the folders have now
+    /// Take only the names that the folders, or the fields of a --secret, have now
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) fixed_names: Option<bool>,

@@ -17,7 +17,7 @@ pub(crate) enum VolumeCommand {
     /// Anyone with root or Docker access on one of them can read the volume. For Docker, enable the
     /// driver there with 'coffer cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1.
     #[command(
-        after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27\n\nFor variables, a Swarm service also needs:\n  --init --mount type=bind,source=/usr/bin/coffer-init,target=/sbin/docker-init,readonly\nand a systemd unit needs:\n  LoadCredential=coffer.env:/run/coffer/credentials.sock\n  ExecStart=coffer exec --systemd -- COMMAND"
+        after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27\n\nFor variables, a Swarm service also needs:\n  --init --mount type=bind,source=/usr/bin/coffer-init,target=/sbin/docker-init,readonly\na Podman container needs:\n  --init --init-path /usr/bin/coffer-init\nand a systemd unit needs:\n  LoadCredential=coffer.env:/run/coffer/credentials.sock\n  ExecStart=coffer exec --systemd -- COMMAND"
     )]
     Create(CreateVolumeArgs),
     /// Change a volume's files or nodes
@@ -98,7 +98,8 @@ pub(crate) struct CreateVolumeArgs {
     pub(crate) secrets: Vec<GrantRequest>,
     #[command(flatten)]
     pub(crate) follow: FolderArgs,
-    /// Make the secrets into environment variables when a container or unit starts
+    /// Make the secrets, or the fields of a --secret, into environment variables when a container or
+    /// unit starts
     #[arg(long)]
     pub(crate) env: bool,
     /// Config to include alongside the secrets (repeatable)
@@ -129,7 +130,8 @@ pub(crate) struct UpdateVolumeArgs {
     pub(crate) follow: FolderArgs,
     #[command(flatten)]
     pub(crate) unfollow: UnfollowArgs,
-    /// Make the secrets into environment variables when a container or unit starts
+    /// Make the secrets, or the fields of a --secret, into environment variables when a container or
+    /// unit starts
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub(crate) env: Option<bool>,

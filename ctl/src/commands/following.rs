@@ -2,6 +2,7 @@
 
 use coffer_core::environment::{Environment, Folder};
 use coffer_core::name::Folded;
+use coffer_core::service::TaskSpec;
 
 use super::secret::folder;
 use crate::args::folders::{FolderArgs, UnfollowArgs};
@@ -10,28 +11,42 @@ use crate::exit::Failure;
 
 pub(super) async fn follow(
     client: &Client,
-    environment: &mut Environment,
+    task: &mut TaskSpec,
     args: &FolderArgs,
 ) -> Result<(), Failure> {
+    let TaskSpec { environment, grants, .. } = task;
     let previous = environment.folders.clone();
     if !args.folders.is_empty() {
         environment.folders.clone_from(&args.folders);
     }
-    if environment.folders.is_empty() && (!args.allow.is_empty() || args.fixed_names == Some(true))
-    {
-        return Err(Failure::new("--allow and --fixed-names need a --folder"));
+
+    let named = grants.iter().find(|grant| grant.class.is_secret() && !grant.is_followed());
+    let field_source = named.filter(|_| environment.has_variables);
+    let has_rules = !args.allow.is_empty() || args.fixed_names == Some(true);
+    if has_rules && environment.folders.is_empty() && field_source.is_none() {
+        return Err(Failure::new(
+            "--allow and --fixed-names need a --folder, or a --secret and --env",
+        ));
     }
+
     environment.allowed.extend(args.allow.iter().cloned());
     let is_fixed = args.fixed_names.unwrap_or(!environment.fixed_names.is_empty());
     if args.fixed_names.is_some() {
         environment.fixed_names.clear();
+        environment.field_sources.clear();
     }
+
     // A folder that is added later also starts with the names that it has then.
     let is_new = |folder: &&Folder| args.fixed_names.is_some() || !previous.contains(folder);
     for followed in environment.folders.iter().filter(|_| is_fixed).filter(is_new) {
         let secrets = folder::list(client, followed).await?;
         let names = secrets.values().map(|secret| Folded::of(&secret.spec().name));
         environment.fixed_names.extend(names);
+    }
+
+    // The managers fix the fields of a volume that has any fixed name.
+    if is_fixed && environment.fixed_names.is_empty() {
+        environment.fixed_names.extend(field_source.map(|grant| grant.name.folded()));
     }
     Ok(())
 }

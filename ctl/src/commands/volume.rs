@@ -72,7 +72,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
     let client = Client::connect(host).await?;
     service::grant_files(&client, &mut contents, [secrets, configs]).await?;
-    following::follow(&client, &mut contents.environment, &args.follow).await?;
+    following::follow(&client, &mut contents, &args.follow).await?;
     contents.environment.has_variables = args.env;
     client
         .create_volume(VolumeSpec {
@@ -125,8 +125,8 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
         .await?;
     args.certificates.apply(&mut contents.certificates, None)?;
     following::unfollow(&mut contents.environment, &args.unfollow)?;
-    following::follow(&client, &mut contents.environment, &args.follow).await?;
     contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
+    following::follow(&client, &mut contents, &args.follow).await?;
     if args.env == Some(false) {
         contents.grants.iter_mut().for_each(|grant| grant.variable = None);
     }

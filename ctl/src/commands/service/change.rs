@@ -67,7 +67,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, registry).await?;
     grant_files(&client, task, [args.secrets, args.configs]).await?;
-    following::follow(&client, &mut task.environment, &args.follow).await?;
+    following::follow(&client, task, &args.follow).await?;
     task.environment.has_variables = args.folder_env;
     if !has_update_policy {
         task.set_default_follow(Follow::Restart);
@@ -134,7 +134,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
     following::unfollow(&mut task.environment, &args.unfollow)?;
-    following::follow(&client, &mut task.environment, &args.follow).await?;
+    following::follow(&client, task, &args.follow).await?;
     task.environment.has_variables = args.folder_env.unwrap_or(task.environment.has_variables);
     // If a secret is passed in an environment variable, default to restarting the task on rotation.
     // An explicit `--secret-update` is applied later and overrides this default.

@@ -84,7 +84,7 @@ file. For such an app, use 'coffer import compose' instead. For Swarm and system
     )];
     let only_files: Vec<_> = files(volume)
         .into_iter()
-        .filter(|file| file.variable.is_empty())
+        .filter(|file| file.variable.is_empty() && !file.has_field_variables)
         .map(|file| file.path)
         .collect();
     if !only_files.is_empty() {
@@ -93,10 +93,13 @@ file. For such an app, use 'coffer import compose' instead. For Swarm and system
             truncated_list(&only_files, REASONS_SHOWN)
         ));
     }
-    if !folders.is_empty() && fixed_names.is_empty() {
+
+    let objects = files(volume).into_iter().filter(|file| file.has_field_variables);
+    let sources: Vec<_> = folders.into_iter().chain(objects.map(|file| file.source)).collect();
+    if !sources.is_empty() && fixed_names.is_empty() {
         paragraphs.push(format!(
             "Anyone who can write to {} may be able to run code in the app.\nTo accept no new names: coffer volume update --fixed-names {name}",
-            folders.join(" or ")
+            sources.join(" or ")
         ));
     }
     paragraphs.join("\n\n")
@@ -175,11 +178,16 @@ struct Entry {
     /// The version of a secret or config, or the profile of a certificate.
     selector: String,
     variable: String,
+    has_field_variables: bool,
 }
 
 fn files(volume: &Volume) -> Vec<Entry> {
     let spec = volume.spec.clone().unwrap_or_default();
+    let field_sources = environment(volume).field_sources;
     let grants = spec.grants.into_iter().map(|grant| Entry {
+        has_field_variables: grant.field.is_empty()
+            && grant.variable.is_empty()
+            && field_sources.iter().any(|source| source.secret == grant.secret),
         path: grant.target,
         kind: if grant.class == 0 { "secret" } else { "config" },
         source: if grant.field.is_empty() {
@@ -196,6 +204,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         source: grant.target,
         selector: grant.profile,
         variable: String::new(),
+        has_field_variables: false,
     });
     let roots = spec.has_roots.then(|| Entry {
         path: ROOTS_FILE.to_owned(),
@@ -203,6 +212,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         source: "workload CA".to_owned(),
         selector: "current".to_owned(),
         variable: String::new(),
+        has_field_variables: false,
     });
     grants.chain(certificates).chain(roots).collect()
 }
@@ -448,8 +458,11 @@ fn to_json(volume: &Volume) -> Value {
 }
 
 fn pretty(volume: &Volume) -> String {
+    let fixed = if environment(volume).fixed_names.is_empty() { "" } else { ", with fixed names" };
     let file = |file: Entry| {
-        let variable = if file.variable.is_empty() {
+        let variable = if file.has_field_variables {
+            format!(", its fields as variables{fixed}")
+        } else if file.variable.is_empty() {
             String::new()
         } else {
             format!(", variable {}", file.variable)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use coffer_tests::vault_api::{self, create_token_with_role};
 use coffer_tests::{Node, cluster, needs, wait_until, wait_until_none};
+use serde_json::json;
 
 use super::environments::{edit, import, shell};
 use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
@@ -53,6 +54,46 @@ fn tasks_get_a_folder_as_files_and_variables() {
     edit(&node, "s/C=3/C=4/").assert_success();
     node.wait_for_logs("variables", "[ 2 4]");
     assert_eq!(as_root(&node, "service ps -q variables").lines().count(), 3);
+}
+
+#[test]
+#[ignore = "needs root: run .ci/run"]
+fn fields_written_by_vaults_clients_become_variables() {
+    needs::root();
+    let [manager, worker] = cluster::nodes();
+    let _manager = manager.start_cluster();
+    let daemon = worker.start();
+    cluster::add_worker(&worker, &manager);
+    let put = |data| {
+        vault_api::Client::socket(&manager).post("secret/data/shop/env", &json!({ "data": data }))
+    };
+
+    import(&manager, "base/", "A=base\nB=base");
+    put(json!({ "A": "1", "db-port": 5432, "NODE_OPTIONS": "-r x" })).expect(200);
+    let create = manager.coffer(&words(
+        "volume create shop --all-nodes --env --folder base/ --secret secret/shop/env",
+    ));
+    assert!(create.stderr.contains("pass --allow NODE_OPTIONS"), "{create:?}");
+    assert!(as_root(&manager, "status").contains(INCOMPLETE));
+    wait_for_variables(&worker, "A=1 B=base DB_PORT=5432");
+
+    // A field that goes uncovers the folder's variable.
+    put(json!({ "C": "2", "NODE_OPTIONS": "-r y" })).expect(200);
+    wait_for_variables(&worker, "A=base B=base C=2");
+    run(&manager, "volume update shop --allow NODE_OPTIONS --fixed-names");
+    wait_for_variables(&worker, "A=base B=base C=2 NODE_OPTIONS=-r y");
+    assert!(!as_root(&manager, "status").contains(INCOMPLETE));
+
+    daemon.stop();
+    let _daemon = worker.start();
+    put(json!({ "C": "\0" })).expect(400);
+    put(json!({ "C": "3", "NEW": "4" })).expect(200);
+    wait_for_variables(&worker, "A=base B=base C=3");
+
+    run(&manager, "volume update shop --folder-rm base/ --fixed-names");
+    wait_for_variables(&worker, "C=3 NEW=4");
+    run(&manager, "secret rollback secret/shop/env");
+    wait_for_variables(&worker, "C=2");
 }
 
 #[test]
