@@ -20,10 +20,10 @@ pub const MOUNT_POINT: &str = "/usr/games";
 const NPM_DATE: &str = "2027-01-07";
 
 /// A script that builds a minimal system with systemd, using the debootstrap in `$1`. `$2` names
-/// the release. Its mounts disappear when it exits.
+/// the release, and `$3` its packages. Its mounts disappear when it exits.
 const ROOT: &str = r#"
 export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
-timeout 600 unshare --mount "$1/usr/sbin/debootstrap" --variant=minbase --include=systemd,dbus "$2" "$PWD"
+timeout 600 unshare --mount "$1/usr/sbin/debootstrap" --variant=minbase --include="$3" "$2" "$PWD"
 rm -rf var/cache/apt/* var/lib/apt/lists/*
 "#;
 
@@ -91,11 +91,17 @@ pub fn start_with_mount<'a>(node: &'a Node, root: &str) -> Daemon<'a> {
     Daemon::start(node, command)
 }
 
-/// Returns a clean root file system of this Debian release.
-pub fn debian_root(codename: &str) -> PathBuf {
+/// Returns a clean root file system of this Debian release, with systemd and these packages.
+pub fn debian_root(codename: &str, packages: &[&str]) -> PathBuf {
     needs::root();
     let tool = debian("debootstrap", &["debootstrap"]);
-    cached_dir(&format!("root-{codename}"), ROOT, &[tool.to_str().unwrap(), codename], "")
+    let packages = [&["systemd", "dbus"], packages].concat().join(",");
+    cached_dir(
+        &format!("root-{codename}"),
+        ROOT,
+        &[tool.to_str().unwrap(), codename, &packages],
+        "",
+    )
 }
 
 /// Returns a directory from which Python can import the packages that are listed in

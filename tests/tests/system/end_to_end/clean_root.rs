@@ -12,7 +12,7 @@ use coffer_tests::binaries::{programs, source_tree};
 use coffer_tests::node::clean_command;
 use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
-use coffer_tests::{Run, Scratch, needs, wait_until};
+use coffer_tests::{Run, Scratch, needs, wait_until, wait_until_none};
 
 mod dedicated;
 mod release;
@@ -42,7 +42,7 @@ rm -r later
 
 /// A script that boots the root file system `$1` in the cgroup `$2`. The machine runs until stdin
 /// closes, so it stops however the test exits. Its writes stay in memory and its mounts are
-/// private.
+/// private. If the file `reboot` exists when it halts, it boots again.
 const MACHINE: &str = r#"
 mkdir machine
 mount -t tmpfs none machine
@@ -50,8 +50,7 @@ cd machine
 mkdir new work root groups
 mount -t overlay -o "lowerdir=$1,upperdir=new,workdir=work" none root
 mount --bind ../packages root/media
-for memory in dev run tmp; do mount -t tmpfs -o mode=755 none root/$memory; done
-chmod 1777 root/tmp
+mount -t tmpfs -o mode=755 none root/dev
 mkdir root/dev/pts root/dev/shm
 for device in null zero full random urandom tty fuse; do
 	touch root/dev/$device
@@ -61,16 +60,22 @@ mount -t devpts -o newinstance,ptmxmode=666 none root/dev/pts
 ln -s pts/ptmx root/dev/ptmx
 ln -s /proc/self/fd root/dev/fd
 mount -t cgroup2 none groups
-mkdir "groups/$2"
-sh -ec 'echo 0 >"groups/$1/cgroup.procs"; shift; exec "$@"' sh "$2" \
-	unshare --mount --pid --ipc --uts --cgroup --net --fork --kill-child sh -ec "$3" </dev/null &
+remove_groups() {
+	for try in $(seq 999); do
+		[ -d "groups/$1" ] && ! find "groups/$1" -depth -type d -exec rmdir {} + || break
+		sleep 0.01
+	done
+}
+while mkdir "groups/$2"; do
+	sh -ec 'echo 0 >"groups/$1/cgroup.procs"; shift; exec "$@"' sh "$2" \
+		unshare --mount --pid --ipc --uts --cgroup --net --fork --kill-child sh -ec "$3" || :
+	remove_groups "$2"
+	rm ../reboot 2>/dev/null || break
+done </dev/null &
 cat >/dev/null
-kill -KILL "$(cat ../pid)" || kill -KILL $! || :
+rm -f ../reboot
+echo 1 >"groups/$2/cgroup.kill" || kill -KILL "$(cat ../pid)" || :
 wait
-for try in $(seq 999); do
-	find "groups/$2" -depth -type d -exec rmdir {} + && break
-	sleep 0.01
-done
 rm -r ../packages
 "#;
 
@@ -82,6 +87,8 @@ ip addr add 192.0.2.1/24 dev eth0
 ip link set eth0 up
 ip link set eth1 up
 cd root
+mount -t tmpfs -o mode=755 none run
+for memory in tmp dev/shm; do mount -t tmpfs none $memory; done
 mount -t proc none proc
 mount -t sysfs none sys
 mount -t cgroup2 none sys/fs/cgroup
@@ -102,14 +109,19 @@ pub(crate) struct Machine {
 impl Machine {
     /// Boots a machine.
     pub(crate) fn for_test() -> Self {
-        Self::boot("bookworm", &[PACK, BUILD_LATER_VERSION].concat(), &[programs(), source_tree()])
+        let script = [PACK, BUILD_LATER_VERSION].concat();
+        Self::boot(&debian_root("bookworm", &[]), &script, &[programs(), source_tree()])
     }
 
-    /// Boots a Debian release, after a script has created and filled the directory `packages`.
-    fn boot(codename: &str, script: &str, args: &[&Path]) -> Self {
+    /// Boots Debian 13, with these packages installed.
+    fn with_debian_13(packages: &[&str]) -> Self {
+        Self::boot(&debian_root("trixie", packages), PACK, &[programs(), source_tree()])
+    }
+
+    /// Boots a root file system, after a script has created and filled the directory `packages`.
+    fn boot(root: &Path, script: &str, args: &[&Path]) -> Self {
         needs::root();
         needs::programs(&["ip"]);
-        let root = debian_root(codename);
         let scratch = Scratch::new();
         let mut pack = clean_command(Path::new("sh"));
         pack.args(["-ec", script, "sh"]).args(args);
@@ -165,6 +177,48 @@ impl Machine {
         self.run(&format!("echo host-{index} >/proc/sys/kernel/hostname"));
     }
 
+    /// Runs a command that halts the machine, and waits until it has booted again.
+    fn reboot_by(&self, command: &str) {
+        self.run("touch /run/before-reboot");
+        self.scratch.file("reboot", b"");
+        self.try_run(command);
+
+        self.wait_for("test ! -e /run/before-reboot");
+        wait_until("systemd has started everything", || self.has_started());
+    }
+
+    /// Does what one section of a how-to guide says. It runs the `bash` blocks, and saves those
+    /// whose first line is a comment with a path.
+    fn follow_guide(&self, page: &str, heading: &str) {
+        for (language, text) in guide_blocks(page, heading) {
+            if language == "bash" {
+                self.run(&format!("set -e\n{text}"));
+            } else if let Some(path) = text.lines().next().and_then(|line| line.strip_prefix("# /"))
+            {
+                self.write_file(&format!("/{path}"), &text);
+            }
+        }
+    }
+
+    fn write_file(&self, path: &str, text: &str) {
+        self.scratch.file("packages/file", text.as_bytes());
+        self.run(&format!("install -D /media/file {path}"));
+    }
+
+    /// Runs a command until it succeeds.
+    #[track_caller]
+    fn wait_for(&self, line: &str) {
+        wait_until_none(line, || {
+            Vec::from_iter(Some(self.try_run(line)).filter(|run| run.code != Some(0)))
+        });
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, line: &str, reason: &str) {
+        let run = self.try_run(line);
+        assert!(run.code != Some(0) && run.stderr.contains(reason), "{line}: {run:?}");
+    }
+
     fn has_started(&self) -> bool {
         let state = self.try_run("systemctl is-system-running --wait").stdout;
         ["running\n", "degraded\n"].contains(&state.as_str())
@@ -175,6 +229,7 @@ impl Machine {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut nsenter = clean_command(Path::new("nsenter"));
         nsenter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
+        nsenter.arg("--cgroup").env_remove("TMPDIR");
         Run::execute(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
 
@@ -199,6 +254,16 @@ impl Machine {
         let output = self.run(&format!("find / -xdev \\( {excluded} \\) -prune -o -print"));
         output.lines().map(str::to_owned).collect()
     }
+}
+
+/// Returns the language and the text of each code block in one section of a how-to guide.
+fn guide_blocks(page: &str, heading: &str) -> Vec<(String, String)> {
+    let guide = fs::read_to_string(source_tree().join("docs/how-to").join(page)).unwrap();
+    let section = guide.split("\n## ").find(|section| section.lines().next() == Some(heading));
+
+    let blocks = section.expect(heading).split("```").skip(1).step_by(2);
+    let blocks = blocks.filter_map(|block| block.split_once('\n'));
+    blocks.map(|(language, text)| (language.to_owned(), text.to_owned())).collect()
 }
 
 impl Drop for Machine {

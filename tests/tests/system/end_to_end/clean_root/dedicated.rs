@@ -1,7 +1,5 @@
 //! Tests a dedicated manager under its packaged unit.
 
-use coffer_tests::wait_until_none;
-
 use super::Machine;
 
 const SWITCH: &str = "systemctl disable --now coffer && systemctl enable --now coffer-manager";
@@ -30,20 +28,6 @@ COFFERD_AUDIT_FILE=/srv/audit/log
 END";
 
 impl Machine {
-    /// Runs a command until it succeeds.
-    #[track_caller]
-    fn wait_for(&self, line: &str) {
-        wait_until_none(line, || {
-            Vec::from_iter(Some(self.try_run(line)).filter(|run| run.code != Some(0)))
-        });
-    }
-
-    #[track_caller]
-    fn assert_refused(&self, line: &str, reason: &str) {
-        let run = self.try_run(line);
-        assert!(run.code != Some(0) && run.stderr.contains(reason), "{line}: {run:?}");
-    }
-
     /// Returns the daemon's entry in `/proc`. Its parent is the supervisor.
     fn daemon_status(&self) -> String {
         self.run("cat /proc/$(cat /var/lib/coffer/lock)/status")

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use coffer_tests::binaries::source_tree;
 use coffer_tests::packages::{conda, debian, debian_image};
 
+use coffer_tests::packages::debian_root;
+
 use super::{BUILD_LATER_VERSION, Machine, install_upgrade_and_purge};
 
 /// A script that copies this architecture's artifacts from `$1` into the directory that becomes the
@@ -28,7 +30,7 @@ fn dist() -> PathBuf {
 fn boot(codename: &str, dist: &Path, extras: &[&Path]) -> Machine {
     let check = source_tree().join("tests/tests/system/end_to_end/clean_root/check");
     let args = [&[dist, check.as_path()], extras].concat();
-    Machine::boot(codename, COPY, &args)
+    Machine::boot(&debian_root(codename, &[]), COPY, &args)
 }
 
 #[test]
@@ -36,8 +38,11 @@ fn boot(codename: &str, dist: &Path, extras: &[&Path]) -> Machine {
 fn released_deb_works_on_debian_11_and_12() {
     let dist = dist();
     for codename in ["bookworm", "bullseye"] {
-        let machine =
-            Machine::boot(codename, &[COPY, BUILD_LATER_VERSION].concat(), &[dist.as_path()]);
+        let machine = Machine::boot(
+            &debian_root(codename, &[]),
+            &[COPY, BUILD_LATER_VERSION].concat(),
+            &[dist.as_path()],
+        );
         print!("Debian {}", machine.run("cat /etc/debian_version"));
         install_upgrade_and_purge(&machine);
     }
