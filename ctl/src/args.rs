@@ -16,6 +16,7 @@ pub(crate) mod exposure;
 mod external;
 pub(crate) mod folders;
 mod groups;
+mod if_missing;
 mod import;
 mod join;
 mod login;
@@ -62,6 +63,7 @@ pub(crate) use container::Registry;
 pub(crate) use container_values::{normalize_capability, parse_port};
 pub(crate) use duration::parse as parse_duration;
 pub(crate) use external::ExternalCa;
+pub(crate) use if_missing::IfMissing;
 pub(crate) use import::{
     ExportComposeArgs, ImportArgs, ImportCommand, ImportComposeArgs, ImportDockerArgs,
     ImportVaultArgs, ProjectArgs,

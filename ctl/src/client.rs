@@ -225,6 +225,7 @@ impl Client {
         autolock: bool,
         volumes: bool,
         settings: &ClusterSettingsArgs,
+        if_missing: bool,
     ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
         let settings = Some(swarm_settings(settings));
         let request = v1::InitRequest {
@@ -232,6 +233,7 @@ impl Client {
             autolock,
             volumes,
             settings,
+            if_missing,
             ..v1::InitRequest::default()
         };
         validate_init(self.request(self.swarm().init(request)).await?, autolock)
@@ -468,6 +470,10 @@ fn validate_init(
     mut response: InitResponse,
     autolock: bool,
 ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
+    if response.is_unchanged {
+        return Ok((response, None));
+    }
+
     let unlock_key = autolock.then(|| pending_key(response.pending_key.take().unwrap_or_default()));
     require(&response.node_id, "the node's ID")?;
     require(&response.worker_token, "the worker token")?;

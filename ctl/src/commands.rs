@@ -19,6 +19,7 @@ mod export;
 mod exposure;
 mod following;
 mod for_each;
+mod if_missing;
 mod import;
 pub(crate) mod keys;
 pub(crate) mod lock;

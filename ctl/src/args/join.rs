@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::ClusterSettingsArgs;
 use super::external::{ExternalCa, parse_external};
+use super::{ClusterSettingsArgs, IfMissing};
 
 /// Options for creating a cluster.
 #[derive(Debug, Args)]
@@ -14,7 +14,7 @@ pub(crate) struct InitArgs {
     pub(crate) advertise_addr: String,
     /// Recover the cluster from this manager when the others are permanently lost. They will be
     /// rejected if they return
-    #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
+    #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit", "if_missing"])]
     #[arg(conflicts_with_all = ["api_addr", "api_name", "consul_addr", "dns_addr"])]
     pub(crate) force_new_cluster: bool,
     /// Do not ask for confirmation
@@ -34,8 +34,10 @@ pub(crate) struct InitArgs {
     pub(crate) settings: ClusterSettingsArgs,
     /// External CA that signs certificates: protocol=cfssl,url=URL,cacert=FILE (repeatable)
     #[arg(long, value_name = "SPEC", value_parser = parse_external)]
-    #[arg(conflicts_with = "force_new_cluster")]
+    #[arg(conflicts_with_all = ["force_new_cluster", "if_missing"])]
     pub(crate) external_ca: Vec<ExternalCa>,
+    #[command(flatten)]
+    pub(crate) if_missing: IfMissing,
 }
 
 /// Options for joining a cluster.
@@ -53,6 +55,8 @@ pub(crate) struct JoinArgs {
     /// Serve secret volumes to this node's Docker Engine (persists across restarts)
     #[arg(long)]
     pub(crate) volumes: bool,
+    #[command(flatten)]
+    pub(crate) if_missing: IfMissing,
     /// A manager's host name or IP address. The port defaults to 2377
     #[arg(value_name = "HOST[:PORT]")]
     pub(crate) remote: String,

@@ -16,18 +16,7 @@ impl Client {
         NodesClient::new(self.channel.clone())
     }
 
-    pub(crate) async fn join(
-        &self,
-        remote: String,
-        token: String,
-        advertise_addr: String,
-        availability: v1::Availability,
-        volumes: bool,
-    ) -> Result<JoinResponse, CallError> {
-        let availability = availability.into();
-        let listen_addr = String::new();
-        let request =
-            v1::JoinRequest { remote, token, advertise_addr, availability, listen_addr, volumes };
+    pub(crate) async fn join(&self, request: v1::JoinRequest) -> Result<JoinResponse, CallError> {
         let mut swarm = self.swarm();
         self.request_within(JOIN_DEADLINE, swarm.join(request)).await
     }

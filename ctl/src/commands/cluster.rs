@@ -4,7 +4,8 @@ use std::io::{IsTerminal, Read};
 
 use coffer_core::state::command::Refusal;
 use coffer_proto::v1::{
-    Availability, InitResponse, NodeRole, ProbedManager, RecoverableState, UpdateNodeRequest,
+    Availability, InitResponse, JoinRequest, NodeRole, ProbedManager, RecoverableState,
+    UpdateNodeRequest,
 };
 use serde_json::json;
 
@@ -67,13 +68,14 @@ pub(crate) enum ClusterError {
 
 /// Makes this node the first manager of a cluster.
 pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Result<(), Failure> {
-    let InitArgs { advertise_addr, autolock, volumes, settings, external_ca, .. } = args;
+    let InitArgs { advertise_addr, autolock, volumes, settings, external_ca, if_missing, .. } =
+        args;
     let availability = Availability::from_word(&args.availability)
         .ok_or(ClusterError::Availability(args.availability))?;
     let rotation = root::external_root(&external_ca)?;
 
     let client = Client::connect(host).await?;
-    let result = client.init(advertise_addr, autolock, volumes, &settings).await;
+    let result = client.init(advertise_addr, autolock, volumes, &settings, if_missing.is_set).await;
     if volumes
         && let Err(CallError::Refused { message, .. }) = &result
         && *message == Refusal::ClusterExists.to_string()
@@ -83,6 +85,11 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
         )));
     }
     let (mut response, unlock_key) = result?;
+
+    if_missing.report(response.is_unchanged, "the cluster");
+    if response.is_unchanged {
+        return Ok(());
+    }
 
     if let Some(new_root) = rotation {
         // Switch to the external CA. The cluster had to be created with its own root first, because
@@ -217,11 +224,26 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         token => token.to_owned(),
     };
     let client = Client::connect(host).await?;
-    let joining = client.join(args.remote, token, args.advertise_addr, availability, args.volumes);
+    let joining = client.join(JoinRequest {
+        remote: args.remote,
+        token,
+        advertise_addr: args.advertise_addr,
+        availability: availability.into(),
+        listen_addr: String::new(),
+        volumes: args.volumes,
+        if_missing: args.if_missing.is_set,
+    });
     let joined = role_progress::show(host, "self", joining).await?;
     if !joined.done {
         return Err(ClusterError::StillJoining.into());
     }
+
+    let membership = format_args!("this node's membership as a {}", joined.role().word());
+    args.if_missing.report(joined.is_unchanged, membership);
+    if joined.is_unchanged {
+        return Ok(());
+    }
+
     Ok(out::line(format_args!(
         "This node joined a {} as a {}.",
         dialect.noun(),

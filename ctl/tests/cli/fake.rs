@@ -166,6 +166,7 @@ impl Swarm for FakeService {
             index: 1,
             recoverable: None,
             pending_key: Some(pending_unlock_key(UNLOCK_KEY)),
+            is_unchanged: false,
         })
     }
 
@@ -242,7 +243,7 @@ impl Swarm for FakeService {
         let role = v1::NodeRole::Manager.into();
         // Port 1 simulates a manager that cannot reach the joining node.
         let done = !request.remote.ends_with(":1");
-        respond(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
+        respond(v1::JoinResponse { node_id: NODE.to_owned(), role, done, is_unchanged: false })
     }
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {

@@ -1323,6 +1323,9 @@ pub struct InitRequest {
     pub volumes: bool,
     #[prost(message, optional, tag = "4")]
     pub settings: ::core::option::Option<SwarmSettings>,
+    /// Succeeds without a change if the node is already a manager, and has the requested settings.
+    #[prost(bool, tag = "6")]
+    pub if_missing: bool,
 }
 /// In a request, absent fields are left unchanged. In a response, all fields are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1567,6 +1570,9 @@ pub struct InitResponse {
     /// The existing state that was found, if a new cluster was forced.
     #[prost(message, optional, tag = "5")]
     pub recoverable: ::core::option::Option<RecoverableState>,
+    /// Whether `if_missing` found a cluster. The other fields are then empty.
+    #[prost(bool, tag = "6")]
+    pub is_unchanged: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoverableState {
@@ -1639,6 +1645,9 @@ pub struct JoinRequest {
     pub listen_addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
     pub volumes: bool,
+    /// Succeeds without a change if the node is already in that cluster, as requested.
+    #[prost(bool, tag = "6")]
+    pub if_missing: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {
@@ -1649,6 +1658,8 @@ pub struct JoinResponse {
     /// Whether the join has completed.
     #[prost(bool, tag = "3")]
     pub done: bool,
+    #[prost(bool, tag = "4")]
+    pub is_unchanged: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveRequest {

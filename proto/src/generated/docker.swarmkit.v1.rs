@@ -191,6 +191,9 @@ pub struct IssueNodeCertificateRequest {
     pub coffer_claimed_node: ::prost::alloc::string::String,
     #[prost(bytes = "vec", repeated, tag = "1002")]
     pub coffer_rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Coffer extension: only asks for the role that the token grants.
+    #[prost(bool, tag = "1003")]
+    pub coffer_dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueNodeCertificateResponse {
@@ -198,6 +201,9 @@ pub struct IssueNodeCertificateResponse {
     pub node_id: ::prost::alloc::string::String,
     #[prost(enumeration = "node_spec::Membership", tag = "2")]
     pub node_membership: i32,
+    /// Coffer extension: the result of a dry run.
+    #[prost(bool, tag = "1000")]
+    pub coffer_grants_manager: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeCertificateStatusRequest {

@@ -255,7 +255,7 @@ impl Volumes {
         self.save_ledger();
     }
 
-    fn serves_docker(&self) -> bool {
+    pub fn serves_docker(&self) -> bool {
         self.serving.lock().is_some()
     }
 

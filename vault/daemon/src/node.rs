@@ -2,6 +2,7 @@
 
 mod auto_unlock;
 mod description;
+pub mod existing;
 mod force_new_cluster;
 pub mod join;
 mod leave;
@@ -149,6 +150,8 @@ pub enum CallError {
 pub enum InitError {
     #[error("already in a cluster")]
     Exists,
+    #[error("this node is already in a cluster, but {0}. Nothing was changed")]
+    Differs(String),
     #[error(transparent)]
     Address(#[from] AddressError),
     #[error("cannot listen on the node port")]
@@ -483,6 +486,7 @@ impl Daemon {
         addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
         let _guard = self.role_change.lock().await;
+
         // A worker that has lost its managers may return to their restored cluster.
         if let Some(worker) =
             self.worker().filter(|worker| worker.session_status().through.is_none())
@@ -492,11 +496,13 @@ impl Daemon {
                 JoinOptions { remote, token, availability, description, returning: Some(worker) };
             return Ok((Role::Worker, Box::pin(self.rejoin(options)).await?));
         }
+
         self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
         let description = self.manager_description(addr);
         let options = JoinOptions { remote, token, availability, description, returning: None };
         let limits = self.config.limits.clone();
+
         match join::join(&self.config.state_dir, options, limits).await? {
             JoinedNode::Manager(manager) => {
                 let manager = Arc::new(*manager);

@@ -72,6 +72,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         listen_addr: fields.text("ListenAddr")?,
         dry_run: false,
         volumes: false,
+        if_missing: false,
         settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
@@ -100,6 +101,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             availability: nodes::parse_availability(&fields.text("Availability")?)?.into(),
             listen_addr: fields.text("ListenAddr")?,
             volumes: false,
+            if_missing: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {

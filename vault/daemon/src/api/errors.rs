@@ -55,6 +55,7 @@ pub(super) fn call_status(error: &CallError) -> Status {
 pub(super) fn init_status(error: &InitError) -> Status {
     match error {
         InitError::Exists => refusal_status(&Refusal::ClusterExists),
+        InitError::Differs(_) => Status::new(Code::AlreadyExists, error.to_string()),
         InitError::Address(address) => Status::new(Code::InvalidArgument, address.to_string()),
         InitError::Found(ClusterInitError::Call(error))
         | InitError::Restore(RestoreError::Call(error)) => call_error_status(error),

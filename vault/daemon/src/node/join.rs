@@ -165,6 +165,18 @@ pub async fn join(
     joined
 }
 
+/// Returns the ID of the cluster that a join would lead to, and the role if the token is still known.
+pub(super) async fn preview(
+    remote: &str,
+    token: &str,
+) -> Result<(String, Option<coffer_core::node::Role>), JoinError> {
+    let digest = JoinToken::parse(token.trim()).map_err(JoinError::Token)?.root;
+    let remote = HostPort::parse(remote, address::PORT)?;
+
+    let (contact, _) = contact_any(&remote, &remote.resolve().await?, digest).await?;
+    Ok((contact.cluster, client::ca::role_of_token(contact.channel, token).await?))
+}
+
 async fn join_in_draft(
     state_dir: &Path,
     options: JoinOptions,

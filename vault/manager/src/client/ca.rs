@@ -3,7 +3,7 @@
 
 use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
-use coffer_core::node::Availability;
+use coffer_core::node::{Availability, Role};
 use coffer_pki::rollover::Rollover;
 use coffer_proto::swarmkit::ca_client::CaClient;
 use coffer_proto::swarmkit::node_ca_client::NodeCaClient;
@@ -63,6 +63,7 @@ pub async fn issue(
         token: token.to_owned(),
         availability: availability.into(),
         coffer_level: Level::max_supported().0,
+        coffer_dry_run: false,
         coffer_claimed_node: claim.map_or_default(|claim| claim.node.to_string()),
         coffer_rollovers: claim
             .iter()
@@ -70,12 +71,30 @@ pub async fn issue(
             .map(Rollover::encode)
             .collect(),
     };
+
     let node_id = client.issue_node_certificate(request).await?.into_inner().node_id;
     let request = swarmkit::NodeCertificateStatusRequest { node_id: node_id.clone() };
     let response = client.node_certificate_status(request).await?.into_inner();
+
     let certificate = response.certificate.unwrap_or_default().certificate;
     let certificate = String::from_utf8(certificate);
     let certificate =
         certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;
     Ok(IssuedCertificate { node_id, certificate })
+}
+
+/// Asks which role a join token grants. Returns `None` if the cluster no longer accepts the token.
+pub async fn role_of_token(channel: Channel, token: &str) -> Result<Option<Role>, Status> {
+    let request = swarmkit::IssueNodeCertificateRequest {
+        token: token.to_owned(),
+        coffer_dry_run: true,
+        ..Default::default()
+    };
+
+    match NodeCaClient::new(channel).issue_node_certificate(request).await {
+        Ok(response) if response.get_ref().coffer_grants_manager => Ok(Some(Role::Manager)),
+        Ok(_) => Ok(Some(Role::Worker)),
+        Err(status) if status.code() == tonic::Code::InvalidArgument => Ok(None),
+        Err(status) => Err(status),
+    }
 }

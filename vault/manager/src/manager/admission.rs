@@ -402,6 +402,13 @@ impl Manager {
         }
     }
 
+    /// Returns the role that a join token grants or once granted, without using the token.
+    pub async fn role_of_token(&self, token: &str) -> Result<Role, AdmitError> {
+        let view = self.read().await?;
+        let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
+        Ok(self.verify_join_token(&view, cluster, token)?.role)
+    }
+
     /// Verifies a join token, always comparing it with every known token. A revoked token is
     /// rejected even for a node that it already admitted. Expired and used-up tokens pass, so that
     /// a retried join can still learn its node ID.

@@ -50,6 +50,16 @@ impl NodeCa for Daemon {
             .unwrap_or(ProvenIdentity::Nothing);
         let request = request.into_inner();
         let manager = self.manager()?;
+
+        if request.coffer_dry_run {
+            let role = self.poll_limiter.run(Box::pin(manager.role_of_token(&request.token))).await;
+            let role = role.map_err(|error| admit_status(&error))?;
+            return Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
+                coffer_grants_manager: role == Role::Manager,
+                ..Default::default()
+            }));
+        }
+
         let availability = match node_spec::Availability::try_from(request.availability) {
             Ok(node_spec::Availability::Active) => Availability::Active,
             Ok(node_spec::Availability::Pause) => Availability::Pause,
@@ -63,6 +73,7 @@ impl NodeCa for Daemon {
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
             node_id: id.to_string(),
             node_membership: node_spec::Membership::Accepted.into(),
+            coffer_grants_manager: false,
         }))
     }
 

@@ -30,6 +30,7 @@ use super::{api_port, nodes, status, time};
 use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
+use crate::node::existing::NodeSettings;
 use crate::node::port::Addresses;
 use crate::node::{CallError, Daemon, ForcePreview, JOIN_TIMEOUT, ProbedManager};
 
@@ -77,7 +78,13 @@ impl Swarm for Daemon {
         let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
         let settings = parse_first_settings(request.settings.take(), is_owner)?;
         let InitRequest {
-            advertise_addr, force_new_cluster, autolock, listen_addr, dry_run, ..
+            advertise_addr,
+            force_new_cluster,
+            autolock,
+            listen_addr,
+            dry_run,
+            if_missing,
+            ..
         } = request;
         let needs_root = force_new_cluster || dry_run || autolock;
         if (needs_root || settings.cert_expiry_secs.is_some()) && !is_owner {
@@ -114,8 +121,21 @@ impl Swarm for Daemon {
                 index: tokens.index,
                 recoverable,
                 pending_key: None,
+                is_unchanged: false,
             }));
         }
+
+        if if_missing {
+            let node = NodeSettings { advertise_addr: &advertise_addr, volumes: volumes.is_some() };
+            let exists = self.has_cluster(node, autolock, settings.clone()).await;
+            if exists.map_err(|error| errors::init_status(&error))? {
+                return Ok(Response::new(InitResponse {
+                    is_unchanged: true,
+                    ..Default::default()
+                }));
+            }
+        }
+
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let created = self.init(addresses, autolock, settings).await;
         let created = created.map_err(|error| errors::init_status(&error))?;
@@ -127,6 +147,7 @@ impl Swarm for Daemon {
             index: created.tokens.index,
             recoverable: None,
             pending_key: created.unlock_key.as_ref().map(pending_key),
+            is_unchanged: false,
         }))
     }
 
@@ -135,13 +156,26 @@ impl Swarm for Daemon {
             self.volumes_to_enable(request.get_ref().volumes, convert::is_owner(&request))?;
         let request = request.into_inner();
         let availability = nodes::availability(request.availability());
-        let JoinRequest { remote, token, advertise_addr, listen_addr, .. } = request;
+        let JoinRequest { remote, token, advertise_addr, listen_addr, if_missing, .. } = request;
         let listen_addr = self.listen_addr_for_join(&remote, listen_addr, &advertise_addr);
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
-        let joined = self.join(remote, token, availability, addresses).await;
+
+        let node = NodeSettings { advertise_addr: &advertise_addr, volumes: volumes.is_some() };
+        let existing = if if_missing {
+            Box::pin(self.has_joined(node, &remote, &token)).await
+        } else {
+            Ok(None)
+        };
+        let is_unchanged = matches!(existing, Ok(Some(_)));
+
+        let joined = match existing.transpose() {
+            Some(existing) => existing,
+            None => self.join(remote, token, availability, addresses).await,
+        };
         let (role, is_done) = joined.map_err(|error| errors::init_status(&error))?;
-        enable(volumes);
+        enable(volumes.filter(|_| !is_unchanged));
+
         let is_done = is_done || wait_while_copying(self).await;
         let node_id = match (self.manager(), self.worker()) {
             (Ok(manager), _) => manager.node_id().to_string(),
@@ -152,7 +186,7 @@ impl Swarm for Daemon {
             Role::Worker => NodeRole::Worker,
             Role::Manager => NodeRole::Manager,
         };
-        Ok(Response::new(JoinResponse { node_id, role: role.into(), done: is_done }))
+        Ok(Response::new(JoinResponse { node_id, role: role.into(), done: is_done, is_unchanged }))
     }
 
     async fn leave(
