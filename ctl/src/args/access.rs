@@ -75,7 +75,14 @@ pub(crate) enum AccessCommand {
     #[command(
         after_help = "Takes effect immediately, even for users who are logged in.\n\nExample:\n  coffer access revoke alice reader 'shop-*'"
     )]
-    Revoke(BindingArgs),
+    Revoke {
+        #[command(flatten)]
+        binding: BindingArgs,
+        /// Succeed if there is no such binding. Standard error then has a line that starts with
+        /// 'Unchanged:' instead of 'Revoked:'
+        #[arg(long)]
+        if_exists: bool,
+    },
     /// List identities and groups with their bindings
     #[command(
         visible_alias = "list",

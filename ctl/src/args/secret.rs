@@ -211,8 +211,10 @@ pub(crate) struct CreateArgs {
     pub(crate) content: ContentArgs,
     /// Atomically create one secret per regular file in a directory, named after the file. IDs are
     /// printed in name order
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "file", "generate", "schedule"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "file", "generate", "schedule", "if_missing"])]
     pub(crate) from_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) if_missing: super::IfMissing,
     /// Name of the secret
     #[arg(value_name = "SECRET", required_unless_present = "from_dir")]
     pub(crate) name: Option<String>,

@@ -126,6 +126,8 @@ pub(crate) struct CreateServiceArgs {
     /// Service name [default: generated]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) if_missing: super::IfMissing,
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse, help = SECRET_HELP)]
     pub(crate) secrets: Vec<GrantRequest>,
     #[command(flatten)]

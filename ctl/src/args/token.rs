@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 
 use super::backup::parse_secs;
-use super::{JsonArgs, ListArgs};
+use super::{IfMissing, JsonArgs, ListArgs};
 
 /// Arguments for showing or rotating a default join token, or a subcommand for additional tokens.
 #[derive(Debug, Args)]
@@ -60,6 +60,8 @@ pub(crate) struct CreateTokenArgs {
     /// Maximum number of nodes that can join with the token [default: no limit]
     #[arg(long, value_name = "N")]
     pub(crate) uses: Option<NonZeroU32>,
+    #[command(flatten)]
+    pub(crate) if_missing: IfMissing,
     /// Only display the token
     #[arg(short, long)]
     pub(crate) quiet: bool,

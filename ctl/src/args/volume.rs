@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use coffer_core::service::CertificateGrant;
 
+use super::IfMissing;
 use super::cert_grant::{self, ChangeCertGrantArgs};
 use super::folders::{FolderArgs, UnfollowArgs};
 use crate::grant::{self, GrantRequest};
@@ -114,6 +115,8 @@ pub(crate) struct CreateVolumeArgs {
     pub(crate) ca: bool,
     #[command(flatten)]
     pub(crate) placement: VolumePlacementArgs,
+    #[command(flatten)]
+    pub(crate) if_missing: IfMissing,
     #[command(flatten)]
     pub(crate) wait: VolumeWaitArgs,
 }

@@ -20,7 +20,9 @@ use crate::args::EndArgs;
 use crate::args::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, PolicyCommand, UpdateIdentityArgs,
 };
-use crate::client::{self, Binding, CallError, Client, GrantResponse, IdentityChange};
+use crate::client::{
+    self, Binding, CallError, Client, GrantResponse, IdentityChange, RejectionKind,
+};
 use crate::commands::secret::confirm;
 use crate::commands::{exposure, for_each};
 use crate::exit::Failure;
@@ -53,7 +55,7 @@ pub(crate) async fn run(selection: &HostSelection, command: AccessCommand) -> Re
             let needs_confirmation = binding.names.is_all() && !yes && io::stdin().is_terminal();
             grant(host, &binding_from_args(&binding, until), dry_run, needs_confirmation).await
         }
-        AccessCommand::Revoke(args) => revoke(host, &args).await,
+        AccessCommand::Revoke { binding, if_exists } => revoke(host, &binding, if_exists).await,
         AccessCommand::Ls(args) => list::list(host, &args).await,
         AccessCommand::Inspect { format, names } => {
             list::inspect(host, format.as_deref(), &names).await
@@ -178,12 +180,28 @@ fn match_summary(response: &GrantResponse) -> String {
 }
 
 /// Revokes a binding, and warns if another binding still covers the same names.
-async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
+async fn revoke(host: &Host, args: &BindingArgs, if_exists: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let binding = binding_from_args(args, 0);
     let subject = &args.subject;
-    client.revoke(&binding).await?;
-    out::line(format_args!("{subject} is no longer {}.", display::format_binding(&binding)))?;
+    let role = display::format_binding(&binding);
+
+    match client.revoke(&binding).await {
+        Ok(()) => {
+            out::line(format_args!("{subject} is no longer {role}."))?;
+            if if_exists {
+                out::error_line(format_args!("Revoked: the binding of {subject} as {role}."));
+            }
+        }
+        // Other refusals are of this kind too, so make sure that the binding is gone.
+        Err(CallError::Refused { refusal: RejectionKind::NotFound, .. })
+            if if_exists && !has_binding(&client, &binding).await? =>
+        {
+            out::error_line(format_args!("Unchanged: {subject} has no binding as {role}."));
+        }
+        Err(error) => return Err(error.into()),
+    }
+
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let result = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
@@ -195,6 +213,11 @@ async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
         ))?);
     }
     Ok(())
+}
+
+async fn has_binding(client: &Client, binding: &Binding) -> Result<bool, CallError> {
+    let mut bindings = client.subjects().await?.into_iter().flat_map(|subject| subject.bindings);
+    Ok(bindings.any(|existing| Binding { until: binding.until, ..existing } == *binding))
 }
 
 async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), Failure> {

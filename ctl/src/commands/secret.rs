@@ -29,12 +29,15 @@ use coffer_core::secret::Class;
 
 use self::change::DestroyOptions;
 use self::schedule::NewSchedule;
+use crate::args::schedule::ScheduleArgs;
 use crate::args::{CreateArgs, ListArgs, SharedCommand};
 use crate::client::{Client, CreateOptions};
+use crate::commands::if_missing::{Existing, found};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 use crate::plaintext::Plaintext;
+use coffer_core::name::Folded;
 
 /// A client-side error from a secret or config command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -155,6 +158,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     let schedule = NewSchedule::parse(class, &args)?;
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
+    let reference = name.clone();
     let mut values = if let Some(length) = args.content.generate {
         vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
     } else {
@@ -178,11 +182,53 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         expiry: expiry::change(&client, args.expiry).await?,
         is_object: args.content.json || args.content.field.is_some() || user.is_some(),
     };
-    let ids = client.create_secrets(class, values, &options).await?;
-    if let Some(schedule) = schedule {
-        schedule.set(&client).await?;
-    }
+
+    let find = async || compare(&client, class, &reference, &options, &args.schedule).await;
+    let create = async || {
+        let ids = client.create_secrets(class, values, &options).await?;
+        if let Some(schedule) = schedule {
+            schedule.set(&client).await?;
+        }
+        Ok(ids)
+    };
+    let ids = args.if_missing.ensure(format!("{class} {reference}"), find, create).await?;
+
     Ok(out::text(ids.into_iter().map(|id| id + "\n").collect::<String>())?)
+}
+
+/// Compares the settings that were given with those of an existing object. Its value and the date
+/// that belongs to it are left out, because a rotation changes them.
+async fn compare(
+    client: &Client,
+    class: Class,
+    name: &str,
+    options: &CreateOptions,
+    schedule: &ScheduleArgs,
+) -> Result<Option<Existing<Vec<String>>>, Failure> {
+    // A name can also be the start of another object's ID.
+    let secret = found(client.inspect_secret(class, name).await)?;
+    let secret = secret.filter(|secret| Folded::of(&secret.spec().name) == Folded::of(name));
+    let Some(secret) = secret else { return Ok(None) };
+
+    let spec = secret.spec();
+    let current = secret.versions.iter().find(|version| version.number == secret.current);
+    let current = current.filter(|_| !secret.is_unreadable);
+    let old = secret.expiry.unwrap_or_default();
+    let new = options.expiry.unwrap_or_default();
+    let settings = vec![
+        ("having no current value", current.is_some()),
+        ("having no fields", !options.is_object || current.is_none_or(|version| version.is_object)),
+        ("--label", options.labels.is_empty() || options.labels == spec.labels),
+        ("--template-driver", options.template_driver == spec.template_driver),
+        (
+            "--version-limit",
+            options.version_limit.is_none_or(|limit| limit.get() == secret.version_limit),
+        ),
+        ("--max-age", new.max_age_secs.is_none_or(|secs| secs == old.max_age_secs)),
+        ("--warn-before", new.warn_secs.is_none_or(|secs| secs == old.warn_secs)),
+        ("the rotation schedule", schedule::is_satisfied(schedule, secret.rotation.as_ref())),
+    ];
+    Ok(Some(Existing { result: vec![secret.id], settings }))
 }
 
 fn read_values(

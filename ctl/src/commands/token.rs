@@ -1,13 +1,14 @@
 //! `coffer cluster join-token create`, `ls` and `revoke`: manage additional join tokens, which
 //! exist alongside the default worker and manager tokens.
 
-use coffer_proto::v1::Token;
+use coffer_proto::v1::{NodeRole, Token, TokenStatus};
 use serde::Serialize;
 
 use crate::args::{CreateTokenArgs, ListArgs, TokenCommand};
 use crate::client::{Client, Labels};
 use crate::commands::cluster::{join_text, parse_role};
 use crate::commands::for_each;
+use crate::commands::if_missing::Existing;
 use crate::dialect::Dialect;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -44,10 +45,36 @@ pub(crate) async fn run(host: &Host, command: TokenCommand) -> Result<(), Failur
 }
 
 async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
-    let CreateTokenArgs { role, ttl, uses, quiet, format } = args;
-    let role = parse_role(&role)?;
-    let ttl_secs = (ttl > 0).then_some(ttl);
+    let role = parse_role(&args.role)?;
     let client = Client::connect(host).await?;
+
+    let what = format!("a valid join token for a {}", args.role);
+    args.if_missing
+        .ensure(
+            what,
+            async || find(&client, role, &args).await,
+            async || issue(&client, role, &args).await,
+        )
+        .await
+}
+
+/// Finds a usable token with these limits. A token has no name, so any other is a different one.
+async fn find(
+    client: &Client,
+    role: NodeRole,
+    args: &CreateTokenArgs,
+) -> Result<Option<Existing<()>>, Failure> {
+    let exists = client.tokens().await?.iter().any(|token| {
+        let ttl_ns = token.expires_at.map_or(0, |end| end.abs_diff(token.created_at));
+        (token.role(), token.status()) == (role, TokenStatus::Valid)
+            && (token.uses_max, ttl_ns / 1_000_000_000) == (args.uses.map(Into::into), args.ttl)
+    });
+    Ok(exists.then_some(Existing { result: (), settings: Vec::new() }))
+}
+
+async fn issue(client: &Client, role: NodeRole, args: &CreateTokenArgs) -> Result<(), Failure> {
+    let CreateTokenArgs { ttl, uses, quiet, format, .. } = *args;
+    let ttl_secs = (ttl > 0).then_some(ttl);
     let response = client.create_token(role, ttl_secs, uses.map(Into::into)).await?;
     let token = response.listed.unwrap_or_default();
     if format.is_json() {
@@ -127,8 +154,6 @@ async fn revoke(host: &Host, references: &[String]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use coffer_proto::v1::{NodeRole, TokenStatus};
-
     use super::*;
 
     fn token(expires_at: Option<i64>, uses_max: Option<u32>) -> Token {

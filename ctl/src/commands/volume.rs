@@ -16,6 +16,7 @@ use crate::args::{
     CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand, VolumePlacementArgs, VolumeWaitArgs, WaitFor,
 };
 use crate::client::{CallError, Client, RejectionKind};
+use crate::commands::if_missing::{Existing, compare_specs, found, is_same_set};
 use crate::commands::{following, for_each, service, verdict};
 use crate::exit::Failure;
 use crate::host::Host;
@@ -72,14 +73,16 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let mut contents = TaskSpec { certificates, has_roots: ca, ..TaskSpec::default() };
     let client = Client::connect(host).await?;
     service::grant_files(&client, &mut contents, [secrets, configs]).await?;
-    following::follow(&client, &mut contents, &args.follow).await?;
     contents.environment.has_variables = args.env;
-    client
-        .create_volume(VolumeSpec {
-            placement: placement(args.placement),
-            ..encode_volume(&name, &contents)
-        })
+    following::follow(&client, &mut contents, &args.follow).await?;
+
+    let spec =
+        VolumeSpec { placement: placement(args.placement), ..encode_volume(&name, &contents) };
+    let create = async || Ok(client.create_volume(spec.clone()).await?);
+    args.if_missing
+        .ensure(format!("volume {name}"), async || compare(&client, &spec).await, create)
         .await?;
+
     out::line(&name)?;
     let volume = wait_for_nodes(&client, wait, &name).await?;
     if !wait.quiet && volume.total_nodes > 0 {
@@ -87,6 +90,33 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
         show::print_driver_hint(&[volume]);
     }
     Ok(())
+}
+
+async fn compare(client: &Client, spec: &VolumeSpec) -> Result<Option<Existing<()>>, Failure> {
+    let volume = found(client.inspect_volume(&spec.name).await)?;
+    let Some(volume) = volume.filter(|volume| show::name_of(volume) == spec.name) else {
+        return Ok(None);
+    };
+
+    let stored = volume.spec.unwrap_or_default();
+    let listed = stored.placement.clone().unwrap_or_default().nodes;
+    let mut settings =
+        compare_specs(&decode_volume(stored)?.into(), &decode_volume(spec.clone())?.into());
+
+    // Without a placement, a volume goes to the cluster's only node.
+    let mut ids = Vec::new();
+    for reference in
+        spec.placement.clone().map_or_else(|| vec!["self".to_owned()], |placement| placement.nodes)
+    {
+        let reference = client.resolve_self(&reference).await?;
+        let named =
+            volume.nodes.iter().find(|node| node.hostname == reference).map(|node| &node.id);
+        let id = named.or_else(|| listed.iter().find(|id| id.starts_with(&reference)));
+        ids.push(id.cloned().unwrap_or(reference));
+    }
+
+    settings.push(("nodes", is_same_set(&ids, &listed)));
+    Ok(Some(Existing { result: (), settings }))
 }
 
 async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {

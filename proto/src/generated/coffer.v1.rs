@@ -2420,7 +2420,7 @@ pub struct Secret {
     /// The number of the version that tasks read.
     #[prost(uint32, tag = "6")]
     pub current: u32,
-    /// Whether the current version is missing, deleted or destroyed. Set only in a list response.
+    /// Whether the current version is missing, deleted or destroyed. Set by list and inspect.
     #[prost(bool, tag = "210")]
     pub is_unreadable: bool,
     /// When the current version was created, or 0 if there is none. Set only in a list response.

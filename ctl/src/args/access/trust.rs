@@ -138,6 +138,8 @@ pub(crate) struct CreateAccessTokenArgs {
     /// (repeatable)
     #[arg(long, value_name = "NETWORK", value_parser = Network::parse)]
     pub(crate) from: Vec<Network>,
+    #[command(flatten)]
+    pub(crate) if_missing: crate::args::IfMissing,
     /// Only display the token
     #[arg(short, long)]
     pub(crate) quiet: bool,

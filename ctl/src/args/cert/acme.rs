@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::{format_help, parse_lifetime_secs};
-use crate::args::{JsonArgs, ListArgs};
+use crate::args::{IfMissing, JsonArgs, ListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AcmeCommand {
@@ -42,7 +42,7 @@ pub(crate) enum AcmeCommand {
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct CreateAcmeKeyArgs {
     /// Profile that allows the names
     #[arg(long, value_name = "PROFILE", default_value = "default")]
@@ -62,6 +62,8 @@ pub(crate) struct CreateAcmeKeyArgs {
     /// How long the key accepts new accounts
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_lifetime_secs)]
     pub(crate) ttl: u64,
+    #[command(flatten)]
+    pub(crate) if_missing: IfMissing,
     #[command(flatten)]
     pub(crate) format: JsonArgs,
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::{USAGES, format_help, parse_lifetime_secs};
-use crate::args::ListArgs;
+use crate::args::{IfMissing, ListArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProfileCommand {
@@ -27,6 +27,8 @@ pub(crate) enum ProfileCommand {
         ip: Vec<String>,
         #[command(flatten)]
         settings: ProfileSettings,
+        #[command(flatten)]
+        if_missing: IfMissing,
         #[arg(value_name = "NAME")]
         name: String,
     },

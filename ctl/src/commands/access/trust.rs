@@ -17,6 +17,7 @@ use crate::client::{
     Subject,
 };
 use crate::commands::exposure;
+use crate::commands::if_missing::{Existing, is_same_set};
 use crate::commands::login::{JWT_VARIABLE, POD_DIR};
 use crate::exit::{self, Failure};
 use crate::host::Host;
@@ -66,11 +67,13 @@ async fn add(
     let ProgramArgs { role, names, addr, yes, name } = args;
     let binding =
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, until));
+
     let needs_confirmation =
         names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
     if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
         confirm_all_names(host, binding)?;
     }
+
     let client = Client::connect(host).await?;
     let addr = addr.clone().unwrap_or_default();
     let login =
@@ -78,11 +81,13 @@ async fn add(
     let existing =
         client.subjects().await?.into_iter().find(|subject| subject.name == name.as_str());
     let shared_note = existing.as_ref().map(shared_rights);
+
     let added = client.add_login(login).await?;
     let Some(binding) = binding else {
         let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
         return Ok((added, shared_note.unwrap_or_else(advice)));
     };
+
     // Ignore errors from this dry run. A new token can be shown only once, and failing now would
     // lose it.
     let reach = client.grant(&binding, true).await.as_ref().map_or_default(match_summary);
@@ -182,6 +187,47 @@ fn job_instructions(
 }
 
 async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
+    let what = format!("a token for {}", args.program.name);
+    args.if_missing
+        .ensure(
+            what,
+            async || find_token(host, &args).await,
+            async || issue_token(host, &args).await,
+        )
+        .await
+}
+
+/// Finds a token of the identity that has not expired.
+async fn find_token(
+    host: &Host,
+    args: &CreateAccessTokenArgs,
+) -> Result<Option<Existing<()>>, Failure> {
+    let ProgramArgs { name, role, names, .. } = &args.program;
+    let client = Client::connect(host).await?;
+    let subjects = client.subjects().await?;
+    let Some(subject) = subjects.iter().find(|subject| subject.name == name.as_str()) else {
+        return Ok(None);
+    };
+
+    let binding =
+        role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, 0));
+    let has_role = binding.is_none_or(|binding| subject.bindings.contains(&binding));
+    let from: Vec<_> = args.from.iter().map(ToString::to_string).collect();
+    let until = args.end.resolve(0).filter(|_| !args.end.is_relative());
+
+    let now = client.who_am_i().await?.now;
+    let valid = subject.tokens.iter().filter(|token| token.until > now);
+    Ok(Existing::closest(valid.map(|token| {
+        let settings = vec![
+            ("--role or --names", has_role),
+            ("--from", is_same_set(&token.from, &from)),
+            ("--until", until.is_none_or(|until| until == token.until)),
+        ];
+        Existing { result: (), settings }
+    })))
+}
+
+async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Failure> {
     // Tokens must expire. Treat 'never' as the latest possible time, so that the manager rejects it
     // like any other expiry that is too far away.
     let until = super::resolve_expiry(host, args.end)

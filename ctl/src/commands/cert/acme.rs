@@ -1,5 +1,6 @@
 //! `coffer cert acme`: the external account keys of ACME clients.
 
+use coffer_core::acme::KeySpec;
 use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -8,6 +9,7 @@ use super::{format_relative_time, plain_row, timestamp};
 use crate::args::cert::{AcmeCommand, CreateAcmeKeyArgs};
 use crate::client::Client;
 use crate::commands::for_each;
+use crate::commands::if_missing::{Existing, is_same_set};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
@@ -41,7 +43,16 @@ struct NewAcmeKey<'a> {
 pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     match command {
-        AcmeCommand::Create(args) => create(&client, args).await,
+        AcmeCommand::Create(args) => {
+            let what = "an ACME key for these names";
+            args.if_missing
+                .ensure(
+                    what,
+                    async || find(&client, &args).await,
+                    async || create(&client, &args).await,
+                )
+                .await
+        }
         AcmeCommand::Ls { list } => {
             let format = Format::parse(list.format.as_deref(), list.quiet)?;
             let rows = client.acme_keys().await?.into_iter().map(row).collect();
@@ -56,11 +67,35 @@ pub(super) async fn run(host: &Host, command: AcmeCommand) -> Result<(), Failure
     }
 }
 
-async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure> {
-    let CreateAcmeKeyArgs { profile, service, dns, ip, uses, ttl: ttl_secs, format } = args;
+/// Finds a key for the same names that accepts accounts, or whose accounts work.
+async fn find(client: &Client, args: &CreateAcmeKeyArgs) -> Result<Option<Existing<()>>, Failure> {
+    let service = args.service.as_deref().unwrap_or_default();
+    let spec = KeySpec::parse(&args.profile, service, &args.dns, &args.ip, args.uses);
+    let names = spec.map_err(Failure::new)?.names();
+
+    let mut keys = client.acme_keys().await?;
+    keys.retain(|key| {
+        let is_in_use = key.uses > 0 && !["revoked", "suspended"].contains(&key.status.as_str());
+        (key.status == "open" || is_in_use) && is_same_set(&key.names, &names)
+    });
+
+    Ok(Existing::closest(keys.iter().map(|key| {
+        let settings = vec![
+            ("--profile", key.profile.eq_ignore_ascii_case(&args.profile)),
+            ("--service", service.is_empty() || key.service == service),
+            ("--uses", key.uses_max == args.uses),
+        ];
+        Existing { result: (), settings }
+    })))
+}
+
+async fn create(client: &Client, args: &CreateAcmeKeyArgs) -> Result<(), Failure> {
+    let CreateAcmeKeyArgs { profile, service, dns, ip, uses, ttl: ttl_secs, format, .. } =
+        args.clone();
     let service = service.unwrap_or_default();
     let request = CreateAcmeKeyRequest { profile, service, dns, ip, uses, ttl_secs };
     let created = client.create_acme_key(request).await?;
+
     let secret = Zeroizing::new(created.hmac_key);
     let directory = created.directory.as_str();
     let id = &created.id;
@@ -70,9 +105,11 @@ async fn create(client: &Client, args: CreateAcmeKeyArgs) -> Result<(), Failure>
             "WARNING: the API port is off, so clients cannot connect yet. To turn it on: coffer cluster update --api-addr 0.0.0.0:2376",
         );
     }
+
     if format.is_json() {
         return Ok(out::json(&NewAcmeKey { directory, id, hmac_key })?);
     }
+
     let directory =
         if directory.is_empty() { "https://MANAGER:2376/acme/directory" } else { directory };
     Ok(out::line(format_args!(

@@ -1,7 +1,7 @@
 //! `coffer cert profile`. The daemon validates profiles.
 
 use coffer_core::time::format_duration;
-use coffer_core::workload::limits::{MAX_TTL_DEFAULT_SECS, TTL_DEFAULT_SECS};
+use coffer_core::workload::limits::{MAX_TTL_DEFAULT_SECS, PER_HOUR_DEFAULT, TTL_DEFAULT_SECS};
 use coffer_proto::v1::CertProfile;
 use serde::Serialize;
 
@@ -9,6 +9,7 @@ use super::plain_row;
 use crate::args::cert::{ProfileCommand, ProfileSettings, UpdateProfileArgs};
 use crate::client::Client;
 use crate::commands::for_each;
+use crate::commands::if_missing::{Existing, is_same_set};
 use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::inspect::InspectFormat;
@@ -75,9 +76,18 @@ impl From<CertProfile> for ProfileDetails {
 pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     match command {
-        ProfileCommand::Create { dns, ip, settings, name } => {
+        ProfileCommand::Create { dns, ip, settings, if_missing, name } => {
             let profile = CertProfile { name: name.clone(), dns, ip, ..CertProfile::default() };
-            client.put_cert_profile(with_settings(profile, settings), None).await?;
+            let profile = with_settings(profile, settings);
+
+            let create = async || Ok(client.put_cert_profile(profile.clone(), None).await?);
+            if_missing
+                .ensure(
+                    format!("profile {name}"),
+                    async || compare(&client, &profile).await,
+                    create,
+                )
+                .await?;
             Ok(out::progress(name)?)
         }
         ProfileCommand::Update(args) => update(&client, args).await,
@@ -94,6 +104,26 @@ pub(super) async fn run(host: &Host, command: ProfileCommand) -> Result<(), Fail
                 .await
         }
     }
+}
+
+/// Compares a requested profile with the one of its name, whose defaults are filled in.
+async fn compare(client: &Client, new: &CertProfile) -> Result<Option<Existing<()>>, Failure> {
+    let Ok(old) = find(&client.cert_profiles().await?, &new.name) else { return Ok(None) };
+
+    let usage = if new.usage.is_empty() { "server" } else { &new.usage };
+    let per_hour = if new.per_hour == 0 { PER_HOUR_DEFAULT } else { new.per_hour };
+    let settings = vec![
+        ("--dns", is_same_set(&old.dns, &new.dns)),
+        ("--ip", is_same_set(&old.ip, &new.ip)),
+        ("--wildcards", old.allows_wildcards == new.allows_wildcards),
+        ("--use", old.usage == usage),
+        ("--ttl", old.ttl_secs == new.ttl_secs),
+        ("--max-ttl", old.max_ttl_secs == new.max_ttl_secs),
+        ("--cn", old.common_name == new.common_name),
+        ("--trust-domain", old.trust_domain == new.trust_domain),
+        ("--per-hour", old.per_hour == per_hour),
+    ];
+    Ok(Some(Existing { result: (), settings }))
 }
 
 async fn update(client: &Client, args: UpdateProfileArgs) -> Result<(), Failure> {

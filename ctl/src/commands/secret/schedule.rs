@@ -82,6 +82,19 @@ pub(super) fn request(reference: &str, flags: &ScheduleArgs) -> v1::ScheduleSecr
     }
 }
 
+/// Returns whether a secret's schedule has the settings that these flags give.
+pub(super) fn is_satisfied(flags: &ScheduleArgs, status: Option<&RotationStatus>) -> bool {
+    let Some(status) = status else { return flags.is_empty() };
+    let requested = request("", flags);
+
+    requested.every_secs.is_none_or(|secs| secs == status.every_secs)
+        && requested.job.is_none_or(|job| job == status.job)
+        && requested.users.is_none_or(|users| users == status.users)
+        && requested.canary.is_none_or(|tasks| tasks == status.canary)
+        && requested.length.is_none_or(|length| length == status.length)
+        && requested.timeout_secs.is_none_or(|secs| secs == status.timeout_secs)
+}
+
 /// Replaces each password with an object that holds it and the user's name.
 pub(super) fn add_user(values: &mut [(String, Plaintext)], user: &str) -> Result<(), Failure> {
     let object = |field, text: &str| {

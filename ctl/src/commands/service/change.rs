@@ -16,6 +16,7 @@ use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, W
 use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::converge;
 use crate::commands::following;
+use crate::commands::if_missing::{Existing, compare_specs, found};
 use crate::commands::service::error::ServiceError;
 use crate::environment::{self, variable_name};
 use crate::exit::Failure;
@@ -30,6 +31,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let mode = args.mode.unwrap_or_default();
     reject_global_replicas(mode.is_global(), &args.settings)?;
     let name = match args.name.as_str() {
+        "" if args.if_missing.is_set => return Err(Failure::new("--if-missing needs --name")),
         "" => ServiceName::parse(&random_service_name(random::bytes()))?,
         name => ServiceName::parse(name)?,
     };
@@ -72,10 +74,25 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     if !has_update_policy {
         task.set_default_follow(Follow::Restart);
     }
-    let id = client.create_service(&spec).await?;
+
+    let what = format!("service {}", spec.name);
+    let create = async || Ok(client.create_service(&spec).await?);
+    let id = args.if_missing.ensure(what, async || compare(&client, &spec).await, create).await?;
+
     out::line(&id)?;
     warn_about_folders(&client, &spec).await?;
     wait(&client, args.wait, &id).await
+}
+
+async fn compare(client: &Client, spec: &ServiceSpec) -> Result<Option<Existing<String>>, Failure> {
+    // A name can also be the start of another service's ID.
+    let service = found(client.inspect_service(spec.name.as_str()).await)?;
+    let service = service.filter(|service| service.spec.name == spec.name);
+
+    Ok(service.map(|service| Existing {
+        settings: compare_specs(&service.spec, spec),
+        result: service.id,
+    }))
 }
 
 /// Rejects replica settings for a global service, which runs one task per node.

@@ -166,6 +166,8 @@ pub(in crate::api) async fn inspect_secret(
     let mut value =
         convert::value_with_versions(&view.state, &rights, class, object, manager.now());
     holders::add_holder_details(&view.state, &rights, object, &mut value);
+    value.is_unreadable = (object.current_version())
+        .is_none_or(|version| !view.state.is_readable(object, version, manager.now()));
     value.certificate_expires_at = manager.metrics().stored_certificates.expires_at(class, object);
     if class == Class::Config {
         value.data = convert::data(&manager, &rights, object)?;
