@@ -108,7 +108,8 @@ pub fn wait_for_write(node: &Node) {
 
 /// Returns a node's view of the cluster status, which is available even without a quorum.
 pub fn status(node: &Node) -> Option<Value> {
-    serde_json::from_str(&node.coffer(&["status", "--format", "json"]).stdout).ok()
+    let output = node.coffer(&["status", "--format", "json"]).stdout;
+    serde_json::from_str(&output).ok().filter(|status: &Value| status["Error"].is_null())
 }
 
 /// Returns the cluster's time, if the manager can tell.

@@ -3,7 +3,10 @@
 use coffer_core::time::format_approximate_duration;
 use serde_json::json;
 
-use crate::client::{BackupState, Client, ControllerState, ManagerState, StatusResponse, Warning};
+use crate::client::{
+    BackupState, CallError, Client, ControllerState, ManagerState, RejectionKind, StatusResponse,
+    Warning,
+};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::human::object_counts;
@@ -32,7 +35,13 @@ pub(crate) async fn show(
         Some("json") => true,
         Some(other) => return Err(StatusError::Format(other.to_owned()).into()),
     };
-    let status = Client::connect(host).await?.status().await?;
+
+    let result = async { Client::connect(host).await?.status().await }.await;
+    if is_json && let Err(error) = &result {
+        out::line(failure_to_json(error))?;
+    }
+    let status = result?;
+
     let now = u64::try_from(clock::now_ns() / 1_000_000_000).unwrap_or(0);
     match (is_json, controllers) {
         (true, _) => out::text(status_to_json(&status)),
@@ -72,6 +81,22 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
         return [disconnected, status.warnings.clone()].concat();
     }
     status.warnings.clone()
+}
+
+/// Describes a node that has no status, so that a script always gets its state.
+fn failure_to_json(error: &CallError) -> serde_json::Value {
+    let has_no_cluster =
+        matches!(error, CallError::Refused { refusal: RejectionKind::Precondition, .. });
+    let state = if has_no_cluster { "none" } else { "unknown" };
+    json!({ "State": state, "Healthy": false, "Error": error.to_string() })
+}
+
+fn node_state(status: &StatusResponse) -> &'static str {
+    match status {
+        StatusResponse { locked: true, .. } => "locked",
+        StatusResponse { worker: Some(_), .. } => "worker",
+        StatusResponse { .. } => "manager",
+    }
 }
 
 fn status_to_json(status: &StatusResponse) -> String {
@@ -121,7 +146,7 @@ fn status_to_json(status: &StatusResponse) -> String {
         })
     });
     let document = json!({
-        "Healthy": healthy, "ClusterID": status.cluster_id, "NodeID": status.node_id,
+        "State": node_state(status), "Healthy": healthy, "ClusterID": status.cluster_id, "NodeID": status.node_id,
         "Version": status.version, "Term": status.term, "LeaderID": status.leader_id,
         "AppliedIndex": status.applied, "LastIndex": status.last,
         "SnapshotIndex": status.snapshot, "Managers": managers, "Warnings": warnings,

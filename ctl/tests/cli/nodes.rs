@@ -182,7 +182,10 @@ fn status_exit_code_reflects_health() {
     let run = fake.run(&["status"], b"");
     assert!(run.code == Some(0) && run.stdout.contains("Healthy."), "{run:?}");
     let run = fake.run(&["status", "--format", "json"], b"");
-    assert!(run.stdout.starts_with("{\"Healthy\":true,\"ClusterID\":\"C\""), "{run:?}");
+    assert!(
+        run.stdout.starts_with(r#"{"State":"manager","Healthy":true,"ClusterID":"C""#),
+        "{run:?}"
+    );
     let run = fake.run(&["status", "--format", "xml"], b"");
     assert!(run.code == Some(1) && run.stderr.contains("unknown format xml"), "{run:?}");
 }
