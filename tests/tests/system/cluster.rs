@@ -6,6 +6,7 @@ mod elections;
 mod external;
 mod forced;
 mod host_names;
+mod if_missing;
 mod interrupted;
 mod joining;
 mod keys;
