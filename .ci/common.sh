@@ -12,7 +12,8 @@ planted=(--features coffer-tests/planted)
 # The areas of `.ci/interop`, with the programs that each one downloads.
 areas() {
   cat <<'END'
-certificates  nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL and scanners
+ansible       Ansible and Debian 13
+certificates  nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL, lego, Pebble and scanners
 company       nginx, HAProxy, tinyproxy, OpenSSL 4, rsyslog, Prometheus, Kubernetes and Nomad
 console       Chromium, Playwright and axe
 consul        Consul, py-consul, Traefik, Prometheus, Docker Engine and OpenBao

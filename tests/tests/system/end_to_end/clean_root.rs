@@ -14,6 +14,7 @@ use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{find_by_argument, find_oldest_by_argument};
 use coffer_tests::{Run, Scratch, needs, wait_until, wait_until_none};
 
+mod ansible;
 mod dedicated;
 mod release;
 
