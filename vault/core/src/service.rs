@@ -2,6 +2,7 @@
 //! tasks are granted.
 
 pub mod assignment;
+pub mod container_name;
 pub mod holder;
 pub mod task;
 pub mod volume;

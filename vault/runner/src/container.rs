@@ -20,7 +20,7 @@ mod staging;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use engine::{ContainerHolder, Engine, NODE_LABEL, StopRequest, TASK_LABEL};
+pub use engine::{ContainerHolder, Engine, EngineKind, NODE_LABEL, StopRequest, TASK_LABEL};
 pub(super) use helper::run;
 pub use monitor::monitor_engine;
 pub use networks::{BridgeError, NetworkPool};

@@ -25,7 +25,7 @@ mod task;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
-    BridgeError, Container, ContainerHolder, ContainerSpec, ContainerState, Engine,
+    BridgeError, Container, ContainerHolder, ContainerSpec, ContainerState, Engine, EngineKind,
     InspectedContainer, NODE_LABEL, NetworkPool, StopRequest, TASK_LABEL, health_check_command,
     monitor_engine,
 };

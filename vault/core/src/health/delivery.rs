@@ -124,7 +124,7 @@ fn warn_about_containers(problems: &DeliveryProblems, warnings: &mut Vec<Warning
             false,
             format!("Coffer cannot tell whether containers and units are running on: {list}"),
             format!(
-                "{first} reports: {reason}. If Docker is gone for good, turn the volume driver off"
+                "{first} reports: {reason}. If an engine is gone for good, turn Docker's volume driver off, or run: coffer volume setup-podman --remove"
             ),
             Topic::for_objects("holders-unknown", &nodes),
         ));

@@ -1,4 +1,4 @@
-//! Interprets Docker's description of a container.
+//! Interprets Docker's description of a container. Podman's is first put into the same terms.
 //!
 //! An exit code does not say why a container stopped: an app may exit with any code when it is told
 //! to stop, and a failed start leaves the code of the stop before it. `vault/vectors/docker` has
@@ -10,6 +10,10 @@ use super::Condition;
 
 /// The driver name that container engines use.
 pub const DRIVER: &str = "coffer";
+/// The socket in the run directory on which Podman reaches the driver.
+pub const PODMAN_DRIVER_SOCKET: &str = "podman-driver.sock";
+/// The socket of rootful Podman's API, which `podman.socket` provides.
+pub const PODMAN_SOCKET: &str = "/run/podman/podman.sock";
 /// Text included in every error for an unavailable volume. The engine stores only the text of an
 /// error with the container, so this is the one way to recognize the failure later.
 pub const UNAVAILABLE: &str = "is not available on this node";
@@ -71,8 +75,10 @@ impl ContainerFacts {
 
     /// Returns whether its start failed because Coffer refused a volume, or did not answer.
     fn lacked_volume(&self) -> bool {
-        [UNAVAILABLE, &format!("plugin \"{DRIVER}\""), &format!("{DRIVER}.sock")]
-            .iter()
-            .any(|text| self.error.contains(text))
+        let from_docker = [format!("plugin \"{DRIVER}\""), format!("{DRIVER}.sock")];
+        let from_podman = [format!("plugin {DRIVER} "), format!("plugin {DRIVER}:")];
+
+        let mut texts = from_docker.iter().chain(&from_podman);
+        self.error.contains(UNAVAILABLE) || texts.any(|text| self.error.contains(text))
     }
 }

@@ -1,10 +1,12 @@
-//! A client for the local Docker Engine. It only sends requests and contains no policy.
+//! A client for the local Docker Engine, or for Podman. It only sends requests and contains no
+//! policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
+use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::{Keyword, Port, Protocol};
 use coffer_core::time::Timestamp;
 use coffer_http::unix::{JSON, LocalError, UnixClient, percent_encode_for_docker};
@@ -32,13 +34,23 @@ const ACTION_TIMEOUT: Duration = Duration::from_mins(5);
 /// The limits for reading the description of one or all containers, without its oversized parts.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_mins(1);
 const DESCRIPTION_BYTES_MAX: usize = 256 << 20;
+/// How long a mount waits for Podman to deny a volume. Podman itself waits only five seconds.
+const DENIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The label that marks a container run by Docker Swarm.
 const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EngineKind {
+    Docker,
+    Podman,
+}
 
 /// A container that uses volumes from a given driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerHolder {
+    pub engine: EngineKind,
     pub id: String,
+    /// A [`ContainerName`].
     pub name: String,
     pub volumes: Vec<String>,
     /// The state reported by the engine, such as `running` or `exited`.
@@ -73,11 +85,23 @@ pub struct StopRequest {
 #[derive(Debug, Clone)]
 pub struct Engine {
     pub(super) local: UnixClient,
+    kind: EngineKind,
 }
 
 impl Engine {
     pub fn at(socket: PathBuf) -> Self {
-        Self { local: UnixClient::at(socket) }
+        Self { local: UnixClient::at(socket), kind: EngineKind::Docker }
+    }
+
+    /// Returns a client for Podman. It is only meant for the holders of volumes.
+    pub fn podman_at(socket: PathBuf) -> Self {
+        Self { local: UnixClient::at(socket), kind: EngineKind::Podman }
+    }
+
+    /// Returns the process that opened the engine's socket, which may be systemd. It sends no
+    /// request, so it works while the engine is starting.
+    pub async fn server_pid(&self) -> Result<Option<i32>, LocalError> {
+        self.local.server_pid().await
     }
 
     /// Extracts a tar archive into a container. The archive is a string because it contains only
@@ -218,7 +242,20 @@ impl Engine {
 
     /// Returns the engine's description of a container.
     pub async fn inspect(&self, container: &str) -> Result<InspectedContainer, LocalError> {
-        self.describe(&format!("/containers/{container}/json")).await
+        if self.kind == EngineKind::Docker {
+            return self.describe(&format!("/containers/{container}/json")).await;
+        }
+
+        // Only Podman's own API says whether a container was stopped on request.
+        let details = self.describe(&format!("/v4.0.0/libpod/containers/{container}/json")).await;
+        details.map(InspectedContainer::translate_from_podman)
+    }
+
+    /// Returns whether Podman denies that it has a volume. The answer takes none of its locks.
+    pub async fn lacks_volume(&self, name: &str) -> bool {
+        let path = format!("/v4.0.0/libpod/volumes/{name}/exists");
+        let result = self.local.fetch(Method::GET, &path, (JSON, String::new()), DENIAL_TIMEOUT);
+        result.await.is_err_and(|error| error.is_not_found())
     }
 
     /// Returns the variables that an image sets, as `NAME=VALUE`.
@@ -230,7 +267,12 @@ impl Engine {
     /// Starts, stops or restarts a container, depending on `verb`, and waits until the engine has
     /// finished.
     pub async fn run_action(&self, container: &str, verb: &str) -> Result<(), LocalError> {
-        let path = format!("/containers/{container}/{verb}");
+        let mut path = format!("/containers/{container}/{verb}");
+        if self.kind == EngineKind::Podman && verb == "restart" {
+            // Without a timeout, Podman kills the container at once.
+            path = format!("{path}?t={}", self.inspect(container).await?.stop_timeout_secs());
+        }
+
         match self.local.fetch(Method::POST, &path, (JSON, String::new()), ACTION_TIMEOUT).await {
             // The container is already in the requested state.
             Err(LocalError::Refused { status: StatusCode::NOT_MODIFIED, .. }) => Ok(()),
@@ -301,7 +343,8 @@ impl Engine {
         if names.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(filter_holders(self.list("all=1&", json!({"volume": names})).await?, driver))
+        let containers = self.list("all=1&", json!({"volume": names})).await?;
+        Ok(filter_holders(self.kind, containers, driver))
     }
 
     /// Removes a node's orphaned task containers.
@@ -328,16 +371,31 @@ impl Engine {
 }
 
 /// Selects the containers that use a driver's volumes.
-fn filter_holders(containers: Vec<ListedContainer>, driver: &str) -> Vec<ContainerHolder> {
+fn filter_holders(
+    engine: EngineKind,
+    containers: Vec<ListedContainer>,
+    driver: &str,
+) -> Vec<ContainerHolder> {
+    let owner = if engine == EngineKind::Podman { Owner::Podman } else { Owner::Docker };
+
     let to_user = |ListedContainer { id, state, names, labels, mounts, .. }| {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
         let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));
-        let name = names.find(|name| !name.contains('/'))?.to_owned();
+        let name = names.find(|name| !name.contains('/'))?;
+        let name = ContainerName { owner, name }.to_string();
+
         let mounts = mounts?.into_iter().filter(|mount| mount.driver == driver);
         let volumes: Vec<_> = mounts.map(|mount| mount.name).collect();
         let labels = labels.unwrap_or_default();
-        (!volumes.is_empty()).then_some(ContainerHolder { id, name, volumes, state, labels })
+        (!volumes.is_empty()).then_some(ContainerHolder {
+            engine,
+            id,
+            name,
+            volumes,
+            state,
+            labels,
+        })
     };
     containers.into_iter().filter_map(to_user).collect()
 }
@@ -375,7 +433,8 @@ mod tests {
             {"Id": "2", "State": "running", "Names": ["/none"], "Mounts": [bind, local_volume]},
             {"Id": "3", "State": "exited", "Names": ["/api"], "Mounts": [coffer_volume]},
         ]);
-        let holders = filter_holders(serde_json::from_value(containers).unwrap(), "coffer");
+        let containers = serde_json::from_value(containers).unwrap();
+        let holders = filter_holders(EngineKind::Docker, containers, "coffer");
         let actual: Vec<_> =
             holders.iter().map(|user| (user.name.as_str(), user.volumes.concat())).collect();
         assert_eq!(actual, [("web.1.x", "shop".to_owned()), ("api", "shop".to_owned())]);

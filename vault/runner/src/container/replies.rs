@@ -1,4 +1,4 @@
-//! The parts of the Docker Engine's responses that we use. The engine sends `null` for an empty
+//! The parts of Docker's and Podman's responses that we use. An engine sends `null` for an empty
 //! list or map.
 
 use std::collections::BTreeMap;
@@ -7,6 +7,10 @@ use coffer_core::restarts::Probe;
 use coffer_core::restarts::docker::ContainerFacts;
 use coffer_core::time::Timestamp;
 use serde::Deserialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+const STOP_TIMEOUT_DEFAULT_SECS: i64 = 10;
 
 /// An entry of `/containers/json`.
 #[derive(Default, Deserialize)]
@@ -88,6 +92,7 @@ pub(super) struct InspectedImage {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Config {
     pub env: Option<Vec<String>>,
+    stop_timeout: Option<i64>,
 }
 
 /// The state of a container's current or most recent run.
@@ -101,6 +106,9 @@ pub struct ContainerState {
     pid: u64,
     health: Option<Health>,
     pub exit_code: i64,
+    /// The process that monitors a running container. This and the next field are Podman's.
+    pub conmon_pid: Option<u32>,
+    stopped_by_user: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -134,6 +142,32 @@ struct MountPoint {
 }
 
 impl InspectedContainer {
+    /// Replaces the states that only Podman has with Docker's.
+    pub(super) fn translate_from_podman(mut self) -> Self {
+        // Podman also sets this for a signal that the container survives.
+        self.state.stopped_by_user &= self.state.status != "running";
+
+        let will_restart =
+            !self.state.stopped_by_user && self.facts(None, false).has_restart_policy();
+        let has_run = self.started_at() != Timestamp::default();
+        let status = match self.state.status.as_str() {
+            "stopping" => "running",
+            "stopped" if will_restart => "restarting",
+            "stopped" => "exited",
+            // After a reboot, the containers that were running look as if they had never started.
+            "created" | "initialized" if has_run => "exited",
+            "initialized" => "created",
+            _ => return self,
+        };
+
+        status.clone_into(&mut self.state.status);
+        self
+    }
+
+    pub(super) fn stop_timeout_secs(&self) -> i64 {
+        self.config.stop_timeout.unwrap_or(STOP_TIMEOUT_DEFAULT_SECS)
+    }
+
     /// Returns whether it starts through a program that it mounts in place of Docker's init.
     pub fn has_own_init(&self) -> bool {
         self.host_config.init == Some(true)
@@ -166,10 +200,10 @@ impl InspectedContainer {
 
     /// Returns when its current or most recent run began.
     pub fn started_at(&self) -> Timestamp {
-        let text = self.state.started_at.trim_end_matches('Z');
-        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-        let nanos = format!("{fraction:0<9}").parse().unwrap_or(0);
-        Timestamp::parse(whole).unwrap_or_default().plus(nanos)
+        // Docker uses UTC, but Podman the host's time zone.
+        let time = OffsetDateTime::parse(&self.state.started_at, &Rfc3339).ok();
+        let nanos = time.and_then(|time| time.unix_timestamp_nanos().try_into().ok());
+        nanos.map_or_default(Timestamp::from_nanos)
     }
 
     /// Returns the ID or name of the container whose network it shares.
@@ -190,8 +224,63 @@ impl InspectedContainer {
             error: error.clone(),
             health: health.as_ref().map_or_default(|health| health.status.clone()),
             restart_policy: self.host_config.restart_policy.name.clone(),
-            was_killed: killed_at.is_some_and(|time| time > self.started_at()),
+            was_killed: self.state.stopped_by_user
+                || killed_at.is_some_and(|time| time > self.started_at()),
             belongs_to_swarm,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coffer_core::restarts::Condition;
+    use serde_json::json;
+
+    use super::*;
+
+    const NEVER: &str = "0001-01-01T00:00:00Z";
+    const EARLIER: &str = "2027-01-08T13:49:10.25+01:00";
+
+    #[test]
+    fn start_time_is_read_in_any_time_zone() {
+        let noon = Timestamp::parse("2027-01-08T12:49:10").unwrap().plus(250_000_000);
+
+        for (text, expected) in [
+            (EARLIER, noon),
+            ("2027-01-08T07:49:10.25-05:00", noon),
+            ("2027-01-08T12:49:10.250000000Z", noon),
+            (NEVER, Timestamp::default()),
+        ] {
+            let details = json!({ "State": { "StartedAt": text } });
+            let details: InspectedContainer = serde_json::from_value(details).unwrap();
+            assert_eq!(details.started_at(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn podmans_states_mean_what_dockers_do() {
+        const NO_DRIVER: &str = "volume plugin coffer (needed by volume shop) missing";
+
+        for (status, started_at, stopped_by_user, error, expected) in [
+            ("running", EARLIER, true, "", Condition::Up),
+            ("stopping", EARLIER, true, "", Condition::Changing),
+            ("stopped", EARLIER, false, "", Condition::Looping),
+            ("stopped", EARLIER, true, "", Condition::Stopped),
+            ("exited", EARLIER, true, "", Condition::Stopped),
+            ("initialized", NEVER, false, "", Condition::Stopped),
+            ("created", EARLIER, false, "", Condition::Inactive),
+            ("created", EARLIER, false, NO_DRIVER, Condition::Stranded),
+        ] {
+            let state = json!({
+                "Status": status, "StartedAt": started_at, "StoppedByUser": stopped_by_user,
+                "Error": error, "ExitCode": 1,
+            });
+            let details =
+                json!({ "State": state, "HostConfig": { "RestartPolicy": { "Name": "always" } } });
+            let details: InspectedContainer = serde_json::from_value(details).unwrap();
+
+            let facts = details.translate_from_podman().facts(None, false);
+            assert_eq!(facts.condition(), expected, "{state}");
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::schedule::desired_tasks;
 use crate::secret::{Secret, VersionLabel, VersionRef};
+use crate::service::container_name::ContainerName;
 use crate::service::holder::{Cause, HolderState, certificate_slot};
 use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{
@@ -217,7 +218,8 @@ impl Holder {
                 )
             }
             HolderKind::Container => {
-                (format!("docker restart {name}"), "add the label coffer.on-rotation=restart")
+                let command = ContainerName::parse(&self.name).command("restart");
+                (command, "add the label coffer.on-rotation=restart")
             }
             HolderKind::Unit => {
                 (format!("systemctl restart {name}"), "set Environment=COFFER_ON_ROTATION=restart")

@@ -9,6 +9,7 @@ use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::{Class, Secret};
 use coffer_core::service::Service;
+use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::holder::{Cause, HolderState};
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
@@ -260,7 +261,13 @@ fn variable_problems(holder: &ReportedHolder, may_see_names: bool) -> Vec<String
 
     let mut problems = Vec::new();
     if holder.lacks_variables {
-        problems.push("started without the variables: add 'runtime: coffer' (in a Swarm, the init helper), or the label coffer.env=false if it needs only the files".to_owned());
+        let remedy = match ContainerName::parse(&holder.name).owner {
+            Owner::Docker => "'runtime: coffer' (in a Swarm, the init helper)",
+            Owner::Podman | Owner::Unit(_) => "'--init --init-path /usr/bin/coffer-init'",
+        };
+        problems.push(format!(
+            "started without the variables: add {remedy}, or the label coffer.env=false if it needs only the files"
+        ));
     }
     if may_see_names && !overridden.is_empty() {
         problems.push(format!("sets {overridden} itself, but gets the volume's values instead"));
