@@ -1,5 +1,5 @@
 //! A volume plugin that provides secrets to containers that are not tasks, such as those started by
-//! `docker run` or Compose. The files live in kernel memory, so readers are unaffected when the
+//! `docker run`, Compose or Podman. The files live in kernel memory, so readers are unaffected when the
 //! daemon restarts.
 //!
 //! The `credentials` module serves the same files to systemd units over a socket.
@@ -7,6 +7,7 @@
 mod containers;
 pub mod credentials;
 mod driver;
+mod engines;
 mod fields;
 mod files;
 mod ledger;
@@ -34,10 +35,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::{fs, io};
 
 use coffer_audit::secret_access::OpenLog;
-use coffer_core::restarts::docker::UNAVAILABLE;
+use coffer_core::restarts::docker::{PODMAN_DRIVER_SOCKET, PODMAN_SOCKET, UNAVAILABLE};
 use coffer_core::service::task::HeldVersion;
 use coffer_fusefs::ram::RamFiles;
-use coffer_runner::Engine;
+use coffer_runner::{Engine, EngineKind};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -55,7 +56,7 @@ use source::Volume;
 pub(super) use watch::watch;
 
 /// The name of a subdirectory of the run directory, which holds the mounts, and of the state
-/// directory, which records the volumes that exist.
+/// directory, which records the volumes that Docker has.
 const VOLUMES_DIR: &str = "volumes";
 
 /// The file in the run directory that records which secret versions are in use by containers and
@@ -82,6 +83,14 @@ pub(crate) enum VolumeError {
         "volume {volume} has no value for the placeholder {path:?}: restore that secret, or correct its line in the app's env file (see `coffer volume inspect --pretty {volume}`)"
     )]
     NoValue { volume: String, path: String },
+    #[error(
+        "volume {0} only fills in the placeholders of a Compose app, which needs Docker. For Podman, create a volume with `coffer volume create --env`, and start the container with coffer-init"
+    )]
+    Placeholders(String),
+    #[error(
+        "Coffer cannot ask this engine which containers use its volumes. For Podman, run `coffer volume setup-podman`, check `systemctl status podman.socket`, and do not use --root. For Docker, COFFERD_DOCKER_HOST must name this engine's socket"
+    )]
+    UnknownEngine,
     #[error("secrets volume {0} not found")]
     NotFound(String),
     #[error("a volume takes no options: `coffer volume create` defines its contents")]
@@ -97,13 +106,10 @@ pub struct Volumes {
     /// The directory that holds the mounts, under the daemon's run directory.
     mount_dir: PathBuf,
     state_dir: PathBuf,
-    /// The directory that records which volumes the engine has created. The engine does not create
-    /// them again after a reboot.
-    registry_dir: PathBuf,
     inner: Mutex<Inner>,
     /// Whether the driver is off, although the engine has containers that use it.
     needs_driver: AtomicBool,
-    /// How many times the engine has asked to mount a volume.
+    /// How many times an engine may have started a container.
     mounts: AtomicU64,
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
     mount_lock: Mutex<()>,
@@ -111,10 +117,11 @@ pub struct Volumes {
     published: Notify,
     /// Notified when a volume's files are removed.
     released: Notify,
-    engine: Engine,
+    docker: Engine,
+    podman: Engine,
     plugin_dir: PathBuf,
-    /// The listeners and the job that records opens. `None` while the driver is off.
-    serving: Mutex<Option<([ListenerGuard; 2], JoinSet<()>)>>,
+    /// The listeners for Docker. `None` while its driver is off.
+    serving: Mutex<Option<[ListenerGuard; 2]>>,
     /// Notified when a container starts or stops, a unit loads a credential, or a volume's contents
     /// change.
     changed: Notify,
@@ -171,8 +178,8 @@ impl Volumes {
 
         // Until the managers answer, the files themselves are the source of the values.
         for (name, volume) in &mut inner.files.volumes {
-            volume.is_shared = ledger.shown.contains_key(name)
-                || directories.state.join(VOLUMES_DIR).join(name).exists();
+            volume.is_shared =
+                ledger.shown.contains_key(name) || engines::is_registered(directories.state, name);
             let manifest = ledger.manifests.get(name).filter(|_| !volume.is_empty);
             let Some(source) =
                 manifest.and_then(|manifest| manifest.read_files(volume.files.root()))
@@ -189,18 +196,18 @@ impl Volumes {
             inner.files.inherited.insert(name.clone());
         }
 
-        let shared: Vec<_> = ledger.shown.keys().cloned().collect();
+        let shared = ledger.shared_volumes();
         let volumes = Self {
             released: Notify::new(),
             mount_dir: dir,
             state_dir: directories.state.to_owned(),
-            registry_dir: directories.state.join(VOLUMES_DIR),
             inner: Mutex::new(inner),
             needs_driver: AtomicBool::default(),
             mounts: AtomicU64::default(),
             mount_lock: Mutex::default(),
             published: Notify::new(),
-            engine,
+            docker: engine,
+            podman: Engine::podman_at(PODMAN_SOCKET.into()),
             plugin_dir: directories.plugins.to_owned(),
             serving: Mutex::default(),
             changed: Notify::new(),
@@ -212,9 +219,11 @@ impl Volumes {
             ledger_file: Mutex::new((ledger_path, ledger)),
         };
 
-        // The state directory may have been lost, while the engine still has these volumes.
-        for name in shared.iter().filter(|name| volumes.path(name).is_err()) {
-            volumes.create(name).map_err(io::Error::other)?;
+        // The state directory may have been lost, while the engines still have these volumes.
+        for (name, engine) in shared {
+            if !engines::is_registered(&volumes.state_dir, &name) {
+                volumes.create(engine, &name).map_err(io::Error::other)?;
+            }
         }
         Ok(volumes)
     }
@@ -231,20 +240,29 @@ impl Volumes {
         self.serve_docker()
     }
 
-    /// Serves the driver to the engine until [`Self::stop_serving`] is called.
+    /// Serves the driver to Podman, and records the opens of all containers, until the result is
+    /// dropped. This needs no setting, because Podman calls only once it has been set up.
+    pub fn serve_podman(self: &Arc<Self>) -> io::Result<(ListenerGuard, JoinSet<()>)> {
+        let mut recorder = JoinSet::new();
+        recorder.spawn(observer::record(Arc::clone(self)));
+
+        let socket = self.mount_dir.with_file_name(PODMAN_DRIVER_SOCKET);
+        Ok((plugin::serve(socket, EngineKind::Podman, Arc::clone(self))?, recorder))
+    }
+
+    /// Serves the driver to Docker until [`Self::stop_serving`] is called.
     pub fn serve_docker(self: &Arc<Self>) -> io::Result<()> {
         self.observe();
         let mut serving = self.serving.lock();
         if serving.is_none() {
-            let mut recorder = JoinSet::new();
-            recorder.spawn(observer::record(Arc::clone(self)));
-            *serving = Some((
-                [
-                    variables::serve(Arc::clone(self))?,
-                    plugin::serve(&self.plugin_dir, Arc::clone(self))?,
-                ],
-                recorder,
-            ));
+            fs::create_dir_all(&self.plugin_dir)?;
+            let socket = self.plugin_dir.join(plugin::DOCKER_SOCKET);
+            *serving = Some([
+                variables::serve(Arc::clone(self))?,
+                plugin::serve(socket.clone(), EngineKind::Docker, Arc::clone(self))?,
+            ]);
+
+            tracing::info!(socket = %socket.display(), "serving secrets volumes to the Docker Engine");
             self.changed.notify_one();
         }
         Ok(())

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::service::holder::Receipt;
 use crate::service::task::HeldVersion;
-use crate::service::volume::{HolderKind, Restart, VolumeUse};
+use crate::service::volume::{Restart, VolumeUse};
 pub use observation::{Condition, Mount, Observation, Probe, Settings, Survey, holder_key};
 use order::Dependencies;
 use progress::{Phase, Progress};
@@ -53,9 +53,10 @@ pub struct Restarts {
 pub struct Action {
     pub verb: Verb,
     pub key: String,
-    pub kind: HolderKind,
     /// The ID of the container, or the name of the unit.
     pub id: String,
+    /// If set, a start or a restart must go through this unit.
+    pub unit: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -187,11 +187,13 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     } else {
         Default::default()
     };
+
     let opens = OpenLog::default();
     let context = DeliveryContext::new(opens.clone(), supervisor.clone());
     credentials::refuse_inherited(&mut inherited, &supervisor);
     // Do this first, because tasks may be blocked reading their secrets.
     let InheritedTasks { shared, tasks } = coffer_agent::inherit(inherited, &context)?;
+
     let systemd = std::env::var_os("NOTIFY_SOCKET");
     // The paths that are hidden from tasks must be absolute.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
@@ -203,6 +205,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     }
     let run_dir = RunDir::prepare(&args.run_dir, is_rootless)?;
     coffer_manager::remove_draft(state_dir.path()).map_err(StartError::Draft)?;
+
     let delivery = match shared {
         Some(shared) => Delivery::from_inherited(shared, context),
         None if args.dedicated => Delivery::start(false, true, context)?,
@@ -211,6 +214,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     opens.write_to(&state_dir.path().join(secret_access::DIRECTORY)).map_err(StartError::Opens)?;
     let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
     tracing::info!(delivery = delivery.name(), %kernel, "starting");
+
     let metrics = metrics_listener(args.metrics_addr).await?;
     let remote = Remote::open(args.api()).await?;
     let space = Space::watch(args.state_dir.clone())
@@ -218,18 +222,24 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };
     let (volumes, serves_docker) = create_volume_service(&args, is_rootless, &opens)?;
     let config = config(args, space, is_rootless, inheritance, volumes.clone());
+
     // From here on, a shutdown signal cannot be missed.
     let stop_signal = shutdown_signal()?;
     let daemon = Daemon::start(config, delivery).await?;
     let metrics = metrics.map(|listener| metrics::MetricsServer::start(listener, &daemon));
+
     let socket = listen(&run_dir)?;
     let credentials = credentials::serve(&run_dir, volumes.as_ref(), &supervisor);
+    let podman =
+        volumes.as_ref().map(Volumes::serve_podman).transpose().map_err(StartError::Volumes)?;
     let driver = volumes.as_ref().filter(|_| serves_docker);
     driver.map_or(Ok(()), Volumes::serve_docker).map_err(StartError::Volumes)?;
+
     supervisor.notify_serving();
     pulse::start(daemon.delivery(), supervisor).map_err(StartError::Pulse)?;
     systemd::notify(systemd.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
+
     let unlock_task = daemon.start_auto_unlock();
     let (draining, drained) = oneshot::channel();
     let notifier = ShutdownNotifier { systemd, draining };
@@ -244,8 +254,9 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         // Clients that follow logs or events never disconnect on their own.
         () = drain(drained, &daemon) => Ok(()),
     };
+
     volumes.as_deref().map(Volumes::stop_serving);
-    drop(credentials);
+    drop((credentials, podman));
     if let Some(server) = metrics {
         server.stop().await;
     }
@@ -272,7 +283,7 @@ fn create_volume_service(
     let volumes = Volumes::open(&directories, engine, opens.clone());
     let volumes = Arc::new(volumes.map_err(StartError::Volumes)?);
     let serves_docker = args.volumes || volumes.is_enabled();
-    if serves_docker {
+    if serves_docker || volumes.serves_podman() {
         volumes.observe();
     }
     Ok((Some(volumes), serves_docker))

@@ -66,6 +66,19 @@ pub(super) fn declines_variables(labels: &Labels) -> bool {
     labels.get("coffer.env").is_some_and(|value| value == "false")
 }
 
+/// Returns whether Podman started a container's init process through `coffer-init`. An inspection
+/// does not say which program `--init-path` named.
+pub(super) fn has_podman_init(pid: u32) -> bool {
+    let mounts = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
+
+    // The fourth and fifth fields are a mount's source and its mount point.
+    String::from_utf8_lossy(&mounts).lines().any(|line| {
+        let mut fields = line.split(' ').skip(3);
+        fields.next().is_some_and(|source| source.contains("/coffer-init"))
+            && fields.next() == Some("/run/podman-init")
+    })
+}
+
 /// Opens a pidfd for a container's init process, if this daemon can see it.
 fn open_init_pidfd(container: &InspectedContainer) -> Option<OwnedFd> {
     let pid = Pid::from_raw(container.pid()?.try_into().ok()?)?;
@@ -80,8 +93,8 @@ pub(super) fn init_pid(container: &InspectedContainer) -> Option<u32> {
     (parse_container_id(&groups)? == container.id).then_some(pid)
 }
 
-/// Finds a container's ID in a `cgroup` file: `/docker/ID` or `/system.slice/docker-ID.scope`. Uses
-/// the first match, because a container can choose the names of its child cgroups.
+/// Finds a container's ID in a `cgroup` file: `/docker/ID`, `/system.slice/docker-ID.scope` or
+/// `/machine.slice/libpod-ID.scope`. Uses the first match, because a container can choose the names of its child cgroups.
 pub(super) fn parse_container_id(groups: &str) -> Option<&str> {
     let is_id = |word: &&str| {
         word.len() == CONTAINER_ID_BYTES && word.bytes().all(|byte| byte.is_ascii_hexdigit())

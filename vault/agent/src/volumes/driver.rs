@@ -1,4 +1,4 @@
-//! The operations that the volume driver offers the engine. `plugin` has its protocol.
+//! The operations that the volume driver offers an engine. `plugin` has its protocol.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -7,11 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use coffer_core::name::ServiceName;
-use coffer_core::restarts::docker::DRIVER;
 use coffer_fusefs::ram::RamFiles;
-use coffer_http::unix::LocalError;
-use coffer_runner::ContainerHolder;
+use coffer_runner::EngineKind;
 
+use super::engines::{is_registered, registry_dir};
 use super::{Inner, VolumeError, Volumes, mount_points};
 
 /// How long a mount request waits for files that are about to arrive. The engine itself times out
@@ -21,17 +20,30 @@ pub(super) const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 impl Volumes {
     /// Mounts a volume in the engine's mount namespace, and returns the directory to give to the
     /// container.
-    pub(super) async fn mount(&self, name: &str, engine_pid: i32) -> Result<PathBuf, VolumeError> {
-        self.path(name)?;
+    pub(super) async fn mount(
+        &self,
+        engine: EngineKind,
+        name: &str,
+        engine_pid: i32,
+    ) -> Result<PathBuf, VolumeError> {
+        self.path(engine, name)?;
+
         let is_available = self.wait_for_files(name, Inner::has, MOUNT_TIMEOUT).await;
-        self.mounts.fetch_add(1, Relaxed);
-        self.changed.notify_one();
+        self.expect_containers();
 
         if !is_available {
             let is_absent = self.inner.lock().is_absent(name);
             let error = if is_absent { VolumeError::NotPlaced } else { VolumeError::NotYet };
             return Err(error(name.to_owned()));
         }
+
+        let has_placeholders =
+            self.inner.lock().source(name).is_some_and(|source| source.tag.is_some());
+        if has_placeholders && engine == EngineKind::Podman {
+            return Err(VolumeError::Placeholders(name.to_owned()));
+        }
+
+        self.check_caller(engine, engine_pid, name).await?;
 
         let tree = self.open_tree(name)?;
         self.save_ledger();
@@ -58,43 +70,42 @@ impl Volumes {
         Ok(tree)
     }
 
-    /// Handles the engine's request to create a volume.
-    pub(super) fn create(&self, name: &str) -> Result<(), VolumeError> {
+    /// Handles an engine's request to create a volume.
+    pub(super) fn create(&self, engine: EngineKind, name: &str) -> Result<(), VolumeError> {
         let volume = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
-        fs::create_dir_all(&self.registry_dir)?;
-        fs::File::create(self.registry_dir.join(volume.as_str()))?.sync_all()?;
-        Ok(fs::File::open(&self.registry_dir)?.sync_all()?)
+
+        let dir = registry_dir(&self.state_dir, engine);
+        fs::create_dir_all(&dir)?;
+        fs::File::create(dir.join(volume.as_str()))?.sync_all()?;
+        Ok(fs::File::open(&dir)?.sync_all()?)
     }
 
-    /// Returns the path at which the engine finds the mounted volume.
-    pub(super) fn path(&self, name: &str) -> Result<PathBuf, VolumeError> {
-        // The engine asks every driver about volumes whose driver it does not know yet.
-        let volume = ServiceName::parse(name).ok();
-        let volume = volume.filter(|name| self.registry_dir.join(name.as_str()).exists());
+    /// Returns the path at which an engine finds the mounted volume.
+    pub(super) fn path(&self, engine: EngineKind, name: &str) -> Result<PathBuf, VolumeError> {
+        // Docker asks every driver about volumes whose driver it does not know yet.
+        let dir = registry_dir(&self.state_dir, engine);
+        let volume = ServiceName::parse(name).ok().filter(|name| dir.join(name.as_str()).exists());
         let volume = volume.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
         Ok(mount_points::engine_path(&self.mount_dir, volume.as_str()))
     }
 
-    pub(super) fn names(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.registry_dir).into_iter().flatten().flatten();
-        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    /// Notes that a container may have started, so that the next survey inspects all of them.
+    pub(super) fn expect_containers(&self) {
+        self.mounts.fetch_add(1, Relaxed);
+        self.changed.notify_one();
     }
 
-    /// Asks the engine for all containers, running or not, that use this driver's volumes.
-    pub(super) async fn containers(&self) -> Result<Vec<ContainerHolder>, LocalError> {
-        // An engine that started before this daemon may not list the volumes.
-        let mut names = self.names();
-        // The engine would wait for a driver that is off.
-        if self.serves_docker() {
-            names.extend(self.engine.list_volumes(DRIVER).await?);
+    /// Handles an engine's request to remove a volume.
+    pub(super) fn remove(&self, engine: EngineKind, name: &str) -> Result<(), VolumeError> {
+        self.path(engine, name)?;
+        fs::remove_file(registry_dir(&self.state_dir, engine).join(name))?;
+        self.changed.notify_one();
+
+        // The other engine's containers have the same files.
+        if is_registered(&self.state_dir, name) {
+            return Ok(());
         }
-        self.engine.list_holders(DRIVER, &names).await
-    }
 
-    /// Handles the engine's request to remove a volume.
-    pub(super) fn remove(&self, name: &str) -> Result<(), VolumeError> {
-        self.path(name)?;
-        fs::remove_file(self.registry_dir.join(name))?;
         // Hold the lock throughout. Removing the last volume also removes the parent mount, which
         // another volume may be about to use.
         let mut inner = self.inner.lock();

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::manifest::Manifest;
 use super::source::Volume;
-use super::{Inner, Source, Volumes, mount_points, restored};
+use super::{Inner, Source, Volumes, engines, mount_points, restored};
 use crate::opens::Switch;
 
 /// How long to wait for files if this node has not been assigned the volume. A new one
@@ -183,7 +183,7 @@ impl Volumes {
         if has_newer
             || inner.files.volumes.contains_key(name)
             || inner.ledger.unit_volumes.contains(name)
-            || self.registry_dir.join(name).exists()
+            || engines::is_registered(&self.state_dir, name)
         {
             self.changed.notify_one();
         }

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 
+use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::task::HeldVersion;
+use coffer_runner::EngineKind;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::manifest::Manifest;
@@ -102,17 +104,38 @@ impl VolumeVersions {
         }
     }
 
+    /// Returns the versions that one run of a container began with.
+    pub(super) fn of_run(&self, key: &str, run: &str, started_secs: u64) -> &[HeldVersion] {
+        let is_restart = self.restarted.get(key).is_some_and(|previous| previous != run);
+        if is_restart { &self.now } else { self.at(started_secs) }
+    }
+
     /// Returns the versions that a container may have read when it started.
     ///
     /// The engine records the start time after the process has started, so a container that started
     /// just after a change is assumed to have the earlier versions.
-    pub(super) fn at(&self, started_secs: u64) -> &[HeldVersion] {
+    fn at(&self, started_secs: u64) -> &[HeldVersion] {
         let is_before = started_secs <= self.changed_secs.saturating_add(1);
         if is_before && !self.before.is_empty() { &self.before } else { &self.now }
     }
 }
 
 impl Ledger {
+    /// Returns the mounted volumes, each with the engine that has it, as far as its holders tell.
+    pub(super) fn shared_volumes(&self) -> Vec<(String, EngineKind)> {
+        let mut shared: Vec<_> =
+            self.shown.keys().map(|name| (name.clone(), EngineKind::Docker)).collect();
+
+        for (name, engine) in &mut shared {
+            let mut records = self.containers.iter().filter(|((_, volume), _)| volume == name);
+            if records.any(|(_, record)| ContainerName::parse(&record.name).owner != Owner::Docker)
+            {
+                *engine = EngineKind::Podman;
+            }
+        }
+        shared
+    }
+
     /// Renumbers a lost version for a volume and its holders, so that they count as outdated when
     /// another value arrives with that number.
     pub(super) fn mark_lost(&mut self, volume: &str, lost: HeldVersion, number: u32) {

@@ -335,7 +335,8 @@ async fn record_pending(volumes: &Volumes) {
         if pins.keys().all(|mount| mounts.contains_key(mount)) {
             break;
         }
-        let details = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.engine.inspect(&user.id)).await;
+        let engine = volumes.engine(user.engine);
+        let details = timeout(ENGINE_RESPONSE_TIMEOUT, engine.inspect(&user.id)).await;
         let pid = details.ok().and_then(|details| details.ok()?.pid());
         mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
     }

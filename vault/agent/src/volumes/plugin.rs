@@ -1,4 +1,4 @@
-//! Implements the Docker volume plugin protocol on a root-only socket.
+//! Implements the Docker volume plugin protocol on a root-only socket. Each engine has its own.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -9,20 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_http::unix;
+use coffer_runner::EngineKind;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::{Deserialize, Serialize};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
+use super::units::{PODMAN_SERVICE, unit_of};
 use super::{VolumeError, Volumes};
 
-/// The socket's file name, from which the engine derives the driver name.
-const SOCKET: &str = "coffer.sock";
+/// The socket's file name, from which Docker derives the driver name.
+pub(super) const DOCKER_SOCKET: &str = "coffer.sock";
 const CONNECTIONS_MAX: usize = 64;
 /// How long a connection may wait for its next request. Closing idle connections is safe, because
 /// the engine reconnects.
@@ -43,13 +45,22 @@ impl Drop for ListenerGuard {
     }
 }
 
-/// Serves the driver on a socket in the engine's plugin directory.
-pub(super) fn serve(dir: &Path, volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
-    std::fs::create_dir_all(dir)?;
-    let path = dir.join(SOCKET);
+/// The engine at the other end of a connection.
+#[derive(Clone, Copy)]
+struct Caller {
+    engine: EngineKind,
+    /// Volumes are mounted in this process's mount namespace.
+    pid: i32,
+}
+
+/// Serves the driver to one engine.
+pub(super) fn serve(
+    path: PathBuf,
+    engine: EngineKind,
+    volumes: Arc<Volumes>,
+) -> io::Result<ListenerGuard> {
     let socket = listen(&path)?;
-    tracing::info!(socket = %path.display(), "serving secrets volumes to the Docker Engine");
-    let handler = move |stream| serve_connection(stream, Arc::clone(&volumes));
+    let handler = move |stream| serve_connection(stream, engine, Arc::clone(&volumes));
     let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, handler)).abort_handle();
     Ok(ListenerGuard { accepting, path })
 }
@@ -91,12 +102,13 @@ pub(super) async fn accept<Handler>(
     }
 }
 
-async fn serve_connection(stream: UnixStream, volumes: Arc<Volumes>) {
-    // Get the engine's PID, because volumes are mounted in the engine's mount namespace.
-    let Some(engine_pid) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
+async fn serve_connection(stream: UnixStream, engine: EngineKind, volumes: Arc<Volumes>) {
+    let Some(pid) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
+    let caller = Caller { engine, pid };
+
     let service = service_fn(move |request| {
         let volumes = Arc::clone(&volumes);
-        async move { Ok::<_, Infallible>(respond(&volumes, engine_pid, request).await) }
+        async move { Ok::<_, Infallible>(respond(&volumes, caller, request).await) }
     });
     let result = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -104,7 +116,7 @@ async fn serve_connection(stream: UnixStream, volumes: Arc<Volumes>) {
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = result {
-        tracing::debug!(%error, "a connection from the Docker Engine failed");
+        tracing::debug!(%error, "a connection from a container engine failed");
     }
 }
 
@@ -138,17 +150,25 @@ struct VolumeEntry {
 }
 
 async fn respond(
-    volumes: &Volumes,
-    engine_pid: i32,
+    volumes: &Arc<Volumes>,
+    caller: Caller,
     request: Request<Incoming>,
 ) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
     let body = unix::read(request.into_body()).await.ok();
     let request = body.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();
-    let result = dispatch(volumes, engine_pid, &call, &request).await;
+    let result = dispatch(volumes, caller, &call, &request).await;
+
+    // Podman looks for an error only if the status announces one. It may also be the unknown engine.
+    let is_podman_error = result.as_ref().is_err_and(|error| {
+        caller.engine == EngineKind::Podman || matches!(error, VolumeError::UnknownEngine)
+    });
+    let status = if is_podman_error { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK };
+
     let body =
         result.unwrap_or_else(|error| VolumeResponse::Err(coffer_os::error_chain::chain(&error)));
     let mut response = Response::new(serde_json::to_string(&body).expect("volume paths are UTF-8"));
+    *response.status_mut() = status;
     let content_type =
         hyper::header::HeaderValue::from_static("application/vnd.docker.plugins.v1.2+json");
     response.headers_mut().insert(hyper::header::CONTENT_TYPE, content_type);
@@ -156,39 +176,60 @@ async fn respond(
 }
 
 async fn dispatch(
-    volumes: &Volumes,
-    engine_pid: i32,
+    volumes: &Arc<Volumes>,
+    Caller { engine, pid }: Caller,
     call: &str,
     request: &VolumeRequest,
 ) -> Result<VolumeResponse, VolumeError> {
     let name = request.name.as_str();
     let entry = |name: &str| {
-        volumes.path(name).map(|mountpoint| VolumeEntry { name: name.to_owned(), mountpoint })
+        volumes
+            .path(engine, name)
+            .map(|mountpoint| VolumeEntry { name: name.to_owned(), mountpoint })
     };
     let success = VolumeResponse::Err(String::new());
     match call {
-        "Plugin.Activate" => Ok(VolumeResponse::Implements(["VolumeDriver"])),
+        "Plugin.Activate" => {
+            // Podman mounts a volume only for its first container, but each of its processes says
+            // hello. That of its API may have been started by a survey.
+            if engine == EngineKind::Podman && unit_of(pid).as_deref() != Some(PODMAN_SERVICE) {
+                volumes.expect_containers();
+            }
+            Ok(VolumeResponse::Implements(["VolumeDriver"]))
+        }
         "VolumeDriver.Capabilities" => Ok(VolumeResponse::Capabilities { scope: "local" }),
         // A volume's contents are defined in Coffer, never by the engine's options.
         "VolumeDriver.Create" => match &request.opts {
             Some(options) if !options.is_empty() => Err(VolumeError::Options),
-            _ => volumes.create(name).map(|()| success),
+            _ => volumes.create(engine, name).map(|()| success),
         },
         "VolumeDriver.Get" => entry(name).map(VolumeResponse::Volume),
-        "VolumeDriver.Path" => volumes.path(name).map(VolumeResponse::Mountpoint),
+        "VolumeDriver.Path" => volumes.path(engine, name).map(VolumeResponse::Mountpoint),
         "VolumeDriver.List" => {
-            let entries: Result<_, _> = volumes.names().iter().map(|name| entry(name)).collect();
+            let entries: Result<_, _> =
+                volumes.names(engine).iter().map(|name| entry(name)).collect();
             entries.map(VolumeResponse::Volumes)
         }
         "VolumeDriver.Mount" => {
-            volumes.mount(name, engine_pid).await.map(VolumeResponse::Mountpoint)
+            if engine == EngineKind::Podman {
+                // Podman does not create a volume again if the state directory was lost.
+                volumes.create(engine, name)?;
+                volumes.observe();
+            }
+            volumes.mount(engine, name, pid).await.map(VolumeResponse::Mountpoint)
         }
         // The volume stays mounted, because another container may start at any moment.
         "VolumeDriver.Unmount" => {
             volumes.changed.notify_one();
             Ok(success)
         }
-        "VolumeDriver.Remove" => volumes.remove(name).map(|()| success),
+        "VolumeDriver.Remove" => {
+            // Another engine must not empty the files of Docker's containers.
+            if engine == EngineKind::Docker {
+                volumes.check_caller(engine, pid, name).await?;
+            }
+            volumes.remove(engine, name).map(|()| success)
+        }
         _ => Err(VolumeError::Call(call.to_owned())),
     }
 }

@@ -1,7 +1,8 @@
-//! Asks the Docker Engine and systemd about the containers and units that use volumes, keeps the
-//! ledger up to date, and describes both as a [`Survey`].
+//! Asks the container engines and systemd about the containers and units that use volumes, keeps
+//! the ledger up to date, and describes both as a [`Survey`].
 
 mod containers;
+mod owned;
 mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::restarts::{Restarts, Survey};
 use coffer_core::service::volume::HolderKind;
-use coffer_runner::{ContainerHolder, InspectedContainer, StopRequest};
+use coffer_runner::{ContainerHolder, EngineKind, InspectedContainer, StopRequest};
 use tokio::time::timeout;
 
 use super::Volumes;
@@ -31,6 +32,8 @@ pub(super) struct Surveyor {
     inits: BTreeMap<String, u32>,
     /// Whether this daemon has ever seen one, and so shares the engine's PID namespace.
     sees_processes: bool,
+    /// The keys of the containers that units own, and that this daemon has seen running.
+    seen_running: BTreeSet<String>,
     /// The number of mounts before the last survey of the containers.
     mounts: u64,
     /// The error from the latest query to the engine or to systemd, if it failed and that matters.
@@ -52,7 +55,9 @@ impl Surveyor {
         }
 
         self.engine_error = self.survey_engine(volumes, restarts, &mut survey).await.err();
-        let needs_driver = !volumes.serves_docker() && !self.containers.is_empty();
+        let mut engines = self.containers.values().map(|container| container.engine);
+        let needs_driver =
+            !volumes.serves_docker() && engines.any(|engine| engine == EngineKind::Docker);
         volumes.needs_driver.store(needs_driver, Relaxed);
 
         self.systemd_error = units::survey(volumes, restarts, &mut survey).await.err();
@@ -68,28 +73,28 @@ impl Surveyor {
         restarts: &Restarts,
         survey: &mut Survey,
     ) -> Result<(), String> {
-        if !volumes.serves_docker() && volumes.names().is_empty() {
+        let is_serving = volumes.serves_docker() || volumes.serves_podman();
+        if !is_serving && volumes.names(EngineKind::Docker).is_empty() {
+            self.containers.clear();
+            volumes.inner.lock().ledger.containers.clear();
             survey.answering.insert(HolderKind::Container);
             return Ok(());
         }
 
         let result =
             timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh(volumes, restarts, survey)).await;
-        let result = result.unwrap_or_else(|_| Err("timed out".to_owned()));
+        let result = result
+            .unwrap_or_else(|_| Err("cannot query the container engine: timed out".to_owned()));
 
         // Turning the driver off is how an operator says that the engine is gone for good.
-        if result.is_ok() || !volumes.serves_docker() && survey.mounted.is_empty() {
+        if result.is_ok() || !is_serving && survey.mounted.is_empty() {
             survey.answering.insert(HolderKind::Container);
         }
 
         // A host that only runs units may have no engine at all.
         let had_containers = restarts.holders().any(|(seen, _)| seen.kind == HolderKind::Container);
         match result {
-            Err(error)
-                if !survey.mounted.is_empty() || had_containers && volumes.serves_docker() =>
-            {
-                Err(format!("cannot query Docker: {error}"))
-            }
+            Err(error) if !survey.mounted.is_empty() || had_containers && is_serving => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
     }

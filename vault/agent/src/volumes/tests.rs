@@ -66,7 +66,7 @@ async fn displaced_volume_stays_until_its_unit_has_stopped_long_enough() {
 async fn mount_waits_only_if_files_may_arrive() {
     let dir = coffer_testkit::temp_dir();
     let volumes = volumes_in(dir.path());
-    volumes.create("web").unwrap();
+    volumes.create(EngineKind::Docker, "web").unwrap();
     let rows: [(Option<&[&str]>, Duration); 4] = [
         (None, MOUNT_TIMEOUT),
         (Some(&["api", "web"]), MOUNT_TIMEOUT),
@@ -79,7 +79,7 @@ async fn mount_waits_only_if_files_may_arrive() {
     for (assigned, expected) in rows {
         assigned.map(names).into_iter().for_each(|services| volumes.assign(services));
         let start = Instant::now();
-        let result = volumes.mount("web", 0).await;
+        let result = volumes.mount(EngineKind::Docker, "web", 0).await;
         let suggests_create = result.unwrap_err().to_string().contains("coffer volume create");
         assert_eq!(suggests_create, expected == UNASSIGNED_TIMEOUT, "{assigned:?}");
         assert_eq!(start.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
@@ -98,4 +98,47 @@ async fn task_waits_until_a_first_unit_is_reported() {
     assert!(is_blocked().await);
     volumes.inner.lock().reported.insert("web".into());
     assert!(!is_blocked().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn podman_is_refused_a_volume_of_placeholders() {
+    let dir = coffer_testkit::temp_dir();
+    let volumes = volumes_in(dir.path());
+    let tag = coffer_core::placeholder::Tag::parse(&"a".repeat(32));
+    assert!(tag.is_some());
+    volumes.publish("app", Source { tag, ..source(1, Vec::new()) }).unwrap();
+    volumes.create(EngineKind::Podman, "app").unwrap();
+
+    let result = volumes.mount(EngineKind::Podman, "app", 0).await;
+
+    assert!(matches!(result, Err(VolumeError::Placeholders(_))), "{result:?}");
+}
+
+#[tokio::test]
+async fn mount_is_refused_while_podmans_api_is_off() {
+    let dir = coffer_testkit::temp_dir();
+    let podman = Engine::podman_at(dir.path().join("podman.sock"));
+    let volumes = Volumes { podman, ..volumes_in(dir.path()) };
+    volumes.publish("app", source(1, Vec::new())).unwrap();
+    volumes.create(EngineKind::Podman, "app").unwrap();
+
+    let result = volumes.mount(EngineKind::Podman, "app", 0).await;
+
+    assert!(matches!(result, Err(VolumeError::UnknownEngine)), "{result:?}");
+}
+
+#[test]
+fn volume_stays_while_the_other_engine_has_it() {
+    let dir = coffer_testkit::temp_dir();
+    let volumes = volumes_in(dir.path());
+    volumes.create(EngineKind::Docker, "app").unwrap();
+    volumes.create(EngineKind::Podman, "app").unwrap();
+    volumes.inner.lock().ledger.shown.insert("app".into(), ledger::VolumeVersions::default());
+    let is_mounted = || volumes.inner.lock().ledger.shown.contains_key("app");
+
+    volumes.remove(EngineKind::Podman, "app").unwrap();
+    assert!(is_mounted() && !volumes.serves_podman());
+
+    volumes.remove(EngineKind::Docker, "app").unwrap();
+    assert!(!is_mounted());
 }

@@ -9,11 +9,15 @@ use tokio::task::spawn_blocking;
 
 const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,InvocationID,Type,Job,Environment,\
     Result,NRestarts,Restart,ExecMainCode,ExecMainStatus,ExecMainStartTimestampMonotonic,\
-    ExecMainExitTimestampMonotonic,ActiveExitTimestampMonotonic";
+    ExecMainExitTimestampMonotonic,ActiveExitTimestampMonotonic,MainPID";
 /// The unit that has a job while the host shuts down.
 const SHUTDOWN: &str = "shutdown.target";
 /// The exit status with which systemd reports that it could not load a credential.
 const NO_CREDENTIALS: &str = "243";
+/// The exit statuses with which Podman reports that it could not start a container.
+const PODMAN_ERRORS: [&str; 2] = ["125", "126"];
+/// The unit of Podman's API.
+pub(super) const PODMAN_SERVICE: &str = "podman.service";
 
 /// The state of a unit.
 #[derive(Clone, Debug)]
@@ -24,6 +28,9 @@ pub(super) struct Unit {
     /// The invocation ID, which changes with each start. It is empty once systemd has unloaded it.
     pub invocation: String,
     pub settings: Settings,
+    /// Its main process, unless that only serves to start others.
+    pub lasting_pid: Option<i32>,
+    pub has_podman_error: bool,
 }
 
 struct Properties<'a>(BTreeMap<&'a str, &'a str>);
@@ -41,6 +48,19 @@ pub(super) async fn show(mut names: Vec<String>) -> Result<BTreeMap<String, Unit
     Ok(names.drain(..).zip(blocks.iter().map(Properties::unit)).collect())
 }
 
+/// Returns the service in whose control group a process runs.
+pub(super) fn unit_of(pid: i32) -> Option<String> {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    parse_unit(&groups).map(str::to_owned)
+}
+
+/// Uses the outermost service, because a unit can choose the names of its child groups.
+fn parse_unit(groups: &str) -> Option<&str> {
+    let of_systemd =
+        groups.lines().filter(|line| line.starts_with("0::") || line.contains(":name=systemd:"));
+    of_systemd.flat_map(|line| line.split('/')).find(|group| group.ends_with(".service"))
+}
+
 impl<'a> Properties<'a> {
     fn parse(block: &'a str) -> Self {
         Self(block.lines().filter_map(|line| line.split_once('=')).collect())
@@ -56,11 +76,15 @@ impl<'a> Properties<'a> {
 
     fn unit(&self) -> Unit {
         let settings = self.settings();
+        let is_lasting = self.get("Type") != "oneshot" && self.get("Id") != PODMAN_SERVICE;
+
         Unit {
             condition: self.condition(settings.on_rotation == OnRotation::Restart),
             restarts: self.number("NRestarts"),
             invocation: self.get("InvocationID").to_owned(),
             settings,
+            lasting_pid: self.get("MainPID").parse().ok().filter(|_| is_lasting),
+            has_podman_error: PODMAN_ERRORS.contains(&self.get("ExecMainStatus")),
         }
     }
 
@@ -156,6 +180,21 @@ mod tests {
         ] {
             let on_rotation = Properties::parse(properties).settings().on_rotation;
             assert_eq!(on_rotation == OnRotation::Restart, expected, "{properties}");
+        }
+    }
+
+    #[test]
+    fn unit_is_the_outermost_service_in_systemds_hierarchy() {
+        for (groups, expected) in [
+            ("0::/system.slice/web.service/runtime\n", Some("web.service")),
+            ("0::/system.slice/web.service/ssh.service\n", Some("web.service")),
+            (
+                "4:memory:/ci.service\n1:name=systemd:/system.slice/a@1.service\n",
+                Some("a@1.service"),
+            ),
+            ("0::/machine.slice/libpod-conmon-2e7b.scope\n", None),
+        ] {
+            assert_eq!(parse_unit(groups), expected, "{groups}");
         }
     }
 

@@ -270,7 +270,7 @@ impl Volumes {
     async fn audit_launch(&self, id: &str, volume: &str, pid: u32, opens: Vec<OpenDetails>) {
         let names = [volume.to_owned()];
         let users =
-            timeout(ENGINE_RESPONSE_TIMEOUT, self.engine.list_holders(DRIVER, &names)).await;
+            timeout(ENGINE_RESPONSE_TIMEOUT, self.docker.list_holders(DRIVER, &names)).await;
         let user = users.into_iter().flatten().flatten().find(|user| user.id == id);
         let reader = format!(
             "container {}",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::restarts::{Action, Restarts, Verb};
 use coffer_core::service::holder::HolderReport;
-use coffer_core::service::volume::{HolderKind, VolumeReport};
+use coffer_core::service::volume::VolumeReport;
 use coffer_os::error_chain::chain;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -145,17 +145,13 @@ impl Watcher {
     }
 
     async fn act(&mut self, action: Action) {
-        let Action { verb, key, kind, id } = action.clone();
+        let Action { verb, key, id, unit } = action.clone();
         tracing::info!(holder = key, ?verb, "acting on a holder");
 
         if verb == Verb::Signal {
             let result = self.surveyor.signal(&self.volumes, &id).await;
             self.volumes.changed.notify_one();
             return self.finish(&action, result);
-        }
-        if kind == HolderKind::Unit {
-            self.actions.spawn(async move { (action, units::run(verb, id).await) });
-            return;
         }
 
         // Restarting a container of Docker Swarm would leave it running beside its replacement.
@@ -164,13 +160,24 @@ impl Watcher {
             _ if self.surveyor.belongs_to_swarm(&id) => "stop",
             _ => "restart",
         };
-        self.surveyor.expect_start(&self.volumes, &key, &id);
+        self.surveyor.expect_start(&self.volumes, &self.restarts, &key, &id);
 
+        let engine = self.surveyor.engine_of(&id);
         let volumes = Arc::clone(&self.volumes);
         self.actions.spawn(async move {
-            observer::flush(Arc::clone(&volumes)).await;
-            let result = volumes.engine.run_action(&id, command).await;
-            (action, result.map_err(|error| chain(&error)))
+            if engine.is_some() {
+                observer::flush(Arc::clone(&volumes)).await;
+            }
+
+            let result = match (unit, engine) {
+                (Some(unit), _) => units::run(verb, unit).await,
+                (None, Some(engine)) => {
+                    let result = volumes.engine(engine).run_action(&id, command).await;
+                    result.map_err(|error| chain(&error))
+                }
+                (None, None) => Err("it is gone".to_owned()),
+            };
+            (action, result)
         });
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::service::container_name::ContainerName;
 use crate::service::task::HeldVersion;
 use crate::service::volume::{HolderKind, OnRotation, swarm_slot};
 use crate::time::parse_duration;
@@ -209,6 +210,14 @@ impl Mount {
 }
 
 impl Observation {
+    /// Returns the systemd unit that it is, or through which it is started and stopped.
+    pub fn unit(&self) -> Option<&str> {
+        if self.kind == HolderKind::Unit {
+            return Some(&self.name);
+        }
+        ContainerName::parse(&self.name).unit()
+    }
+
     pub(super) fn is_outdated(&self) -> bool {
         self.mounts.values().any(Mount::is_outdated)
     }
@@ -257,7 +266,7 @@ impl Observation {
         match swarm_slot(name).and_then(|slot| slot.rsplit_once('.')) {
             _ if self.kind == HolderKind::Unit => format!("journalctl -u {name}"),
             Some((service, _)) => format!("docker service logs {service}"),
-            None => format!("docker logs {name}"),
+            None => ContainerName::parse(name).command("logs"),
         }
     }
 }

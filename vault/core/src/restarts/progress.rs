@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Condition, Observation, Verb};
+use crate::service::container_name::ContainerName;
 use crate::service::task::HeldVersion;
 use crate::service::volume::{HolderKind, OnRotation};
 
@@ -442,7 +443,8 @@ impl Progress {
         ) {
             format!("it is unhealthy; see: {logs}")
         } else if is_left_down {
-            format!("it exited; see '{logs}', then run 'docker start {name}'")
+            let start = ContainerName::parse(name).command("start");
+            format!("it exited; see '{logs}', then run '{start}'")
         } else {
             format!("it exited; see: {logs}")
         };
@@ -576,8 +578,9 @@ impl Progress {
         self.attempts.is_in_flight = true;
         self.attempts.last = Some(verb);
 
-        let Observation { key, kind, id, .. } = &self.seen;
-        Action { verb, key: key.clone(), kind: *kind, id: id.clone() }
+        let Observation { key, id, .. } = &self.seen;
+        let unit = self.seen.unit().map(str::to_owned);
+        Action { verb, key: key.clone(), id: id.clone(), unit }
     }
 
     pub(super) fn finish(&mut self, now: Duration, verb: Verb, result: Result<(), String>) {

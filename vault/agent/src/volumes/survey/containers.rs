@@ -8,12 +8,12 @@ use coffer_core::restarts::{Mount, Observation, Restarts, Settings, Survey, hold
 use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{HolderKind, OnRotation};
 use coffer_os::clock;
-use coffer_os::error_chain::chain;
-use coffer_runner::{ContainerHolder, InspectedContainer};
+use coffer_runner::{ContainerHolder, EngineKind, InspectedContainer};
 use tokio::time::timeout;
 
-use super::Surveyor;
+use super::{Surveyor, owned};
 use crate::volumes::containers::{self, label_settings};
+use crate::volumes::engines::query_error;
 use crate::volumes::ledger::{Ledger, Record};
 use crate::volumes::observer::{self, mounts_of};
 use crate::volumes::reads::{Read, Reader};
@@ -57,7 +57,7 @@ impl Surveyor {
         // After a mount, a program may be running although its container is still listed as created
         // or exited. An inspection waits until its start is complete.
         let may_have_started = mounts != self.mounts || self.engine_error.is_some();
-        let mut listed = volumes.containers().await.map_err(|error| chain(&error))?;
+        let mut listed = volumes.containers().await?;
         let mut inspected = BTreeMap::new();
         for container in &mut listed {
             let previous = self.inspected.get(&container.id);
@@ -69,25 +69,29 @@ impl Surveyor {
                 continue;
             }
 
-            match volumes.engine.inspect(&container.id).await {
+            match volumes.engine(container.engine).inspect(&container.id).await {
                 Ok(details) => {
                     container.state.clone_from(&details.state.status);
                     inspected.insert(container.id.clone(), details);
                 }
                 Err(error) if error.is_not_found() => "removing".clone_into(&mut container.state),
                 Err(_) if ["removing", "dead"].contains(&container.state.as_str()) => {}
-                Err(error) => return Err(chain(&error)),
+                Err(error) => return Err(query_error(container.engine, &error)),
             }
         }
 
         // This comes last, because a request to stop precedes the exit that it explains.
         if !active.is_empty() || listed.iter().any(has_opted_in) {
-            let readable = listed.iter().filter(|container| !container.has_oversized_labels());
+            let readable = listed.iter().filter(|container| {
+                container.engine == EngineKind::Docker && !container.has_oversized_labels()
+            });
             let ids: Vec<_> = readable.map(|container| container.id.as_str()).collect();
             let requests =
-                timeout(EVENTS_TIMEOUT, volumes.engine.stop_requests(&ids, clock::now())).await;
+                timeout(EVENTS_TIMEOUT, volumes.docker.stop_requests(&ids, clock::now())).await;
             self.stop_requests.extend(requests.into_iter().flatten().flatten());
         }
+
+        let units = owned::find_owners(&mut listed, &inspected, restarts).await?;
 
         self.mounts = mounts;
         self.inspected.extend(inspected);
@@ -100,7 +104,9 @@ impl Surveyor {
         self.update_ledger(volumes, &reads);
         volumes.reads.lock().finish(&reads, self.inits.values().copied().collect());
 
-        survey.holders.extend(self.observations(&volumes.inner.lock()));
+        let inner = volumes.inner.lock();
+        survey.holders.extend(self.observations(&inner));
+        self.apply_units(&units, restarts, &inner, &mut survey.holders);
         self.reloaded.clear();
         Ok(())
     }
@@ -130,18 +136,19 @@ impl Surveyor {
     /// Finds the variables that containers have only from their images. A volume is meant to
     /// override those.
     async fn inspect_images(&mut self, volumes: &Volumes) {
-        let mut images = BTreeSet::new();
+        let mut images = BTreeMap::new();
         for (id, container) in &self.containers {
             let inner = volumes.inner.lock();
             let mut sources = container.volumes.iter().filter_map(|volume| inner.source(volume));
             if sources.any(|source| source.index_version().is_some()) {
-                images.extend(self.inspected.get(id).map(|details| details.image.clone()));
+                let details = self.inspected.get(id);
+                images.extend(details.map(|details| (details.image.clone(), container.engine)));
             }
         }
 
-        self.image_variables.retain(|image, _| images.remove(image));
-        for image in images {
-            if let Ok(variables) = volumes.engine.image_variables(&image).await {
+        self.image_variables.retain(|image, _| images.remove(image).is_some());
+        for (image, engine) in images {
+            if let Ok(variables) = volumes.engine(engine).image_variables(&image).await {
                 self.image_variables.insert(image, variables);
             }
         }
@@ -216,7 +223,7 @@ impl Surveyor {
         let existing = ledger.containers.get(key).cloned().unwrap_or_default();
         let record = match self.inspected.get(&container.id) {
             Some(details) if existing.note != details.state.started_at => Record {
-                held: versions_at_start(ledger, &key.1, container, details),
+                held: versions_of_container(ledger, &key.1, container, details),
                 note: details.state.started_at.clone(),
                 ..Record::default()
             },
@@ -301,7 +308,9 @@ impl Surveyor {
             credentials: Vec::new(),
             probe: details.last_probe().filter(|_| container.state == "running"),
             has_reloaded: self.reloaded.contains(&container.id),
-            is_run_inherited: request.is_some_and(|request| request.is_of_inherited_run),
+            // Podman does not say who stopped a container, and its own unit does at a shutdown.
+            is_run_inherited: container.engine == EngineKind::Podman
+                || request.is_some_and(|request| request.is_of_inherited_run),
         }
     }
 
@@ -320,7 +329,7 @@ impl Surveyor {
         let record = inner.ledger.containers.get(&key);
         let held = match record {
             Some(record) => record.held.clone(),
-            None => versions_at_start(&inner.ledger, volume, container, details),
+            None => versions_of_container(&inner.ledger, volume, container, details),
         };
         if let Some(source) = source.filter(|source| source.tag.is_some()) {
             return source.placeholder_mount(details, launch, held);
@@ -348,7 +357,11 @@ impl Surveyor {
                 .volumes
                 .get(volume)
                 .is_some_and(|volume| volume.is_observed == Some(true));
-        let has_variables = launch.is_some() || details.has_own_init();
+        let has_init = match (container.engine, self.inits.get(&container.id)) {
+            (EngineKind::Docker, _) => details.has_own_init(),
+            (EngineKind::Podman, init) => init.is_none_or(|pid| containers::has_podman_init(*pid)),
+        };
+        let has_variables = launch.is_some() || has_init;
         let at_start = launch.map_or(&record.held, |launch| &launch.held);
 
         let from_image = self.image_variables.get(&details.image).filter(|_| has_variables);
@@ -377,16 +390,29 @@ impl Surveyor {
         self.containers.get(id).is_some_and(ContainerHolder::belongs_to_swarm)
     }
 
+    pub(in crate::volumes) fn engine_of(&self, id: &str) -> Option<EngineKind> {
+        self.containers.get(id).map(|container| container.engine)
+    }
+
     /// Notes that a container's next run has the files that its volumes have now, or later ones.
-    pub(in crate::volumes) fn expect_start(&self, volumes: &Volumes, key: &str, id: &str) {
-        let Some((container, details)) = self.containers.get(id).zip(self.inspected.get(id)) else {
-            return;
-        };
+    pub(in crate::volumes) fn expect_start(
+        &self,
+        volumes: &Volumes,
+        restarts: &Restarts,
+        key: &str,
+        id: &str,
+    ) {
+        let mut holders = restarts.holders().map(|(seen, _)| seen);
+        let holder = holders.find(|seen| seen.key == key && seen.kind == HolderKind::Container);
+        let Some(holder) = holder else { return };
+
+        // A unit removes its container when it stops.
+        let run = self.inspected.get(id).map_or_default(|details| details.state.started_at.clone());
 
         let shown = &mut volumes.inner.lock().ledger.shown;
-        for volume in &container.volumes {
+        for volume in holder.mounts.keys() {
             if let Some(versions) = shown.get_mut(volume) {
-                versions.restarted.insert(key.to_owned(), details.state.started_at.clone());
+                versions.restarted.insert(key.to_owned(), run.clone());
             }
         }
     }
@@ -408,7 +434,8 @@ impl Surveyor {
                 volumes.inner.lock().visible_versions(volume),
             ));
         }
-        containers::signal(&volumes.engine, id, signal, self.sees_processes).await?;
+        containers::signal(volumes.engine(container.engine), id, signal, self.sees_processes)
+            .await?;
 
         let records = &mut volumes.inner.lock().ledger.containers;
         for (key, versions) in given {
@@ -421,7 +448,7 @@ impl Surveyor {
     }
 }
 
-fn versions_at_start(
+fn versions_of_container(
     ledger: &Ledger,
     volume: &str,
     container: &ContainerHolder,
@@ -430,11 +457,9 @@ fn versions_at_start(
     if let Some(launch) = ledger.launches.get(&(container.id.clone(), volume.to_owned())) {
         return launch.held.clone();
     }
-    let Some(versions) = ledger.shown.get(volume) else { return Vec::new() };
 
-    let previous_run = versions.restarted.get(&key_of(container));
-    if previous_run.is_some_and(|run| *run != details.state.started_at) {
-        return versions.now.clone();
-    }
-    versions.at(details.started_at().secs()).to_vec()
+    ledger.shown.get(volume).map_or_default(|versions| {
+        let run = &details.state.started_at;
+        versions.of_run(&key_of(container), run, details.started_at().secs()).to_vec()
+    })
 }

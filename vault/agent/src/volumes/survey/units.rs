@@ -41,6 +41,8 @@ pub(super) async fn survey(
             restarts: 0,
             invocation: String::new(),
             settings: Settings::default(),
+            lasting_pid: None,
+            has_podman_error: false,
         };
         survey
             .holders
