@@ -85,7 +85,7 @@ pub(crate) use stack::{ComposeArgs, DeployArgs, Prune, StackCommand};
 pub(crate) use stream::{EventsArgs, Since};
 pub(crate) use token::{CreateTokenArgs, JoinTokenArgs, TokenCommand};
 pub(crate) use volume::{
-    CreateVolumeArgs, EngineArgs, SetupDockerArgs, UpdateVolumeArgs, VolumeCommand,
+    CreateVolumeArgs, EngineArgs, SetupArgs, SetupDockerArgs, UpdateVolumeArgs, VolumeCommand,
     VolumePlacementArgs, VolumeWaitArgs,
 };
 pub(crate) use words::{Words, parse as parse_words};

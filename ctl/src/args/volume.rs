@@ -17,6 +17,7 @@ pub(crate) enum VolumeCommand {
     /// Choose its nodes with --node, --constraint or --all-nodes, unless the cluster has only one.
     /// Anyone with root or Docker access on one of them can read the volume. For Docker, enable the
     /// driver there with 'coffer cluster init --volumes', 'join --volumes' or COFFERD_VOLUMES=1.
+    /// For Podman, run 'coffer volume setup-podman'.
     #[command(
         after_help = "Examples:\n  coffer volume create shop --folder prod/shop/ --env --node web-1\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27\n\nFor variables, a Swarm service also needs:\n  --init --mount type=bind,source=/usr/bin/coffer-init,target=/sbin/docker-init,readonly\na Podman container needs:\n  --init --init-path /usr/bin/coffer-init\nand a systemd unit needs:\n  LoadCredential=coffer.env:/run/coffer/credentials.sock\n  ExecStart=coffer exec --systemd -- COMMAND"
     )]
@@ -53,6 +54,11 @@ pub(crate) enum VolumeCommand {
         after_help = "Shows the change, adds the runtime 'coffer' to the engine's settings, and reloads them. The default runtime stays, and nothing restarts. Requires root.\n\nExamples:\n  coffer volume setup-docker\n  coffer volume setup-docker --remove"
     )]
     SetupDocker(SetupDockerArgs),
+    /// Let this host's rootful Podman mount volumes
+    #[command(
+        after_help = "Shows the change, adds the volume driver 'coffer' to Podman's settings, and enables podman.socket, through which Coffer finds and restarts the containers. No container restarts. Requires root.\n\nExamples:\n  coffer volume setup-podman\n  coffer volume setup-podman --remove"
+    )]
+    SetupPodman(SetupArgs),
     /// List volumes
     #[command(visible_alias = "list", after_help = "Example:\n  coffer volume ls")]
     Ls {
@@ -197,16 +203,22 @@ pub(crate) struct VolumeWaitArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SetupDockerArgs {
+pub(crate) struct SetupArgs {
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Only show the change
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,
-    /// Take the runtime out of the engine's settings
+    /// Take Coffer out of the engine's settings
     #[arg(long)]
     pub(crate) remove: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupDockerArgs {
+    #[command(flatten)]
+    pub(crate) setup: SetupArgs,
     #[command(flatten)]
     pub(crate) engine: EngineArgs,
 }

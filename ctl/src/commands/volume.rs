@@ -1,5 +1,6 @@
 //! `coffer volume`: provides secrets to containers and systemd units that Coffer does not run.
 
+mod podman;
 pub(crate) mod setup;
 pub(super) mod show;
 
@@ -33,6 +34,7 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
         VolumeCommand::Create(args) => Box::pin(create(host, args)).await,
         VolumeCommand::Update(args) => Box::pin(update(host, args)).await,
         VolumeCommand::SetupDocker(args) => Box::pin(setup::run(host, &args)).await,
+        VolumeCommand::SetupPodman(args) => podman::run(host, &args).await,
         VolumeCommand::Inspect { pretty, format, references } => {
             show::inspect(host, pretty, format.as_deref(), &references).await
         }

@@ -29,7 +29,7 @@ use coffer_http::unix::percent_encode_for_docker;
 use serde_json::{Value, json};
 
 use super::report::{Line, Outcome, Report};
-use crate::args::{ImportComposeArgs, SetupDockerArgs};
+use crate::args::{ImportComposeArgs, SetupArgs, SetupDockerArgs};
 use crate::client::{Client, ReadSecret};
 use crate::commands::secret::batch::Batch;
 use crate::commands::secret::{confirm, folder};
@@ -127,9 +127,7 @@ pub(super) async fn import(
     }
     if needs_runtime {
         let setup = SetupDockerArgs {
-            yes: args.yes,
-            dry_run: false,
-            remove: false,
+            setup: SetupArgs { yes: args.yes, dry_run: false, remove: false },
             engine: args.engine.clone(),
         };
         setup::run(local, &setup).await?;

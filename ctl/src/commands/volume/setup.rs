@@ -48,7 +48,7 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
     let script_path = config_file.with_file_name(SCRIPT);
     let path = config_file.canonicalize().unwrap_or(config_file);
     let settings = read_settings(&path)?;
-    if args.remove && settings["default-runtime"] == RUNTIME {
+    if args.setup.remove && settings["default-runtime"] == RUNTIME {
         return Err(Failure::new(format_args!(
             "Docker would not start without its default runtime: first remove \"default-runtime\" from {}",
             path.display()
@@ -59,14 +59,14 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         Failure::from(error).with_note("Start Docker, and run this command as root.")
     })?;
 
-    if args.remove {
+    if args.setup.remove {
         if registered.is_some() || !settings["runtimes"][RUNTIME].is_null() {
             out::line(format_args!(
                 "This removes \"{RUNTIME}\" from \"runtimes\" in {}.\nContainers that use it keep running, but cannot start again: see 'coffer export compose'.\nThey need {} until they are removed, so that file stays.",
                 path.display(),
                 script_path.display()
             ))?;
-            if args.dry_run {
+            if args.setup.dry_run {
                 return Ok(());
             }
             change_engine(host, args, &path, settings, None).await?;
@@ -102,7 +102,7 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
                 "stop the containers that use the earlier entry first, or Docker may lose track of them",
             );
         }
-        if args.dry_run {
+        if args.setup.dry_run {
             return Ok(());
         }
         change_engine(host, args, &path, settings, Some((&script_path, &script))).await?;
@@ -148,7 +148,7 @@ async fn change_engine(
             pid_file.display()
         ))
     })?;
-    confirm::proceed(host, args.yes, "this changes Docker's settings")?;
+    confirm::proceed(host, args.setup.yes, "this changes Docker's settings")?;
 
     // An empty table stays, because a reload ignores a setting that is missing.
     let mut runtimes = settings["runtimes"].as_object().cloned().unwrap_or_default();
@@ -187,7 +187,7 @@ fn read_settings(path: &Path) -> Result<Value, Failure> {
 }
 
 /// Replaces a file atomically, because the engine would not work with half of it.
-fn write(path: &Path, text: &str, mode: Option<u32>) -> Result<(), WriteError> {
+pub(super) fn write(path: &Path, text: &str, mode: Option<u32>) -> Result<(), WriteError> {
     let temp_path = path.with_added_extension("new");
     let result = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| {
         // The copy carries over the permissions.

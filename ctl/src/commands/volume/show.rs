@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use coffer_core::service::container_name::{ContainerName, Owner};
 use coffer_core::service::volume::ROOTS_FILE;
 use coffer_core::words::truncated_list;
 use coffer_proto::spec::Environment;
@@ -79,8 +80,8 @@ volumes:
   {name}: {{driver: coffer, name: {name}}}
 
 These variables override environment: and -e, and never reach ${{NAME}} in the Compose
-file. For such an app, use 'coffer import compose' instead. For Swarm and systemd, see
-'coffer volume create --help'."
+file. For such an app, use 'coffer import compose' instead. For Podman, Swarm and systemd,
+see 'coffer volume create --help'."
     )];
     let only_files: Vec<_> = files(volume)
         .into_iter()
@@ -218,16 +219,22 @@ fn files(volume: &Volume) -> Vec<Entry> {
 }
 
 /// Lists the nodes on which Docker's volume driver is disabled. This is not an error, because
-/// systemd units can use volumes without the driver.
+/// systemd units and Podman can use volumes without it.
 pub(super) fn print_driver_hint(volumes: &[Volume]) {
+    let holders = volumes.iter().flat_map(|volume| &volume.holders);
+    let of_podman =
+        holders.filter(|holder| ContainerName::parse(&holder.name).owner != Owner::Docker);
+    let with_podman: BTreeSet<_> = of_podman.map(|holder| &holder.node_hostname).collect();
+
     let nodes = volumes.iter().flat_map(|volume| &volume.nodes);
     let nodes = nodes.filter(|node| node.state == "ready" && !node.serves_docker);
+    let nodes = nodes.filter(|node| !with_podman.contains(&node.hostname));
     let names: BTreeSet<_> = nodes.map(|node| out::printable(&node.hostname)).collect();
     if !names.is_empty() {
         out::notice(
             "",
             &format!(
-                "Docker cannot mount volumes on {}. On those nodes, {DRIVER_HINT}. This is not needed for systemd units.",
+                "Docker cannot mount volumes on {}. On those nodes, {DRIVER_HINT}. This is not needed for systemd units or Podman.",
                 truncated_list(&Vec::from_iter(names), NODES_NAMED_MAX)
             ),
         );
