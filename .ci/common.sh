@@ -21,6 +21,7 @@ databases     PostgreSQL, MariaDB and Redis
 docker        Docker Engine, Compose, docker-py and bollard
 guides        the ACME, Consul and Vault clients, databases and unlock tools that the guides use
 packaging     cargo-deny and actionlint
+podman        Debian 13, with its Podman and Docker Engine
 unlock        swtpm, Tang, clevis and systemd
 vault         OpenBao, hvac, Ansible, node-vault and OpenTofu
 END

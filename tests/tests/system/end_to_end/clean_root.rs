@@ -16,6 +16,8 @@ use coffer_tests::{Run, Scratch, needs, wait_until, wait_until_none};
 
 mod ansible;
 mod dedicated;
+mod lets_encrypt;
+mod podman;
 mod release;
 
 /// The time limit for setting up a clean machine and delivering the first secret to a running
