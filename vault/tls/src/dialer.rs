@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use coffer_core::id::NodeId;
 use coffer_core::node::KeyPin;
@@ -15,12 +16,16 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::Tls;
 use super::dial::{DialBackoff, TlsConnection, connect, endpoint, single_channel};
 use super::peer_link::{PEER_LINK, proven_key};
 use super::revocable::Revocable;
+
+/// How long a removed member's address is remembered.
+const REMOVAL_MEMORY: Duration = Duration::from_secs(20);
 
 /// The purpose of a connection. Each purpose has its own connection, to avoid head-of-line
 /// blocking.
@@ -59,6 +64,8 @@ struct Directory {
     channels: BTreeMap<(String, Lane), Channel>,
     /// The node, authenticated key and revocation flag of each open connection.
     connections: Vec<(String, KeyPin, Weak<AtomicBool>)>,
+    /// The time of each recent removal, and the address that the member had.
+    removed: BTreeMap<NodeId, (Instant, String)>,
 }
 
 /// An executor that spawns on the runtime that the dialer was created on.
@@ -104,16 +111,23 @@ impl Dialer {
     /// Changes the set of peers, and closes connections whose keys are no longer accepted.
     pub fn update(&self, change: impl FnOnce(&mut PeerSet)) {
         let mut directory = self.directory.lock();
-        let Directory { peers, verified, channels, connections } = &mut *directory;
+        let Directory { peers, verified, channels, connections, removed } = &mut *directory;
         let before = peers.members().to_vec();
         change(peers);
+
+        removed.retain(|_, (time, _)| time.elapsed() < REMOVAL_MEMORY);
         for old in before {
             let new = peers.members().iter().find(|new| new.raft_id == old.raft_id);
+            if new.is_none() {
+                let addr = verified.get(&old.raft_id).unwrap_or(&old.addr);
+                removed.insert(old.id, (Instant::now(), addr.clone()));
+            }
             if new.is_none_or(|new| new.addr != old.addr) {
                 verified.remove(&old.raft_id);
                 channels.retain(|(node, _), _| node != old.id.as_str());
             }
         }
+
         connections.retain(|(node, key, is_revoked)| {
             let Some(is_revoked) = is_revoked.upgrade() else { return false };
             let is_accepted = peers.member_for_key(*key).is_some();
@@ -123,6 +137,13 @@ impl Dialer {
             }
             is_accepted
         });
+    }
+
+    /// Returns the addresses of the managers that may not have learned of their removal yet.
+    pub fn recently_removed(&self) -> Vec<String> {
+        let directory = self.directory.lock();
+        let recent = directory.removed.values().filter(|(time, _)| time.elapsed() < REMOVAL_MEMORY);
+        recent.map(|(_, addr)| addr.clone()).collect()
     }
 
     /// Returns the node ID and Raft ID of the peer that may use this key.

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{
-    form, id, join, leader, listed_status, nodes, token, voters, wait_for_listed_status,
-    wait_for_newer_key, wait_for_write,
+    form, form_behind_proxies, id, join, leader, listed_status, nodes, token, voters,
+    wait_for_listed_status, wait_for_newer_key, wait_for_write,
 };
+use coffer_tests::node::unique_address;
 use coffer_tests::{Daemon, Node, wait_until};
 
 fn check_demotion(is_leader: bool, is_self_demotion: bool) {
@@ -211,6 +212,22 @@ fn last_two_managers_can_leave_concurrently() {
                 assert_eq!(run.code, Some(0), "{run:?}");
             });
         }
+    });
+}
+
+#[test]
+fn last_manager_stays_until_the_other_learns_of_its_removal() {
+    let nodes = nodes::<2>().map(|node| node.behind_proxy(&unique_address()));
+    let (_daemons, proxies) = form_behind_proxies(&nodes);
+    let [last, other] = &nodes;
+
+    // The other manager's probes are slow, so it learns of its removal well after the last one.
+    proxies.change(|rules| rules[1][0].delay_ms = 150);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| other.coffer(&["cluster", "leave", "--force"]).assert_success());
+        wait_until("one voter is left", || voters(last) == 1);
+        last.coffer(&["cluster", "leave", "--force"]).assert_success();
     });
 }
 

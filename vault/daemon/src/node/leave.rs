@@ -20,9 +20,6 @@ use super::{CallError, Daemon};
 
 /// How long a manager waits for a leader before it leaves without notifying the others.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the last manager keeps running, so that managers removed in the meantime can learn of
-/// their removal.
-const LINGER: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// An error from leaving a cluster. Docker's API turns some messages into Swarm's.
@@ -136,13 +133,14 @@ async fn explain_leave_refusal(manager: &Manager) -> LeaveError {
 /// Requests this manager's removal from Raft, and returns whether it was confirmed. Fails if a
 /// working cluster would lose its majority.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
-    let peers = manager.peer_addresses();
+    let mut peers = manager.peer_addresses();
     let is_requested = tokio::select! {
         biased;
         () = wait_until_sole_voter(manager) => {
-            // Keep running for a while, because a manager that is leaving at the same time can only
-            // learn of its removal from this one.
-            timeout(LINGER, wait_until_unreachable(manager, peers)).await.ok();
+            // A manager that is leaving at the same time can only learn of its removal from this
+            // one, even if it was removed just before this call. Stay as long as it would wait.
+            peers.extend(manager.dialer().recently_removed());
+            timeout(ROLE_CHANGE_TIMEOUT, wait_until_unreachable(manager, peers)).await.ok();
             return Ok(true);
         }
         requested = timeout(LEADER_TIMEOUT, request_demotion(manager)) => {
