@@ -173,20 +173,23 @@ impl Machine {
             ip -n $0 link set lan netns $2
             nsenter -t $2 -n ip addr add $1/24 dev lan
             nsenter -t $2 -n ip link set lan up";
-        let pid = fs::read_to_string(self.scratch.path("pid")).unwrap();
         let mut shell = clean_command(Path::new("sh"));
-        shell.args(["-ec", script, &hosts.host(index), &hosts.address(index), pid.trim_end()]);
+        shell.args(["-ec", script, &hosts.host(index), &hosts.address(index), &self.pid()]);
         Run::execute(&mut shell, b"").assert_ok();
         self.run(&format!("echo host-{index} >/proc/sys/kernel/hostname"));
     }
 
     /// Runs a command that halts the machine, and waits until it has booted again.
     fn reboot_by(&self, command: &str) {
-        self.run("touch /run/before-reboot");
+        let old_pid = self.pid();
         self.scratch.file("reboot", b"");
         self.try_run(command);
 
-        self.wait_for("test ! -e /run/before-reboot");
+        // Stay outside meanwhile. The shutdown stops every process, `nsenter` then stops itself, and
+        // the machine would wait forever for it to reap its child.
+        wait_until("the machine boots again", || {
+            ![old_pid.as_str(), ""].contains(&self.pid().as_str())
+        });
         wait_until("systemd has started everything", || self.has_started());
     }
 
@@ -222,6 +225,11 @@ impl Machine {
         assert!(run.code != Some(0) && run.stderr.contains(reason), "{line}: {run:?}");
     }
 
+    /// Returns the host's ID for the machine's first process, or an empty string.
+    fn pid(&self) -> String {
+        fs::read_to_string(self.scratch.path("pid")).unwrap_or_default().trim_end().to_owned()
+    }
+
     fn has_started(&self) -> bool {
         let state = self.try_run("systemctl is-system-running --wait").stdout;
         ["running\n", "degraded\n"].contains(&state.as_str())
@@ -229,9 +237,8 @@ impl Machine {
 
     /// Runs a shell command inside the machine.
     pub(crate) fn try_run(&self, line: &str) -> Run {
-        let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut nsenter = clean_command(Path::new("nsenter"));
-        nsenter.args(["--target", pid.trim_end(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
+        nsenter.args(["--target", &self.pid(), "--mount", "--uts", "--ipc", "--net", "--pid"]);
         nsenter.arg("--cgroup").env_remove("TMPDIR");
         Run::execute(nsenter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
