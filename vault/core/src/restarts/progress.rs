@@ -369,10 +369,12 @@ impl Progress {
         // An idle holder may exit for many reasons. It counts only if it does not even get going,
         // or if a change may be the cause.
         let was_brief = change.lasted.is_some_and(|lasted| lasted < RECOVERY);
+        let is_news = self.seen.settings.on_rotation != OnRotation::Nothing && self.since == now;
         if matches!(condition, Condition::Crashed | Condition::Replaced) {
-            return self.seen.settings.on_rotation != OnRotation::Nothing
-                && self.since == now
-                && (was_brief || self.seen.is_outdated() || self.follows_dependency);
+            return is_news && (was_brief || self.seen.is_outdated() || self.follows_dependency);
+        }
+        if condition == Condition::StartFailed {
+            return is_news;
         }
         condition == Condition::Looping || change.has_restarted_itself && was_brief
     }
@@ -442,6 +444,8 @@ impl Progress {
             Condition::Unhealthy | Condition::Starting | Condition::Changing
         ) {
             format!("it is unhealthy; see: {logs}")
+        } else if *kind == HolderKind::Container && *condition == Condition::StartFailed {
+            format!("it did not start; run '{}'", ContainerName::parse(name).command("start"))
         } else if is_left_down {
             let start = ContainerName::parse(name).command("start");
             format!("it exited; see '{logs}', then run '{start}'")

@@ -96,6 +96,20 @@ fn restarted_holder_must_become_healthy_in_time() {
 }
 
 #[test]
+fn failed_start_is_reported_but_not_repeated() {
+    let settings = Settings { on_rotation: OnRotation::Restart, ..Settings::default() };
+    let mut node = Node::new(HolderKind::Container, settings);
+    node.get_new_version();
+    node.observe(Condition::Up, 60);
+    node.observe(Condition::Stopped, 60);
+
+    let reported = node.observe(Condition::StartFailed, 60);
+
+    assert_eq!(reason(reported), "it did not start; run 'docker start web'");
+    assert_eq!(node.verbs, []);
+}
+
+#[test]
 fn signaled_holder_needs_a_later_health_check() {
     let settings = Settings { on_rotation: OnRotation::Signal, ..Settings::default() };
     let mut node = Node::new(HolderKind::Container, settings);
