@@ -18,6 +18,7 @@ mod pinned;
 mod placeholders;
 mod placement;
 mod plugin;
+mod podman_storage;
 mod reads;
 mod restarts_file;
 mod restored;
@@ -88,7 +89,7 @@ pub(crate) enum VolumeError {
     )]
     Placeholders(String),
     #[error(
-        "Coffer cannot ask this engine which containers use its volumes. For Podman, run `coffer volume setup-podman`, check `systemctl status podman.socket`, and do not use --root. For Docker, COFFERD_DOCKER_HOST must name this engine's socket"
+        "Coffer cannot ask this engine which containers use its volumes. For Podman, run `coffer volume setup-podman`, check `systemctl status podman.socket`, and use the default storage, without --root or --transient-store. For Docker, COFFERD_DOCKER_HOST must name this engine's socket"
     )]
     UnknownEngine,
     #[error("secrets volume {0} not found")]

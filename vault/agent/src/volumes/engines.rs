@@ -1,7 +1,7 @@
 //! The two engines that can mount volumes: which volumes each one has, and who holds them.
 //!
-//! An engine does not create its volumes again after a reboot, so the state directory has a registry
-//! for each, with an empty file for every volume.
+//! An engine does not create its volumes again after a reboot, so the state directory has a
+//! registry for each engine. An empty file in it stands for a volume.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use coffer_http::unix::LocalError;
 use coffer_os::error_chain::chain;
 use coffer_runner::{ContainerHolder, Engine, EngineKind};
 
-use super::{VOLUMES_DIR, VolumeError, Volumes};
+use super::{VOLUMES_DIR, VolumeError, Volumes, podman_storage};
 
 const PODMAN_VOLUMES_DIR: &str = "podman-volumes";
 
@@ -62,8 +62,12 @@ impl Volumes {
         let server = self.engine(engine).server_pid().await;
 
         let is_known = match engine {
-            // A Podman with another `--root` has volumes and containers of its own.
-            EngineKind::Podman => server.is_ok() && !self.podman.lacks_volume(volume).await,
+            // Either the caller or the API itself may have been given another storage.
+            EngineKind::Podman => {
+                server.is_ok()
+                    && !podman_storage::is_other(pid)
+                    && !self.podman.lacks_volume(volume).await
+            }
             EngineKind::Docker => {
                 let server = server.ok().flatten().filter(|server| *server > 0);
                 let server_program = server.map(program_name);

@@ -1,9 +1,13 @@
 //! Tests Debian 13's Podman under real systemd, as `docs/how-to/podman.md` describes it.
 
+use std::path::Path;
 use std::time::Duration;
 
-use coffer_tests::assert_holds_for;
 use coffer_tests::binaries::build_init;
+use coffer_tests::hosts::Hosts;
+use coffer_tests::node::clean_command;
+use coffer_tests::packages::debian_image;
+use coffer_tests::{Run, assert_holds_for};
 
 use super::Machine;
 
@@ -233,11 +237,95 @@ fn podman_with_other_storage_is_refused_a_volume() {
         "set -e
         coffer volume create shop --secret db-password
         {podman} import /srv/image.tar {IMAGE}
-        {podman} volume create --driver coffer shop"
+        {podman} volume create --driver coffer shop
+        podman volume create --driver coffer shop"
     ));
 
-    let run = format!("{podman} run --volume shop:/run/secrets {IMAGE} test -e /run/secrets");
-    machine.assert_refused(&run, "do not use --root");
+    let run = format!("run --volume shop:/run/secrets {IMAGE} sh -c true --root /srv");
+    machine.assert_refused(&format!("{podman} {run}"), "without --root");
+    machine.run(&format!("podman {run}"));
+}
+
+#[test]
+#[ignore = "needs Podman: run .ci/interop podman"]
+fn redis_on_a_worker_rotates_while_a_manager_is_down() {
+    let hosts = Hosts::for_test(4);
+    let machines = [0, 1, 2, 3].map(|index| {
+        let machine = Machine::with_debian_13(PACKAGES);
+        machine.connect(&hosts, index);
+        machine.write_file("/srv/image/app", APP);
+        machine.run(PREPARE);
+        machine
+    });
+    let [first, second, _, worker] = &machines;
+
+    first.run(&format!("coffer cluster init --advertise-addr {}", hosts.address(0)));
+    for (index, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
+        let token = first.run(&format!("coffer cluster join-token -q {role}"));
+        machines[index].run(&format!(
+            "coffer cluster join --advertise-addr {} --token {} {}",
+            hosts.address(index),
+            token.trim(),
+            hosts.address(0)
+        ));
+    }
+    first.run("printf 'requirepass one' | coffer secret create redis.conf -");
+    first.run("coffer node confirm $(coffer node ls --quiet --filter role=worker)");
+    first.run("coffer volume create redis --secret redis.conf --node host-3");
+
+    worker.follow_guide("podman.md", "Set up a host");
+    let image = debian_image("tls-servers", &["nginx", "haproxy", "redis-server"]);
+    let mut tar = clean_command(Path::new("tar"));
+    tar.arg("-cf").arg(worker.scratch.path("packages/redis.tar")).arg(".");
+    Run::execute(tar.current_dir(image), b"").assert_ok();
+    worker.run(&format!(
+        "set -e
+        podman import /media/redis.tar redis
+        podman volume create --driver coffer redis
+        podman run -d --name redis --volume redis:/run/secrets {RESTART} \
+            redis redis-server /run/secrets/redis.conf"
+    ));
+    let ping = |password| format!("podman exec redis redis-cli -a {password} ping | grep -x PONG");
+    worker.wait_for(&ping("one"));
+    second.wait_for("coffer volume ps | grep podman/redis");
+
+    first.run("systemctl stop coffer");
+    second.run("printf 'requirepass two' | coffer secret rotate --wait redis.conf -");
+    worker.run(&ping("two"));
+
+    let wrong = "printf 'no-such-setting 1' | coffer secret rotate --wait redis.conf -";
+    second.assert_refused(wrong, "podman logs redis");
+    second.run("coffer secret rollback --wait redis.conf");
+    worker.run(&ping("two"));
+}
+
+#[test]
+#[ignore = "needs Podman: run .ci/interop podman"]
+fn container_of_a_oneshot_unit_is_retried_or_reported() {
+    let (machine, output) = machine_without_docker("--autolock");
+    let key = output.split_whitespace().find(|word| word.starts_with("SWMKEY")).unwrap();
+    machine.follow_guide("podman.md", "After a reboot");
+    machine.run(&format!(
+        "set -e
+        coffer volume create shop --secret db-password
+        podman volume create --driver coffer shop
+        podman create --name report --volume shop:/run/secrets {RESTART} {IMAGE}
+        podman create --name once --volume shop:/run/secrets {RESTART} {IMAGE}
+        cd /etc/systemd/system
+        sed -e /^Restart/d -e s/report/once/ report.service >once.service
+        systemctl enable --now report once"
+    ));
+    machine.wait_for_holders("podman/once podman/report");
+
+    machine.reboot_by("systemctl reboot");
+    machine.run(&format!("echo {key} | coffer cluster unlock"));
+
+    machine.wait_for_password("podman", "report", "one");
+    machine.wait_for("coffer status | grep 'failing: container podman/once'");
+    machine.wait_for("coffer volume ps 2>&1 | grep 'podman start once'");
+
+    machine.run("podman start once");
+    machine.wait_for("coffer status | grep -x Healthy.");
 }
 
 #[test]
