@@ -221,21 +221,11 @@ impl Client {
 
     pub(crate) async fn init(
         &self,
-        advertise_addr: String,
-        autolock: bool,
-        volumes: bool,
+        request: v1::InitRequest,
         settings: &ClusterSettingsArgs,
-        if_missing: bool,
     ) -> Result<(InitResponse, Option<PendingKey>), CallError> {
-        let settings = Some(swarm_settings(settings));
-        let request = v1::InitRequest {
-            advertise_addr,
-            autolock,
-            volumes,
-            settings,
-            if_missing,
-            ..v1::InitRequest::default()
-        };
+        let autolock = request.autolock;
+        let request = v1::InitRequest { settings: Some(swarm_settings(settings)), ..request };
         validate_init(self.request(self.swarm().init(request)).await?, autolock)
     }
 

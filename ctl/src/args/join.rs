@@ -23,10 +23,10 @@ pub(crate) struct InitArgs {
     /// Require the unlock key whenever a manager restarts
     #[arg(long)]
     pub(crate) autolock: bool,
-    /// Availability of this node for tasks: active, pause or drain
-    #[arg(long, value_name = "STATE", default_value = "active")]
+    /// Availability of this node for tasks: active, pause or drain [default: active]
+    #[arg(long, value_name = "STATE")]
     #[arg(conflicts_with = "force_new_cluster")]
-    pub(crate) availability: String,
+    pub(crate) availability: Option<String>,
     /// Serve secret volumes to this node's Docker Engine (persists across restarts)
     #[arg(long, conflicts_with = "force_new_cluster")]
     pub(crate) volumes: bool,
@@ -49,9 +49,9 @@ pub(crate) struct JoinArgs {
     /// Address advertised to other nodes (IP or IP:PORT)
     #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
     pub(crate) advertise_addr: String,
-    /// Availability of this node for tasks: active, pause or drain
-    #[arg(long, value_name = "STATE", default_value = "active")]
-    pub(crate) availability: String,
+    /// Availability of this node for tasks: active, pause or drain [default: active]
+    #[arg(long, value_name = "STATE")]
+    pub(crate) availability: Option<String>,
     /// Serve secret volumes to this node's Docker Engine (persists across restarts)
     #[arg(long)]
     pub(crate) volumes: bool,

@@ -4,8 +4,8 @@ use std::io::{IsTerminal, Read};
 
 use coffer_core::state::command::Refusal;
 use coffer_proto::v1::{
-    Availability, InitResponse, JoinRequest, NodeRole, ProbedManager, RecoverableState,
-    UpdateNodeRequest,
+    Availability, InitRequest, InitResponse, JoinRequest, NodeRole, ProbedManager,
+    RecoverableState, UpdateNodeRequest,
 };
 use serde_json::json;
 
@@ -70,12 +70,19 @@ pub(crate) enum ClusterError {
 pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Result<(), Failure> {
     let InitArgs { advertise_addr, autolock, volumes, settings, external_ca, if_missing, .. } =
         args;
-    let availability = Availability::from_word(&args.availability)
-        .ok_or(ClusterError::Availability(args.availability))?;
+    let availability = args.availability.map(parse_availability).transpose()?;
     let rotation = root::external_root(&external_ca)?;
 
     let client = Client::connect(host).await?;
-    let result = client.init(advertise_addr, autolock, volumes, &settings, if_missing.is_set).await;
+    let request = InitRequest {
+        advertise_addr,
+        autolock,
+        volumes,
+        availability,
+        if_missing: if_missing.is_set,
+        ..InitRequest::default()
+    };
+    let result = client.init(request, &settings).await;
     if volumes
         && let Err(CallError::Refused { message, .. }) = &result
         && *message == Refusal::ClusterExists.to_string()
@@ -114,8 +121,7 @@ pub(crate) async fn init(host: &Host, dialect: Dialect, args: InitArgs) -> Resul
     }
 
     // A new cluster has no services, so no task can have started in the meantime.
-    if availability != Availability::Active {
-        let availability = Some(availability.into());
+    if availability.is_some() {
         let change = UpdateNodeRequest { availability, ..UpdateNodeRequest::default() };
         client.update_node(&response.node_id, change).await?;
     }
@@ -216,8 +222,7 @@ pub(crate) fn join_text(dialect: Dialect, role: NodeRole, token: &str, address: 
 
 /// Joins this node to a cluster.
 pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Result<(), Failure> {
-    let availability = Availability::from_word(&args.availability)
-        .ok_or(ClusterError::Availability(args.availability))?;
+    let availability = args.availability.map(parse_availability).transpose()?;
     let token = match args.token.as_str() {
         "" => return Err(ClusterError::NoToken.into()),
         "-" => read_token()?,
@@ -228,7 +233,7 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         remote: args.remote,
         token,
         advertise_addr: args.advertise_addr,
-        availability: availability.into(),
+        availability,
         listen_addr: String::new(),
         volumes: args.volumes,
         if_missing: args.if_missing.is_set,
@@ -249,6 +254,10 @@ pub(crate) async fn join(host: &Host, dialect: Dialect, args: JoinArgs) -> Resul
         dialect.noun(),
         joined.role().word()
     ))?)
+}
+
+fn parse_availability(word: String) -> Result<i32, ClusterError> {
+    Availability::from_word(&word).map(Into::into).ok_or(ClusterError::Availability(word))
 }
 
 fn read_token() -> Result<String, Failure> {

@@ -14,7 +14,7 @@ use crate::out;
 
 /// An object that a command was about to create.
 pub(super) struct Existing<T> {
-    /// What creating it would have returned.
+    /// The result that the command reports, such as the object's ID.
     pub result: T,
     /// Each setting's name, and whether it is as requested.
     pub settings: Vec<(&'static str, bool)>,

@@ -113,13 +113,14 @@ fn status_to_json(status: &StatusResponse) -> String {
             })
         })
         .collect();
+
     let warnings: Vec<_> = all_warnings(status)
         .iter()
         .map(|warning| json!({ "Text": warning.text, "Hint": warning.hint, "Urgent": warning.urgent }))
         .collect();
     let notes: Vec<_> =
         status.notes.iter().map(|note| json!({ "Text": note.text, "Hint": note.hint })).collect();
-    let healthy = is_healthy(status);
+
     let backups = status.backups.clone().unwrap_or_default();
     let backups = json!({
         "IntervalSecs": backups.every_secs, "Keep": backups.keep, "Dir": backups.dir, "Recipients": backups.recipients,
@@ -128,6 +129,7 @@ fn status_to_json(status: &StatusResponse) -> String {
         "FailedAt": backups.failed_at, "FailedNodeID": backups.failed_node_id, "Failure": backups.failure,
         "ConsecutiveFailures": backups.consecutive_failures, "Paused": backups.is_paused,
     });
+
     let controllers: Vec<_> = status
         .controllers
         .iter()
@@ -138,6 +140,7 @@ fn status_to_json(status: &StatusResponse) -> String {
             })
         })
         .collect();
+
     let settings = status.settings.as_ref().map(|settings| {
         json!({
             "CertExpirySecs": settings.cert_expiry_secs,
@@ -145,8 +148,9 @@ fn status_to_json(status: &StatusResponse) -> String {
             "KeepDeletedSecs": settings.keep_deleted_secs,
         })
     });
+
     let document = json!({
-        "State": node_state(status), "Healthy": healthy, "ClusterID": status.cluster_id, "NodeID": status.node_id,
+        "State": node_state(status), "Healthy": is_healthy(status), "ClusterID": status.cluster_id, "NodeID": status.node_id,
         "Version": status.version, "Term": status.term, "LeaderID": status.leader_id,
         "AppliedIndex": status.applied, "LastIndex": status.last,
         "SnapshotIndex": status.snapshot, "Managers": managers, "Warnings": warnings,

@@ -107,7 +107,7 @@ pub struct Environment {
     /// The key for the codes in a Compose app's placeholders. A volume that has one shows no files.
     #[prost(string, tag = "5")]
     pub placeholder_tag: ::prost::alloc::string::String,
-    /// The managers keep this list. Leaving an entry out fixes its names anew.
+    /// The managers keep this list. If an entry is left out, its present names are fixed.
     #[prost(message, repeated, tag = "6")]
     pub field_sources: ::prost::alloc::vec::Vec<FieldSource>,
 }

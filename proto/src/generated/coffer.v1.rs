@@ -1326,6 +1326,9 @@ pub struct InitRequest {
     /// Succeeds without a change if the node is already a manager, and has the requested settings.
     #[prost(bool, tag = "6")]
     pub if_missing: bool,
+    /// The availability that `if_missing` expects. A new cluster's first node is always active.
+    #[prost(enumeration = "Availability", optional, tag = "7")]
+    pub availability: ::core::option::Option<i32>,
 }
 /// In a request, absent fields are left unchanged. In a response, all fields are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1638,8 +1641,8 @@ pub struct JoinRequest {
     /// "IP" or "IP:PORT". Defaults to the address that the daemon was started with.
     #[prost(string, tag = "3")]
     pub advertise_addr: ::prost::alloc::string::String,
-    #[prost(enumeration = "Availability", tag = "4")]
-    pub availability: i32,
+    #[prost(enumeration = "Availability", optional, tag = "4")]
+    pub availability: ::core::option::Option<i32>,
     /// `listen_addr` and `volumes` have the same meaning as in `InitRequest`.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,

@@ -239,11 +239,14 @@ impl Worker {
         timeout(HEALTH_READ_TIMEOUT, read).await.is_ok()
     }
 
-    /// Waits until the worker has a session.
+    /// Waits until the worker has a session, and has got its first update.
     pub async fn wait_for_session(&self) {
         let mut receiver = self.session_status.subscribe();
         // This cannot fail, because the worker owns the sender.
-        receiver.wait_for(|status| status.through.is_some()).await.ok();
+        receiver
+            .wait_for(|status| status.through.is_some() && status.availability.is_some())
+            .await
+            .ok();
     }
 
     /// Returns this worker's own address and the managers' addresses.

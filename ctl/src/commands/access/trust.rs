@@ -213,15 +213,18 @@ async fn find_token(
         role.zip(names.as_ref()).map(|(role, names)| client::binding(name, role, names, 0));
     let has_role = binding.is_none_or(|binding| subject.bindings.contains(&binding));
     let from: Vec<_> = args.from.iter().map(ToString::to_string).collect();
-    let until = args.end.resolve(0).filter(|_| !args.end.is_relative());
 
     let now = client.who_am_i().await?.now;
+    let until = args.end.resolve(now);
     let valid = subject.tokens.iter().filter(|token| token.until > now);
     Ok(Existing::closest(valid.map(|token| {
+        // Any shorter time may be what is left of the requested lifetime.
+        let is_relative = args.end.is_relative();
         let settings = vec![
             ("--role or --names", has_role),
             ("--from", is_same_set(&token.from, &from)),
-            ("--until", until.is_none_or(|until| until == token.until)),
+            ("--for", !is_relative || Some(token.until) <= until),
+            ("--until", is_relative || until.is_none_or(|until| until == token.until)),
         ];
         Existing { result: (), settings }
     })))

@@ -1,6 +1,7 @@
 //! `coffer cert acme`: the external account keys of ACME clients.
 
 use coffer_core::acme::KeySpec;
+use coffer_core::time::Timestamp;
 use coffer_proto::v1::{AcmeKey, CreateAcmeKeyRequest};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -79,11 +80,16 @@ async fn find(client: &Client, args: &CreateAcmeKeyArgs) -> Result<Option<Existi
         (key.status == "open" || is_in_use) && is_same_set(&key.names, &names)
     });
 
+    // Any shorter time may be what is left of the requested lifetime.
+    let now = Timestamp::from_nanos(client.who_am_i().await?.now.unsigned_abs());
+    let latest_expiry = now.secs().saturating_add(args.ttl);
+
     Ok(Existing::closest(keys.iter().map(|key| {
         let settings = vec![
             ("--profile", key.profile.eq_ignore_ascii_case(&args.profile)),
             ("--service", service.is_empty() || key.service == service),
             ("--uses", key.uses_max == args.uses),
+            ("--ttl", key.expires_at <= latest_expiry),
         ];
         Existing { result: (), settings }
     })))

@@ -27,12 +27,14 @@ fn state(node: &Node) -> (String, Option<i32>) {
 
 #[test]
 fn repeated_create_changes_nothing_and_other_settings_fail() {
-    let [node] = serving_nodes();
-    let _daemon = node.start_cluster();
+    // The commands go through the follower.
+    let nodes = serving_nodes::<2>();
+    let _daemons = cluster::form(&nodes);
+    let [_, node] = &nodes;
     node.create_secret("prod/A", b"1");
     for name in ["env", "base"] {
         assert_says(
-            run(&node, &format!("secret create --if-missing --json {name} -"), "{}"),
+            run(node, &format!("secret create --if-missing --json {name} -"), "{}"),
             "Created:",
         );
     }
@@ -43,7 +45,7 @@ fn repeated_create_changes_nothing_and_other_settings_fail() {
         ("secret create --if-missing --generate 20 --rotate-every 9d key", "9d", "8d"),
         ("secret create --if-missing --generate 20 raw", "raw", "raw --field a"),
         (
-            "volume create --if-missing -d two --env --secret base --secret env",
+            "volume create --if-missing -d two --node self --env --secret base --secret env",
             "base --secret env",
             "env --secret base",
         ),
@@ -51,7 +53,7 @@ fn repeated_create_changes_nothing_and_other_settings_fail() {
         ("volume create --if-missing -d v --secret pw --node self", "pw", "key"),
         ("volume create --if-missing -d all --secret pw --all-nodes", "--all-nodes", "--node self"),
         (
-            "volume create --if-missing -d e --env --folder prod/ --secret pw --secret env --fixed-names",
+            "volume create --if-missing -d e --node self --env --folder prod/ --secret pw --secret env --fixed-names",
             " --fixed-names",
             "",
         ),
@@ -63,18 +65,20 @@ fn repeated_create_changes_nothing_and_other_settings_fail() {
         ("cert profile create --if-missing shop --dns .shop.example", ".shop.", ".bank."),
         ("cert acme create --if-missing --profile shop --dns a.shop.example --uses 2", "2", "3"),
         ("access token create --if-missing ci --role reader --names shop-*", "reader", "developer"),
+        ("cert acme create --if-missing --profile shop --dns b.shop.example --ttl 9d", "9d", "8d"),
+        ("access token create --if-missing deploy --for 9d", "9d", "8d"),
     ] {
-        assert_says(run(&node, line, "first"), "Created:");
-        assert_says(run(&node, line, "second"), "Unchanged:");
-        assert_refused(run(&node, &line.replace(from, to), "third"), "already exists, but differs");
+        assert_says(run(node, line, "first"), "Created:");
+        assert_says(run(node, line, "second"), "Unchanged:");
+        assert_refused(run(node, &line.replace(from, to), "third"), "already exists, but differs");
     }
 
-    Client::socket(&node).delete("coffer/data/raw").expect(204);
-    assert_refused(run(&node, "secret create --if-missing raw -", "x"), "no current value");
+    Client::socket(node).delete("coffer/data/raw").expect(204);
+    assert_refused(run(node, "secret create --if-missing raw -", "x"), "no current value");
 
-    assert_eq!(as_root(&node, "secret read pw"), "first");
-    assert_eq!(as_root(&node, "access token ls -q").lines().count(), 1);
-    assert_eq!(as_root(&node, "cert acme ls -q").lines().count(), 1);
+    assert_eq!(as_root(node, "secret read pw"), "first");
+    assert_eq!(as_root(node, "access token ls -q").lines().count(), 2);
+    assert_eq!(as_root(node, "cert acme ls -q").lines().count(), 2);
 }
 
 #[test]
@@ -118,6 +122,7 @@ fn repeated_init_and_join_check_the_cluster_and_role() {
         ("--task-history-limit 6", "task history"),
         ("--api-addr 127.0.0.1:9", "API ports"),
         ("--advertise-addr 192.0.2.9", "with the address"),
+        ("--availability drain", "another availability"),
     ] {
         assert_refused(run(manager, &format!("cluster init --if-missing {flags}"), ""), difference);
     }
@@ -135,6 +140,11 @@ fn repeated_init_and_join_check_the_cluster_and_role() {
     assert_refused(join(manager, &token(manager, "manager")), "as a worker");
     assert_refused(join(stranger, &token(stranger, "worker")), "not in the one at");
     assert_refused(run(worker, init, ""), "as a worker");
+
+    let address = manager.address().unwrap();
+    let join = format!("cluster join --if-missing --token - {address} --availability");
+    assert_says(run(worker, &format!("{join} active"), &single_use), "Unchanged:");
+    assert_refused(run(worker, &format!("{join} pause"), &single_use), "another availability");
 
     assert_eq!(as_root(manager, "node ls -q").lines().count(), 2);
     assert_eq!([state(manager).0, state(worker).0], ["manager", "worker"]);

@@ -73,6 +73,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         dry_run: false,
         volumes: false,
         if_missing: false,
+        availability: None,
         settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
@@ -98,7 +99,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             remote,
             token: fields.text("JoinToken")?,
             advertise_addr: fields.text("AdvertiseAddr")?,
-            availability: nodes::parse_availability(&fields.text("Availability")?)?.into(),
+            availability: Some(nodes::parse_availability(&fields.text("Availability")?)?.into()),
             listen_addr: fields.text("ListenAddr")?,
             volumes: false,
             if_missing: false,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::settings::SettingsChange;
-use coffer_core::node::Role;
+use coffer_core::node::{Availability, Role};
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_os::address;
 use tokio::time::timeout;
@@ -17,6 +17,7 @@ use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, join};
 pub struct NodeSettings<'a> {
     pub advertise_addr: &'a str,
     pub volumes: bool,
+    pub availability: Option<Availability>,
 }
 
 impl Daemon {
@@ -33,6 +34,7 @@ impl Daemon {
             result => result?,
         };
         self.compare_node(node, &local.addr)?;
+        self.compare_availability(node)?;
 
         let mut desired = Cluster::clone(&cluster);
         desired.configure(settings);
@@ -98,7 +100,29 @@ impl Daemon {
                 (Err(_), None) => false,
             }
         };
-        Ok(Some((role, timeout(JOIN_TIMEOUT, is_done).await == Ok(true))))
+        let is_done = timeout(JOIN_TIMEOUT, is_done).await == Ok(true);
+
+        // A node learns its availability from the managers.
+        if is_done {
+            self.compare_availability(node)?;
+        }
+        Ok(Some((role, is_done)))
+    }
+
+    fn compare_availability(&self, node: NodeSettings<'_>) -> Result<(), InitError> {
+        let existing = match self.manager() {
+            Ok(manager) => {
+                let state = manager.consensus().view().state;
+                state.node(manager.node_id()).map(|node| node.availability)
+            }
+            Err(_) => self.worker().and_then(|worker| worker.session_status().availability),
+        };
+
+        if node.availability.is_some_and(|requested| Some(requested) != existing) {
+            let text = "with another availability: change it with 'coffer node update'";
+            return Err(InitError::Differs(text.to_owned()));
+        }
+        Ok(())
     }
 
     fn compare_node(&self, node: NodeSettings<'_>, addr: &str) -> Result<(), InitError> {

@@ -77,6 +77,8 @@ impl Swarm for Daemon {
         let mut request = request.into_inner();
         let volumes = self.volumes_to_enable(request.volumes, is_owner)?;
         let settings = parse_first_settings(request.settings.take(), is_owner)?;
+        let availability =
+            request.availability.map(|_| nodes::availability(request.availability()));
         let InitRequest {
             advertise_addr,
             force_new_cluster,
@@ -126,7 +128,11 @@ impl Swarm for Daemon {
         }
 
         if if_missing {
-            let node = NodeSettings { advertise_addr: &advertise_addr, volumes: volumes.is_some() };
+            let node = NodeSettings {
+                advertise_addr: &advertise_addr,
+                volumes: volumes.is_some(),
+                availability,
+            };
             let exists = self.has_cluster(node, autolock, settings.clone()).await;
             if exists.map_err(|error| errors::init_status(&error))? {
                 return Ok(Response::new(InitResponse {
@@ -161,7 +167,11 @@ impl Swarm for Daemon {
         let addresses = Addresses { listen: &listen_addr, advertise: &advertise_addr };
         let token = Zeroizing::new(token);
 
-        let node = NodeSettings { advertise_addr: &advertise_addr, volumes: volumes.is_some() };
+        let node = NodeSettings {
+            advertise_addr: &advertise_addr,
+            volumes: volumes.is_some(),
+            availability: request.availability.and(Some(availability)),
+        };
         let existing = if if_missing {
             Box::pin(self.has_joined(node, &remote, &token)).await
         } else {
