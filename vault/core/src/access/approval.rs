@@ -122,11 +122,13 @@ impl Policy {
             RequestChange::Open(..) => return Ok(()),
             RequestChange::Close(id, decision) => (id, decision),
         };
+
         let mut visible = self.requests_for(rights, None, now);
         let requested =
             &visible.find(|request| request.id == *id).ok_or_else(|| request_not_found(*id))?.grant;
         let subject = &requested.subject;
         let is_requester = caller == Some(&requested.subject);
+
         match decision.verdict {
             _ if decision.decided_by.as_ref() != caller => {
                 denied("you cannot decide on behalf of another identity")
@@ -167,6 +169,7 @@ impl Policy {
         let RequestedGrant { subject, role, names, duration_secs, reason } = requested;
         let identity = self.identity(subject.as_str());
         let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
+
         if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(duration_secs) {
             return invalid(format!(
                 "the requested duration must be from 1 s to {REQUESTED_DAYS_MAX} days. For longer access, ask an admin for a grant"
@@ -182,6 +185,7 @@ impl Policy {
                 "{subject} already has the {role} role over '{names}' for at least that long"
             ));
         }
+
         // No requester can be at its limit while all requests together are below it.
         let dropped_by = self.expiry_cutoff(now, self.requests.len(), IDENTITY_REQUESTS_MAX);
         let expired =
@@ -189,6 +193,7 @@ impl Policy {
         for id in expired.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
+
         // Closed requests also count toward the limit. Otherwise a caller could fill the audit log
         // by repeatedly opening and withdrawing requests.
         let request_count =
@@ -198,6 +203,7 @@ impl Policy {
                 "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
             )));
         }
+
         if self.requests.contains_key(&id) {
             return invalid(format!("request {id} already exists and cannot be changed"));
         }
@@ -218,6 +224,7 @@ impl Policy {
         if let Some(earlier) = &request.decision {
             return invalid(format!("request {id} was already {}", earlier.verdict.as_str()));
         }
+
         if decision.verdict == Verdict::Approved {
             if !requester.is_active(now) {
                 return Err(AccessRefusal {
@@ -233,6 +240,7 @@ impl Policy {
             }
             *self = self.with_approved(&request.grant, now)?;
         }
+
         self.put_request(AccessRequest { decision: Some(decision.clone()), ..request });
         Ok(())
     }

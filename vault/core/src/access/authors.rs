@@ -130,6 +130,7 @@ impl Policy {
         let Some(caller) = rights.identity().filter(|caller| caller.name != *other) else {
             return false;
         };
+
         let is_involved = |author: &Author| author.names().any(|name| name == other);
         let is_given =
             |subject, delegation| self.author_of(subject, &delegation).is_some_and(is_involved);
@@ -139,11 +140,13 @@ impl Policy {
                 && !author.is_frozen
                 && self.delegation_expiry(&caller.name, delegation).is_some()
         });
+
         let independent = rights.bindings().filter(|binding| {
             !is_given(&binding.subject, Delegation::from(*binding))
                 && !is_given(&caller.name, Delegation::Group(binding.subject.clone()))
         });
         let independent: Vec<_> = independent.collect();
+
         !has_given_login
             && needs.iter().all(|need| {
                 independent.iter().any(|binding| binding.allows(need.verb, need.kind, &need.name))

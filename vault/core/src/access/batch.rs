@@ -88,6 +88,7 @@ impl Policy {
                 RefusalKind::Invalid.with_message("this change is not allowed in a policy file")
             );
         }
+
         let is_new = |policy: &Self, name: &SubjectName| {
             !policy.has_subject(name) && name.issuer().is_none()
         };
@@ -103,6 +104,7 @@ impl Policy {
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
         }
+
         *self = self.with_change(step, now)?;
         Ok(())
     }

@@ -144,6 +144,7 @@ impl Policy {
     /// expired. The session has the earliest expiry of everything that it depends on.
     pub(super) fn authenticate(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, Session)> {
         let (identity, mut session) = self.session_or_token(key)?;
+
         let mut next = session.lease.and_then(|lease| lease.parent);
         for _ in 0..ANCESTORS_MAX {
             let Some(key) = next else { break };
@@ -152,10 +153,12 @@ impl Policy {
             if owner.id != identity.id || parent.origin != session.origin {
                 return None;
             }
+
             next = parent.lease.and_then(|lease| lease.parent);
             (session.until, session.groups) = (session.until.min(parent.until), parent.groups);
             session.is_by_device_flow = parent.is_by_device_flow;
         }
+
         if let SessionOrigin::Token(digest) = session.origin {
             if self.is_frozen(&identity.name, Credential::Token(digest)) {
                 return None;
@@ -163,6 +166,7 @@ impl Policy {
             session.until = session.until.min(identity.token(digest)?.until);
         }
         session.until = session.until.min(identity.until);
+
         next.is_none().then_some((identity, session))
     }
 

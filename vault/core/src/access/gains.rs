@@ -20,6 +20,7 @@ impl Policy {
     ) -> BTreeMap<Vec<Verb>, Vec<SubjectName>> {
         let before = self.expiries(from);
         let after = self.expiries(to);
+
         let mut gains = BTreeMap::<_, Vec<_>>::new();
         let groups = SubjectName::built_in().into_iter().chain(self.provider_groups().cloned());
         for subject in groups.chain(self.identities().map(|identity| identity.name.clone())) {
@@ -32,12 +33,14 @@ impl Policy {
                     .min(identity.map_or(FOREVER, |identity| identity.until))
                     .max(now)
             };
+
             let is_gained = |verb: &Verb| expiry(&after, *verb) > expiry(&before, *verb);
             let verbs: Vec<_> = Verb::ALL.iter().copied().filter(is_gained).collect();
             if !verbs.is_empty() {
                 gains.entry(verbs).or_default().push(subject);
             }
         }
+
         gains
     }
 

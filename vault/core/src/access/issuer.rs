@@ -260,6 +260,7 @@ impl Issuer {
         if let Some((_, max, noun)) = lists.into_iter().find(|(count, max, _)| count > max) {
             return Some(format!("an issuer can have at most {max} {noun}"));
         }
+
         let mut texts = (self.client.iter().flat_map(|client| [&client.id, &client.groups_claim]))
             .chain(self.required_claims.iter().flat_map(|(name, value)| [name, value]))
             .chain([scopes, &self.audiences, &self.id_claims].into_iter().flatten());
@@ -271,6 +272,7 @@ impl Issuer {
                 "each of an issuer's settings must be 1 to {ISSUER_FIELD_BYTES_MAX} bytes of text"
             ));
         }
+
         // The file could also contain a private key.
         let is_pem = |ca: &String| ca.len() <= ISSUER_CA_BYTES_MAX && pem_to_der(ca).is_ok();
         (!self.ca.iter().all(is_pem)).then(|| {

@@ -170,6 +170,7 @@ impl JwtLogin {
         let is_true = |name| value(name) == Some("true");
         let is_number = |name| value(name).is_some_and(|id| id.parse::<u64>().is_ok());
         let is_whole_ref = |name| value(name).is_none_or(|path| path.starts_with("refs/"));
+
         match issuer.kind {
             IssuerKind::GitHub => vec![
                 (

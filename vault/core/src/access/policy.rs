@@ -328,6 +328,7 @@ impl Policy {
     /// Passes the expiry of each credential, binding and request through `map`.
     pub(crate) fn map_expiries(&mut self, map: &mut ExpiryMap<'_>) {
         let before = self.clone();
+
         for identity in before.identities() {
             let mut changed = Identity::clone(identity);
             let name = &identity.name;
@@ -345,12 +346,14 @@ impl Policy {
                 self.put_identity(changed);
             }
         }
+
         for (name, session) in before.programs.all() {
             let until = map(session.until, format_args!("{name}'s {session}"));
             if until != session.until {
                 self.programs.insert(name.clone(), session.with_earlier_expiry(until));
             }
         }
+
         for binding in before.bindings() {
             let Binding { subject, role, names, .. } = binding;
             let until = map(binding.until, format_args!("{subject} as {role} over '{names}'"));
@@ -358,6 +361,7 @@ impl Policy {
                 self.put_binding(Binding { until, ..binding.clone() });
             }
         }
+
         for request in before.requests() {
             let until = map(request.until, format_args!("access request {}", request.id));
             self.put_request(AccessRequest { until, ..request.clone() });

@@ -133,6 +133,7 @@ impl Policy {
             let bindings = self.bindings_of(subject.as_str()).iter();
             bindings.filter(|binding| now < binding.until).map(RequiredRight::to_grant)
         };
+
         match step {
             PolicyChange::Grant(binding) => {
                 let reserved_slot = manage_all.with_action("add another binding: the limit is almost reached, and the remaining bindings are reserved for admins over '*'");
@@ -160,10 +161,12 @@ impl Policy {
                     || change.add_token.is_some()
                     || change.is_suspended == Some(false)
                     || is_longer;
+
                 let subjects = existing
                     .iter()
                     .flat_map(|identity| [&identity.name].into_iter().chain(&identity.groups));
                 let delegated = subjects.filter(|_| enables_login).flat_map(grants_of);
+
                 // The caller must remain an admin for the token's whole lifetime, because tokens do
                 // not appear in policy files and gain any rights that their identity is granted
                 // later.
@@ -260,11 +263,13 @@ impl Policy {
                 RefusalKind::Invalid.with_message("a binding's expiry must be in the future")
             );
         }
+
         let count = self.bindings_of(subject.as_str()).len();
         let dropped_by = self.expiry_cutoff(now, count, SUBJECT_BINDINGS_MAX);
         self.retain_bindings(subject, |other| {
             dropped_by < other.until && !other.eq_ignoring_expiry(binding)
         });
+
         if self.binding_count() >= BINDINGS_MAX {
             let expired = self
                 .bindings()
@@ -274,6 +279,7 @@ impl Policy {
                 self.retain_bindings(&subject, |binding| now < binding.until);
             }
         }
+
         let subject_count = self.bindings_of(subject.as_str()).len();
         AccessRefusal::require_capacity(
             subject_count,
@@ -281,6 +287,7 @@ impl Policy {
             "bindings per identity or group",
         )?;
         AccessRefusal::require_capacity(self.binding_count(), BINDINGS_MAX, "bindings")?;
+
         self.put_binding(binding.clone());
         Ok(())
     }
@@ -304,6 +311,7 @@ impl Policy {
                 "{subject} has no direct binding for the {role} role over '{names}'{hint}"
             )));
         }
+
         self.retain_bindings(subject, |other| !other.eq_ignoring_expiry(binding));
         Ok(())
     }
@@ -426,6 +434,7 @@ impl Policy {
             AccessRefusal::require_capacity(self.groups().len(), GROUPS_MAX, "groups")?;
             self.put_group(name.clone());
         }
+
         for member in remove {
             let mut identity = self.member(member)?;
             if !identity.groups.remove(name) {
@@ -433,6 +442,7 @@ impl Policy {
             }
             self.put_identity(identity);
         }
+
         for member in add {
             let mut identity = self.member(member)?;
             let others = identity.groups.iter().filter(|group| *group != name).count();
@@ -440,6 +450,7 @@ impl Policy {
             identity.groups.insert(name.clone());
             self.put_identity(identity);
         }
+
         Ok(())
     }
 
@@ -463,9 +474,11 @@ impl Policy {
                 RefusalKind::NotFound.with_message(format!("there is no identity or group {name}"))
             );
         }
+
         self.retain_bindings(name, |_| false);
         self.programs.remove_matching(name, |_| true);
         self.remove_identity(name);
+
         if self.has_group(name) {
             self.remove_group(name);
             self.change_identities(
@@ -473,6 +486,7 @@ impl Policy {
                 |identity| identity.groups.retain(|group| group != name),
             );
         }
+
         Ok(())
     }
 

@@ -282,6 +282,7 @@ impl Rights {
             return Ok(());
         }
         self.require_login()?;
+
         let RequiredRight { verb, kind, name, id, action, .. } = required;
         let caller = self.describe_caller();
         if let Some(action) = action {
@@ -290,6 +291,7 @@ impl Rights {
         if let Some(id) = id.filter(|_| !self.may(Verb::See, *kind, name)) {
             return Err(self.not_found(*kind, id.as_str()));
         }
+
         Err(RefusalKind::Denied.with_message(if self.may(*verb, *kind, name) {
             let expiry = self.expiry_of(required).to_second();
             format!(

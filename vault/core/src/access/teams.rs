@@ -72,10 +72,12 @@ impl Policy {
         } else {
             std::slice::from_ref(change)
         };
+
         let mut checked = BTreeSet::new();
         for step in steps {
             let PolicyChange::Grant(new) = step else { continue };
             let Some(team) = self.pinned_team_of(&new.names) else { continue };
+
             let is_other = |binding: &&Binding| {
                 now < binding.until && team.covers(binding.names.as_str()) && *binding != new
             };
@@ -85,6 +87,7 @@ impl Policy {
                 TEAM_SUBJECT_BINDINGS_MAX,
                 "bindings per team for one identity or group",
             )?;
+
             if checked.insert(team) {
                 AccessRefusal::require_capacity(
                     self.bindings().filter(is_other).count(),
@@ -93,6 +96,7 @@ impl Policy {
                 )?;
             }
         }
+
         Ok(())
     }
 

@@ -64,6 +64,7 @@ impl Rights {
         if let PolicyChange::Apply(batch) = change {
             return batch.steps.iter().try_for_each(|step| self.require_same_networks(step));
         }
+
         let is_allowed = |inner: &Network| {
             allowed
                 .iter()
@@ -80,6 +81,7 @@ impl Rights {
         if !escapes {
             return Ok(());
         }
+
         let networks = allowed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         Err(RefusalKind::Denied.with_message(format!(
                 "your token works only from {networks}, so it cannot create a login that works from elsewhere. Create a token with --from, or log in another way"

@@ -88,11 +88,13 @@ impl Policy {
                 )));
             }
         }
+
         for (login, owner) in self.logins_from(name, "", "") {
             login.require_safe(issuer).map_err(|refusal| {
                 refusal.kind.with_message(format!("{refusal}. First replace the login of {owner}"))
             })?;
         }
+
         if !issuer.client.as_ref().is_some_and(|client| client.allows_device_flow) {
             let is_ended = |session: &Session| {
                 session.is_by_device_flow && session.origin.issuer() == Some(name)
@@ -102,6 +104,7 @@ impl Policy {
                 |identity| identity.sessions.retain(|session| !is_ended(session)),
             );
         }
+
         if self.issuer(name).is_some_and(|old| old.required_claims != issuer.required_claims) {
             // These sessions could otherwise last forever without meeting the new requirements.
             let is_ended = |session: &Session| matches!(&session.origin, SessionOrigin::Jwt(login) if login.is_renewable() && login.issuer() == name);
@@ -109,6 +112,7 @@ impl Policy {
                 self.programs.remove_matching(&subject, is_ended);
             }
         }
+
         self.put_issuer(Arc::clone(issuer));
         Ok(())
     }
@@ -128,6 +132,7 @@ impl Policy {
                 format_name_list(subjects.iter())
             )));
         }
+
         let uses_issuer = |session: &Session| session.origin.issuer() == Some(name);
         for subject in subjects {
             let Some(existing) = self.identity(subject.as_str()) else {
@@ -140,6 +145,7 @@ impl Policy {
             self.programs.remove_matching(&subject, uses_issuer);
             self.put_identity(identity);
         }
+
         self.issuers.remove(name);
         Ok(())
     }
@@ -204,14 +210,17 @@ impl Policy {
             let login = self.find_matching_login(issuer, claims, request.identity)?;
             return Ok(JwtEntry::new(session, login));
         };
+
         let login =
             JwtLogin::for_subject(issuer.name.clone(), &claims.text("sub").unwrap_or_default());
         let login = login
             .map_err(|_| RefusalKind::Denied.with_message("the ID token has no usable 'sub'"))?;
+
         let is_bound = |group: &SubjectName| self.is_bound(group, now);
         let groups: BTreeSet<_> =
             groups_from_claims(issuer, client, claims).filter(is_bound).collect();
         let groups: Vec<_> = groups.into_iter().take(IDENTITY_GROUPS_MAX).collect();
+
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
         if !is_known && request.code.is_none() && groups.is_empty() {
             return Err(RefusalKind::Denied.with_message(format!(
@@ -220,6 +229,7 @@ impl Policy {
                 describe_groups(issuer, client, claims)
             )));
         }
+
         let hint =
             claims.text("preferred_username").or_else(|| claims.text("email")).unwrap_or_default();
         let newcomer = (!is_known && request.code.is_none())
@@ -264,6 +274,7 @@ impl Policy {
             });
         let matches: Vec<_> = matches.collect();
         let names: BTreeSet<_> = matches.iter().map(|(_, name)| *name).collect();
+
         let mut lacking = issuer.identifying_claims();
         lacking.retain(|name| !claims.has(name));
         match matches.iter().min_by_key(|(login, _)| !login.is_renewable()) {
@@ -318,6 +329,7 @@ impl Policy {
         if *is_by_device_flow {
             issuer.require_device_flow()?;
         }
+
         let key = *key;
         let origin = SessionOrigin::Jwt(login.clone());
         if !self.is_for_people(login.issuer()) {
@@ -329,10 +341,12 @@ impl Policy {
             let session = Session::new(key, origin, identity.until);
             return self.open_program_session(&identity, session, lease);
         }
+
         self.drop_expired_sessions(now);
         let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
         identity.set_provider_groups(login.issuer(), groups);
+
         let session = Session {
             groups: groups.clone(),
             is_by_device_flow: *is_by_device_flow,
@@ -437,18 +451,21 @@ impl Policy {
         if self.owner(&Credential::Token(token.digest)).is_some() {
             return invalid("this token already exists");
         }
+
         let dropped_by = self.expiry_cutoff(now, identity.tokens.len(), IDENTITY_TOKENS_MAX);
         for expired in identity.tokens.extract_if(.., |token| token.until <= dropped_by) {
             self.programs.remove_matching(&identity.name, |session| {
                 session.origin == SessionOrigin::Token(expired.digest)
             });
         }
+
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.with_message(format!(
                 "{} already has {IDENTITY_TOKENS_MAX} tokens. Remove one first: see 'coffer access token ls'",
                 identity.name
             )));
         }
+
         identity.tokens.push(token.clone());
         Ok(())
     }

@@ -146,6 +146,7 @@ impl Rights {
         if !self.is_root() {
             facts.exposure = state.exposure_facts(self, facts.time.now);
         }
+
         facts.stored_certificates.retain(|certificate| {
             let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
@@ -153,6 +154,7 @@ impl Rights {
         for secrets in [&mut facts.expiry.expired, &mut facts.expiry.expiring] {
             secrets.retain(|secret| self.may(Verb::See, Kind::Secret, &secret.name));
         }
+
         if !self.may(Verb::Read, Kind::Secret, "*") {
             // Round the memory usage up to a whole MiB, because an exact byte count would reveal
             // the length of each new value.
@@ -161,6 +163,7 @@ impl Rights {
                 .next_multiple_of(1 << 20)
                 .min(facts.memory_used.max(facts.memory_budget));
         }
+
         facts.certificates.failing.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.unloaded.retain(|name| self.may(Verb::See, Kind::Service, name));
         facts.certificates.cut_off.retain(|(name, _)| self.may(Verb::See, Kind::Service, name));
@@ -168,10 +171,12 @@ impl Rights {
         for keys in [&mut facts.certificates.revoked_keys, &mut facts.certificates.restored_keys] {
             keys.retain(|(scope, _)| self.may(Verb::See, Kind::Cert, scope));
         }
+
         if !self.may(Verb::Read, Kind::Audit, "*") {
             facts.full_limits.clear();
             facts.slowed_callers.clear();
         }
+
         facts.rotations.retain(|(name, _)| self.may(Verb::See, Kind::Secret, name.as_str()));
         facts
             .delivery
@@ -184,6 +189,7 @@ impl Rights {
         ] {
             holders.retain(|holder| self.may(Verb::See, Kind::Service, &holder.volume));
         }
+
         // These name secrets, as the volume's list of files does.
         for holders in
             [&mut facts.delivery.holders_without_values, &mut facts.delivery.overridden_holders]
@@ -194,9 +200,11 @@ impl Rights {
                     .is_some_and(|volume| self.may_see_contents(volume))
             });
         }
+
         for (_, failure) in facts.rotations.iter_mut().chain(&mut facts.delivery.waiting_rounds) {
             failure.reason = self.visible_reason(failure).to_owned();
         }
+
         let services = &mut facts.services;
         let delivery = &mut facts.delivery;
         // A file is usually named after its secret, which the cluster may have lost.
@@ -204,6 +212,7 @@ impl Rights {
             self.may(Verb::Read, Kind::Service, volume) && self.may(Verb::See, Kind::Secret, "*")
         });
         delivery.volume_errors.retain(|(volume, _)| self.may(Verb::Read, Kind::Service, volume));
+
         let delivery_lists = [
             &mut delivery.failed_restarts,
             &mut delivery.slow_to_stop,
@@ -218,6 +227,7 @@ impl Rights {
         {
             names.retain(|name| self.may(Verb::See, Kind::Service, name));
         }
+
         for objects in [
             &mut delivery.lagging,
             &mut delivery.failed_canaries,

@@ -30,6 +30,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let mut next = self.policy.with_change(step, self.clock)?;
         self.require_client_secrets(step)?;
+
         if step.invalidates_plans() {
             next.record_author(&self.policy, step, stamp.caller.as_ref());
             if stamp.caller.as_ref().is_some_and(|caller| !caller.is_cluster_admin) {
@@ -41,11 +42,13 @@ impl State {
             // response whose index has not changed.
             self.catalog_index = self.index;
         }
+
         if step.invalidates_plans()
             || matches!(step, PolicyChange::Session(SessionChange::RemoveToken(_)))
         {
             self.revoke_acme_keys(step, &next);
         }
+
         self.set_policy(next);
         Ok(Outcome::Done)
     }

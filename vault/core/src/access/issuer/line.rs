@@ -29,11 +29,13 @@ impl Issuer {
         else {
             return Err(invalid(SYNTAX));
         };
+
         let mut issuer = Self::new(
             IssuerName::parse(name).map_err(invalid)?,
             IssuerKind::parse(kind).map_err(invalid)?,
             HttpsUrl::parse(url).map_err(invalid)?,
         );
+
         for word in words {
             match word.split_once('=') {
                 Some((name, value)) => {
@@ -45,6 +47,7 @@ impl Issuer {
                 None => return Err(invalid(SETTINGS)),
             }
         }
+
         Ok(issuer)
     }
 
@@ -105,6 +108,7 @@ impl Issuer {
         let mut add = |name: &str, value: &str| {
             words.push(format!("{name}={}", utf8_percent_encode(value, IN_VALUE)));
         };
+
         if let Some(client) = &self.client {
             let default = OidcClient::default();
             add("client-id", &client.id);
@@ -117,6 +121,7 @@ impl Issuer {
                 add("redirect", &client.redirect.to_string());
             }
         }
+
         self.audiences.iter().for_each(|audience| add("audience", audience));
         self.id_claims.iter().for_each(|claim| add("id-claim", claim));
         for (name, value) in &self.required_claims {
@@ -127,6 +132,7 @@ impl Issuer {
         }
         self.ca.iter().for_each(|ca| add("ca", &encode(ca.as_bytes())));
         self.keys.iter().for_each(|keys| add("keys", &encode(keys.to_json().as_bytes())));
+
         let has_device_flow = self.client.as_ref().is_some_and(|client| client.allows_device_flow);
         words.extend(has_device_flow.then(|| "device-flow".to_owned()));
         words.extend(self.is_private.then(|| "private".to_owned()));

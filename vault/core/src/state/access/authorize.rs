@@ -179,6 +179,7 @@ impl State {
         if let Action::Access(PolicyChange::Request(step)) = action {
             self.policy.require_permitted_caller(step, rights, now)?;
         }
+
         if rights.is_root() {
             return Ok(());
         }
@@ -187,6 +188,7 @@ impl State {
         {
             return Ok(());
         }
+
         let needs = self.required_rights(action, now);
         // Check the right on the object first, so that no other error reveals a hidden object.
         let mut needs = needs.iter().peekable();
@@ -195,6 +197,7 @@ impl State {
         }
         self.refuse_without_root(rights, action)?;
         needs.try_for_each(|need| rights.require(need))?;
+
         if let Action::Access(change) = action {
             rights.require_same_networks(change)?;
         }
@@ -208,6 +211,7 @@ impl State {
         if let Action::Case(action) = action {
             self.require_independent(rights, action, now)?;
         }
+
         Ok(())
     }
 

@@ -77,6 +77,7 @@ impl State {
     ) -> Effects {
         let mut by_change = BTreeMap::<RightChange, BTreeSet<&SubjectName>>::new();
         let mut pairs = 0_usize;
+
         for subject in subjects {
             let before = active_bindings(&self.policy, subject, now);
             let after = active_bindings(next, subject, now);
@@ -85,6 +86,7 @@ impl State {
             if pairs > PAIRS_MAX {
                 break;
             }
+
             if before == after {
                 continue;
             }
@@ -94,6 +96,7 @@ impl State {
                 by_change.entry(change).or_default().insert(subject);
             }
         }
+
         let is_truncated = pairs > PAIRS_MAX || by_change.len() > EFFECTS_MAX;
         let listed = by_change.into_iter().take(EFFECTS_MAX).map(|(change, subjects)| {
             let first = subjects.iter().take(SUBJECTS_NAMED).map(ToString::to_string).collect();
@@ -161,6 +164,7 @@ fn changes_for_kind(
     let is_reported = |verb: &Verb| {
         binding.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See)
     };
+
     let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();
     for verb in Verb::ALL.iter().copied().filter(is_reported) {
         let covering = others.iter().filter(|other| other.allows(verb, kind, names));
@@ -172,6 +176,7 @@ fn changes_for_kind(
         };
         by_start.entry(from).or_default().push(verb);
     }
+
     let to_change = |(from, verbs): (_, Vec<Verb>)| {
         let grants_all = |other: &&Binding| {
             let pattern = other.names.as_str();
@@ -185,5 +190,6 @@ fn changes_for_kind(
         let names = binding.names.clone();
         RightChange { is_gain, names, kind, verbs, except, from, until: binding.until }
     };
+
     by_start.into_iter().map(to_change).collect()
 }

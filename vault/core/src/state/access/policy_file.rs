@@ -63,6 +63,7 @@ impl State {
         if scope.is_empty() && !rights.may(Verb::See, Kind::Access, "*") {
             scope = rights.visible_patterns(Kind::Access);
         }
+
         let mut facts = self.facts(rights, &scope, now)?;
         self.omit_oidc_identities(&mut facts, |identity| {
             let mut bindings = self.policy.bindings_of(identity.name.as_str()).iter();
@@ -71,6 +72,7 @@ impl State {
                 || bindings.any(|binding| now < binding.until)
         });
         facts.retain(|fact, _| !fact.issuer().is_some_and(is_preset));
+
         let with_members: BTreeSet<_> =
             self.policy.identities().flat_map(|identity| &identity.groups).collect();
         let exported = facts
@@ -79,6 +81,7 @@ impl State {
         let to_line = |(fact, until): (&Fact, &Timestamp)| {
             fact.issuer().map_or_else(|| self.format_fact(fact, *until), Issuer::to_line)
         };
+
         let mut lines: Vec<_> = exported.map(to_line).collect();
         lines.sort();
         Ok((scope, lines))
@@ -95,6 +98,7 @@ impl State {
     ) -> Result<Plan, AccessRefusal> {
         let rights = self.rights(actor, now);
         let (differences, mut notes) = self.differences(file, &rights, now)?;
+
         let mut next = Policy::clone(&self.policy);
         let mut refusal = None;
         let mut changes = Vec::new();
@@ -106,18 +110,22 @@ impl State {
             let missing = || needs.iter().find_map(|need| rights.require(need).err());
             refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
             next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
+
             // Only someone who may apply the change learns whether the secret exists.
             if refusal.is_none() {
                 let exists = self.require_client_secrets(&step);
                 exists.map_err(|refusal| change.with_location(refusal))?;
             }
+
             changes.push(change);
             steps.push(step);
         }
+
         let batch = Batch { index: self.policy.index(), steps };
         if batch.to_string().len() > PLAN_BYTES_MAX {
             return Err(too_large(changes.len()));
         }
+
         let built_in = SubjectName::built_in();
         let identities =
             self.policy.identities().chain(next.identities()).map(|identity| &identity.name);
@@ -127,6 +135,7 @@ impl State {
             .chain(next.provider_groups())
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
+
         notes.extend(
             differences.iter().filter_map(|difference| self.login_warning(difference, &next, now)),
         );
@@ -137,6 +146,7 @@ impl State {
         {
             notes.push("After this you can no longer change access: only another admin, or root on a manager, can undo it.".to_owned());
         }
+
         Ok(Plan { changes, batch, effects, notes, refusal })
     }
 
@@ -170,6 +180,7 @@ impl State {
                 "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
             ));
         }
+
         self.omit_oidc_identities(&mut present, |identity| {
             desired.contains_key(&Fact::Identity(identity.name.clone()))
         });
@@ -179,6 +190,7 @@ impl State {
                 Declaration { line: user.line, until: FOREVER },
             );
         }
+
         // An issuer whose settings differ is replaced in one step, since it may be in use.
         let declared: BTreeSet<_> =
             desired.keys().filter_map(Fact::issuer).map(|issuer| &issuer.name).collect();
@@ -187,6 +199,7 @@ impl State {
                 desired.contains_key(fact) || !declared.contains(&issuer.name) && !is_preset(issuer)
             })
         });
+
         let mut additions = Vec::new();
         let mut notes = Vec::new();
         for (fact, declaration) in desired {
@@ -203,8 +216,10 @@ impl State {
                 additions.push((fact, before, Some(declaration)));
             }
         }
+
         notes.truncate(LINE_NOTES_MAX);
         notes.extend(present.keys().filter_map(|fact| self.token_warning(fact)));
+
         let removals = present.into_iter().rev().map(|(fact, until)| (fact, Some(until), None));
         let differences: Vec<_> = removals.chain(additions).collect();
         if differences.len() > PLAN_CHANGES_MAX {
@@ -250,8 +265,10 @@ impl State {
                 declaration.line, issuer.name
             ));
         }
+
         let (Fact::Login(name, _), Some(declaration)) = (fact, declaration) else { return None };
         self.policy.identity(name.as_str())?;
+
         let rights = next.rights_of_subject(name, now);
         let mut roles: Vec<_> = rights
             .bindings()
@@ -260,6 +277,7 @@ impl State {
         let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
         roles.extend((rest > 0).then(|| format!("and {rest} more")));
         let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
+
         Some(format!(
             "Anyone with the login on line {} can act as {name}: {roles}.",
             declaration.line
@@ -306,6 +324,7 @@ impl State {
         for names in scope {
             rights.require(&RequiredRight::new(Verb::See, Kind::Access, names.as_str()))?;
         }
+
         let is_in_scope = |binding: &&Binding| {
             scope.is_empty() || scope.iter().any(|names| names.covers(binding.names.as_str()))
         };
@@ -323,12 +342,14 @@ impl State {
         if !scope.is_empty() {
             return Ok(facts);
         }
+
         rights.require(&RequiredRight::on_all(Verb::See, Kind::Access).with_action(
             "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         let issuers = self.policy.issuers().cloned().map(IssuerFact);
         facts.extend(issuers.map(|issuer| (Fact::Issuer(issuer), FOREVER)));
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
+
         for identity in self.policy.identities() {
             let name = || identity.name.clone();
             facts.insert(Fact::Identity(name()), identity.until);
@@ -339,6 +360,7 @@ impl State {
             let logins = identity.logins.iter().map(|login| Fact::Login(name(), login.clone()));
             facts.extend(groups.chain(logins).map(|fact| (fact, FOREVER)));
         }
+
         Ok(facts)
     }
 
@@ -402,6 +424,7 @@ fn to_policy_change((fact, _, declaration): &Difference, id: ObjectId) -> Policy
     let identity = |name| IdentityChange::new(name, id);
     let step = |change| PolicyChange::Identity(Box::new(change));
     let group = |name, add, remove| PolicyChange::Group { name, add, remove };
+
     match (fact.clone(), is_declared) {
         (Fact::Issuer(IssuerFact(issuer)), true) => PolicyChange::SetIssuer(issuer),
         (Fact::Issuer(IssuerFact(issuer)), false) => {

@@ -210,12 +210,14 @@ impl State {
                     after.iter().filter(|grant| !before.contains(grant)).cloned().collect();
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
+
             needs.extend(on_folders(next).chain(on_grants(Verb::Use, after)));
             // With the ID, a refusal does not name a secret that is hidden in a volume.
             needs.extend(on_grants(Verb::Use, before).zip(before).map(|(need, grant)| {
                 RequiredRight { id: service.spec.is_volume().then_some(grant.object), ..need }
             }));
             needs.extend(on_certificates(next).chain(on_certificates(&service.spec)));
+
             // Other containers can reach this one by its hostname, so changing the hostname
             // requires the same rights as joining its networks again.
             let is_renamed =
@@ -223,6 +225,7 @@ impl State {
             let existing = if is_renamed { &[] } else { service.spec.task.networks() };
             needs.extend(on_networks(existing, &next.task));
         }
+
         needs
     }
 }
