@@ -248,23 +248,28 @@ fn warn_about_cluster(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     raft::warn_about_membership(&facts.membership_view, warnings);
     raft::warn_about_unlock_key(facts, warnings);
     unlock::warn_about_missing_commands(facts, warnings);
+
     warn_about_certificates(facts, warnings);
     warn_about_clocks(facts, warnings);
     time::warn(&facts.time, warnings);
     divergence::warn_about_other_histories(facts, warnings);
     divergence::warn_about_state_mismatch(facts, warnings);
+
     warn_about_backups(facts, warnings);
     webhook::warn(facts, warnings);
     warn_about_audit_losses(facts, warnings);
+
     warn_about_engines(facts, warnings);
     warn_about_stored_certificates(facts, warnings);
     expiry::warn(&facts.expiry, warnings);
+
     warn_about_services(&facts.services, warnings);
     exposure::warn(&facts.exposure, warnings);
     rotation::warn(&facts.rotations, warnings);
     certificates::warn(&facts.certificates, warnings);
     certificates::warn_about_acme_keys(&facts.certificates, warnings);
     delivery::warn(&facts.delivery, warnings);
+
     capacity::warn(&facts.full_limits, warnings);
     capacity::warn_about_slowed_callers(&facts.slowed_callers, warnings);
 }
@@ -301,6 +306,7 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_manager("disk-stalled", name),
         ));
     }
+
     if facts.disk_free < facts.disk_reserve {
         warnings.push(warning(
             true,
@@ -312,6 +318,7 @@ fn warn_about_resources(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_manager("disk-full", name),
         ));
     }
+
     let used = facts.memory_used;
     if used >= facts.memory_budget {
         warnings.push(warning(
@@ -357,6 +364,7 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("root-key-exposed"),
         ));
     }
+
     if facts.is_api_root_key_exposed {
         warnings.push(warning(
             false,
@@ -365,6 +373,7 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("api-key-exposed"),
         ));
     }
+
     for manager in &facts.managers {
         let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
         if facts.now_secs > manager.certificate_late_secs() {
@@ -384,6 +393,7 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             ));
         }
     }
+
     let left_secs = facts.root_expiry_secs.saturating_sub(facts.now_secs);
     if left_secs < ROOT_WARN_SECS {
         warnings.push(warning(
@@ -423,6 +433,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         let manager = facts.managers.iter().find(|manager| manager.node == Some(id));
         manager.map_or_else(|| id.to_string(), |manager| manager.hostname.clone())
     };
+
     let age_secs = now.secs().saturating_sub(facts.founded_secs);
     if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
         warnings.push(warning(
@@ -432,6 +443,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("no-backups"),
         ));
     }
+
     if let Some(schedule) = facts.backups.schedule.as_ref().filter(|_| facts.backups.is_paused) {
         warnings.push(warning(
             false,
@@ -443,6 +455,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("backups-paused"),
         ));
     }
+
     if let Some(late_secs) = facts.backups.late_secs(now) {
         warnings.push(warning(
             true,
@@ -451,6 +464,7 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("backup-late"),
         ));
     }
+
     if let Some(failed) = &facts.backups.failed {
         let host = hostname_of(failed.node);
         let reason = &failed.reason;
@@ -480,6 +494,7 @@ fn warn_about_audit_losses(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
                 "unless you did this, treat the machine as compromised; to see the other managers' copies, run: coffer audit --since 7d"
             }
         };
+
         warnings.push(warning(
             false,
             format!("the audit log '{log}' of manager {name} {loss}"),
@@ -514,6 +529,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
             Topic::for_manager("api-address", name),
         ));
     }
+
     if let Some(problem) = &facts.discovery_problem {
         warnings.push(warning(
             false,
@@ -522,6 +538,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
             Topic::for_manager("consul-address", name),
         ));
     }
+
     if let Some(problem) = &facts.pair_problem {
         warnings.push(warning(
             false,
@@ -530,6 +547,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
             Topic::for_manager("api-certificate", name),
         ));
     }
+
     if let Some(problem) = &facts.tls_problem {
         warnings.push(warning(
             false,
@@ -540,6 +558,7 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
             Topic::for_manager("tls-files", name),
         ));
     }
+
     let clients: Vec<&str> =
         facts.without_purpose.iter().take(CLIENTS_SHOWN).map(String::as_str).collect();
     if !clients.is_empty() {
@@ -605,6 +624,7 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
     if expiring.is_empty() {
         return;
     }
+
     let list = expiring.iter().take(CERTIFICATES_SHOWN);
     let list: Vec<String> = list
         .map(|(expiry_secs, object)| format!("{object} on {}", format_day(*expiry_secs)))
@@ -614,6 +634,7 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
         omitted => format!(" and {omitted} more"),
     };
     let list = list.join(", ") + &suffix;
+
     warnings.push(warning(
         false,
         format!("certificates in secrets or configs expire soon or have expired: {list}"),
@@ -631,11 +652,13 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let offsets = facts.managers.iter().enumerate();
     let offsets = offsets.filter_map(|(index, manager)| Some((index, manager.clock?)));
     let offsets: BTreeMap<usize, ClockOffset> = offsets.collect();
+
     for (index, offset) in relative_to_median(&offsets) {
         let Some(manager) = facts.managers.get(index) else { continue };
         if offset.at_least_ns() < CLOCK_WARN_NS {
             continue;
         }
+
         let name = &manager.hostname;
         let skew = format_offset(offset);
         let direction = if offset.ahead_ns > 0 { "ahead of" } else { "behind" };
@@ -643,6 +666,7 @@ fn warn_about_clocks(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         // same text.
         let first = name.min(&facts.hostname);
         let second = name.max(&facts.hostname);
+
         warnings.push(warning(
             offset.at_least_ns() >= CLOCK_BAD_NS,
             if offsets.len() < 3 {

@@ -51,6 +51,7 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
         let is_available = (status, availability) == (NodeStatus::Ready, Availability::Active);
         is_available && runs_tasks(node)
     };
+
     let mut planner = Planner {
         state,
         now,
@@ -61,10 +62,12 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
         rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
+
     let deadlines = state.nodes().filter_map(|node| grace_deadline(node));
     deadlines
         .filter(|deadline| now < *deadline)
         .for_each(|deadline| planner.schedule_wakeup(deadline));
+
     // `None` stands for all services that were removed.
     let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
     let first = pick_first_service(state, services.len());
@@ -76,6 +79,7 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
             None => planner.discard_orphans(),
         }
     }
+
     planner.plan
 }
 
@@ -172,6 +176,7 @@ impl<'a> Planner<'a> {
         let placement = &service.spec.placement;
         let desired_versions =
             || (self.state.initial_versions(service), self.state.values_changed_at(task));
+
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
@@ -181,6 +186,7 @@ impl<'a> Planner<'a> {
                 || is_live && tasks().any(|task| self.state.is_on_engine(task)));
         let live = tasks().filter(|task| follows && is_live && !self.state.is_on_engine(task));
         let live = live.map(|task| task.id).collect();
+
         let mut misfits = BTreeSet::new();
         if !placement.constraints.is_empty() || !placement.platforms.is_empty() {
             let tasks = slots.iter().flat_map(|slot| &slot.tasks);
@@ -189,6 +195,7 @@ impl<'a> Planner<'a> {
             });
             misfits.extend(unsuitable.map(|task| task.id));
         }
+
         ReplacementReasons { held: follows.then(desired_versions), live, misfits }
     }
 
@@ -202,6 +209,7 @@ impl<'a> Planner<'a> {
         } else {
             by_slot.extend((1..=spec.replicas).map(|slot| ((slot, None), Vec::new())));
         }
+
         let spare = self.surplus_task_to_keep(service);
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
@@ -219,6 +227,7 @@ impl<'a> Planner<'a> {
                 self.discard(task);
             }
         }
+
         let slots = by_slot.into_iter().map(|((number, node), mut tasks)| {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             Slot { number, node, tasks }
@@ -264,6 +273,7 @@ impl<'a> Planner<'a> {
         service_load: &mut Load,
     ) {
         self.trim_history(service, &slot.tasks);
+
         let (staying, is_ending) = self.classify_tasks(service, slot);
         let Some((newest, older)) = staying.split_last() else {
             // Start the next task only after the previous ones have stopped.
@@ -272,13 +282,16 @@ impl<'a> Planner<'a> {
             }
             return;
         };
+
         let is_running = newest.status.state == TaskState::Running;
         for task in older.iter().filter(|_| is_running) {
             self.set_desired_state(task, TaskState::Shutdown);
         }
+
         if !rollout.is_old(newest) || rollout.capacity == 0 {
             return;
         }
+
         // If the newest task never started and an older one is still running, stop the newest
         // without waiting.
         let is_alone = is_running || older.is_empty();
@@ -289,6 +302,7 @@ impl<'a> Planner<'a> {
                 true
             }
         };
+
         // If no node has room for a second task, let another slot be updated instead.
         rollout.capacity = rollout.capacity.saturating_sub(has_begun.into());
     }
@@ -381,6 +395,7 @@ impl<'a> Planner<'a> {
         if self.is_full() {
             return false;
         }
+
         let task = &service.spec.task;
         let has_capacity = |node: &&Arc<Node>| self.reservations.shortage(node, task).is_none();
         let node = match slot.node {
@@ -401,9 +416,11 @@ impl<'a> Planner<'a> {
             ),
         };
         let Some(node) = node else { return false };
+
         self.load.add(node);
         self.reservations.add(node, task);
         service_load.add(node);
+
         let id = (self.new_id)();
         let service = service.id;
         let slot_number = slot.number;

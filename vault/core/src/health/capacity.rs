@@ -50,6 +50,7 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
     let policy = state.policy();
     let now = state.clock();
     let to_usize = |count| usize::try_from(count).unwrap_or(usize::MAX);
+
     let limits = [
         FullLimit::check_shares(
             "certificate records",
@@ -108,6 +109,7 @@ pub fn full_limits(state: &State) -> Vec<FullLimit> {
             "remove unused mounts, with their secrets: bao secrets disable MOUNT",
         ),
     ];
+
     limits.into_iter().flatten().collect()
 }
 

@@ -28,6 +28,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("certificates-failing", &problems.failing),
         ));
     }
+
     if !problems.unloaded.is_empty() {
         let list = truncated_list(&problems.unloaded, SERVICES_SHOWN);
         warnings.push(warning(
@@ -37,6 +38,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("certificates-not-loaded", &problems.unloaded),
         ));
     }
+
     if !problems.cut_off.is_empty() {
         let holders: Vec<_> =
             problems.cut_off.iter().map(|(service, node)| format!("{service} on {node}")).collect();
@@ -48,6 +50,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("certificates-cut-off", &holders),
         ));
     }
+
     if !problems.overdue.is_empty() {
         let names: Vec<_> = problems.overdue.iter().map(|(_, name)| name.clone()).collect();
         let list = truncated_list(&names, CERTIFICATES_SHOWN);
@@ -58,6 +61,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("certificates-overdue", &names),
         ));
     }
+
     if let Some(left_secs) = problems.ca_left_secs {
         let status = if left_secs == 0 {
             "has expired".to_owned()
@@ -71,6 +75,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_cluster("workload-ca-expiry"),
         ));
     }
+
     if problems.is_ca_exposed {
         warnings.push(warning(
             false,
@@ -79,6 +84,7 @@ pub(super) fn warn(problems: &CertificateProblems, warnings: &mut Vec<Warning>) 
             Topic::for_cluster("workload-ca-exposed"),
         ));
     }
+
     if problems.is_rotation_stalled {
         warnings.push(warning(
             false,
@@ -100,6 +106,7 @@ pub(super) fn warn_about_acme_keys(problems: &CertificateProblems, warnings: &mu
             Topic::for_objects("acme-keys-revoked", &revoked),
         ));
     }
+
     let restored: Vec<_> = problems.restored_keys.iter().map(|(_, id)| id.to_string()).collect();
     if let Some(first) = restored.first() {
         let list = truncated_list(&restored, CERTIFICATES_SHOWN);

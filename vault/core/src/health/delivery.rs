@@ -19,6 +19,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
     warn_about_holders(problems, warnings);
     warn_about_restore(problems, warnings);
     warn_about_volumes(problems, warnings);
+
     if !problems.down_workers.is_empty() {
         let list = truncated_list(&problems.down_workers, NAMES_SHOWN);
         warnings.push(warning(
@@ -28,6 +29,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             Topic::for_objects("workers-down", &problems.down_workers),
         ));
     }
+
     if let Some((class, first)) = problems.lagging.first() {
         warnings.push(warning(
             false,
@@ -36,6 +38,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             Topic::for_objects("old-versions", names(&problems.lagging)),
         ));
     }
+
     if let Some((class, first)) = problems.failed_canaries.first() {
         warnings.push(warning(
             false,
@@ -44,6 +47,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             Topic::for_objects("canaries-failed", names(&problems.failed_canaries)),
         ));
     }
+
     if let Some(first) = problems.slow_to_stop.first() {
         let list = truncated_list(&problems.slow_to_stop, NAMES_SHOWN);
         warnings.push(warning(
@@ -57,6 +61,7 @@ pub(super) fn warn(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) {
             Topic::for_objects("tasks-not-stopping", &problems.slow_to_stop),
         ));
     }
+
     if let Some(first) = problems.failed_restarts.first() {
         let list = truncated_list(&problems.failed_restarts, NAMES_SHOWN);
         warnings.push(warning(
@@ -171,6 +176,7 @@ fn warn_about_holders(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("holders-failing", names(&problems.failing_tasks)),
         ));
     }
+
     if let Some((class, first)) = problems.untested_canaries.first() {
         let list = format_object_list(&problems.untested_canaries);
         warnings.push(warning(
@@ -219,6 +225,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("workers-dormant", &problems.dormant_workers),
         ));
     }
+
     if let Some(first) = problems.claimed_twice.first() {
         let list = truncated_list(&problems.claimed_twice, NAMES_SHOWN);
         warnings.push(warning(
@@ -228,6 +235,7 @@ fn warn_about_restore(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("nodes-claimed-twice", &problems.claimed_twice),
         ));
     }
+
     if !problems.newer_files.is_empty() {
         let files: Vec<_> = problems.newer_files.iter().map(|(_, file)| file.clone()).collect();
         let list = truncated_list(&files, NAMES_SHOWN);
@@ -250,6 +258,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("volumes-unplaced", &problems.unplaced_volumes),
         ));
     }
+
     if let Some(first) = problems.failed_volumes.first() {
         let list = truncated_list(&problems.failed_volumes, NAMES_SHOWN);
         let error = problems.volume_errors.iter().find(|(volume, _)| volume == first);
@@ -261,6 +270,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("volumes-failed", &problems.failed_volumes),
         ));
     }
+
     if let Some(first) = problems.retained_volumes.first() {
         let list = truncated_list(&problems.retained_volumes, NAMES_SHOWN);
         warnings.push(warning(
@@ -270,6 +280,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("volumes-retained", &problems.retained_volumes),
         ));
     }
+
     for (kind, names) in
         [("volume", &problems.incomplete_volumes), ("service", &problems.incomplete_services)]
     {
@@ -284,6 +295,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects(&format!("{kind}s-incomplete"), names),
         ));
     }
+
     if let Some(first) = problems.unused_variables.first() {
         let list = truncated_list(&problems.unused_variables, NAMES_SHOWN);
         warnings.push(warning(
@@ -293,6 +305,7 @@ fn warn_about_volumes(problems: &DeliveryProblems, warnings: &mut Vec<Warning>) 
             Topic::for_objects("variables-missing", &problems.unused_variables),
         ));
     }
+
     warnings.extend(driver_warning(&problems.driverless_nodes));
 }
 

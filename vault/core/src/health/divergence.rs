@@ -54,8 +54,10 @@ pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<
             rounds.entry((*index, version)).or_default().entry(digest).or_default().push(manager);
         }
     }
+
     let fullest = rounds.into_iter().max_by_key(|(_, groups)| groups.values().flatten().count());
     let Some(((index, _), groups)) = fullest.filter(|(_, groups)| groups.len() > 1) else { return };
+
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
     let is_majority = |group: &Vec<&ManagerFacts>| {
         has_majority(group.iter().filter(|manager| manager.is_voter).count(), voters)
@@ -63,6 +65,7 @@ pub(super) fn warn_about_state_mismatch(facts: &HealthFacts, warnings: &mut Vec<
     let minority = groups.values().filter(|group| !is_majority(group)).flatten();
     let mut names: Vec<_> = minority.map(|manager| manager.hostname.as_str()).collect();
     names.sort_unstable();
+
     if groups.values().any(is_majority) {
         warnings.extend(names.into_iter().map(|name| {
             warning(

@@ -38,6 +38,7 @@ impl State {
                 .collect();
             let total = items.len();
             items.retain(|item| !item.state.is_closed());
+
             items.sort_by_key(|item| (item.kind, item.name()));
             let open = items.iter().map(|item| format!("{} ({})", item.name(), item.state));
             let title = rights.case_title(case).to_owned();
@@ -48,12 +49,14 @@ impl State {
                 total,
             })
         });
+
         let nodes = self.exposure().removed_nodes.iter().filter(|(_, node)| {
             node.is_suspect
                 && now.since(node.at) < REMINDER_NS
                 && rights.may(Verb::Remove, Kind::Node, "")
         });
         let suspect_nodes = nodes.map(|(id, node)| (*id, node.hostname.clone())).collect();
+
         ExposureFacts { cases: cases.collect(), suspect_nodes }
     }
 }

@@ -83,6 +83,7 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
     // Managers with different data have their own warnings. Demoting one at once would erase it.
     let agrees = |manager: &&ManagerFacts| !manager.has_conflict && !manager.has_other_history;
     let timeout = facts.managers.iter().filter_map(|manager| manager.election_timeout).max();
+
     for manager in facts.managers.iter().filter(agrees) {
         let name = &manager.hostname;
         if manager.is_down(timeout.unwrap_or_default()) {
@@ -118,6 +119,7 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
             ));
         }
     }
+
     if voters == 2 {
         warnings.push(warning(
             false,
@@ -126,6 +128,7 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
             Topic::for_cluster("two-managers"),
         ));
     }
+
     if facts.is_rotating {
         warnings.push(warning(
             false,

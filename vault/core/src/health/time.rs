@@ -18,6 +18,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
     let offset_ns = facts.median.map_or(0, |median| facts.now.distance(median));
     let is_wrong = offset_ns > CLOCK_WRONG_NS;
     let is_ahead = is_wrong && facts.median < Some(facts.now);
+
     if is_wrong {
         let offset = format_approximate_duration(offset_ns / 1_000_000_000);
         let (direction, hint) = if is_ahead {
@@ -38,6 +39,7 @@ pub(super) fn warn(facts: &TimeFacts, warnings: &mut Vec<Warning>) {
             Topic::for_cluster("cluster-time"),
         ));
     }
+
     if let Some(hold) = facts.hold {
         let since = hold.since.to_second();
         let hint = if is_ahead {

@@ -45,6 +45,7 @@ impl Timeline {
     pub fn of(state: &State, rights: &Rights, stored: &[StoredCertificate], now_secs: u64) -> Self {
         let mut timeline = Self { now_secs, entries: Vec::new(), is_truncated: false };
         let can_see = |kind| rights.require_some(Verb::See, kind).is_ok();
+
         if can_see(Kind::Cluster) {
             timeline.add_roots(state);
         }
@@ -56,6 +57,7 @@ impl Timeline {
             timeline.add_services(state, rights);
             timeline.add_issued(state, rights);
         }
+
         for certificate in stored {
             let (kind, name) = certificate.object.split_once(' ').unwrap_or_default();
             if Kind::parse(kind).is_ok_and(|kind| rights.may(Verb::See, kind, name)) {
@@ -65,6 +67,7 @@ impl Timeline {
                 });
             }
         }
+
         timeline.entries.sort_by_key(|entry| entry.validity.not_after_secs);
         timeline
     }
@@ -167,16 +170,19 @@ impl Timeline {
     fn add_issued(&mut self, state: &State, rights: &Rights) {
         let mut acme = BTreeMap::new();
         let mut manual = BTreeMap::new();
+
         for record in state.workload().records.after(None) {
             let latest = match record.request.holder {
                 Holder::Acme { .. } => &mut acme,
                 Holder::User => &mut manual,
                 Holder::Service { .. } | Holder::Task { .. } => continue,
             };
+
             let is_in_use = state.certificate_status(record, self.now_secs).is_in_use();
             if !is_in_use || !rights.can_see_certificate(record) {
                 continue;
             }
+
             let key = (record.request.scope(), &record.request.names);
             if latest.len() < ISSUED_MAX || latest.contains_key(&key) {
                 latest.insert(key, record);
@@ -184,6 +190,7 @@ impl Timeline {
                 self.is_truncated = true;
             }
         }
+
         for (kind, records) in [("acme", acme), ("issued", manual)] {
             self.entries.extend(records.into_values().map(|record| TimelineEntry {
                 needs_attention: record.is_overdue(self.now_secs),

@@ -56,11 +56,13 @@ impl JobProgress {
             let node = job.spec.is_global().then_some(task.node);
             slots.entry((task.slot, node)).or_default().push(task);
         }
+
         let now = state.clock();
         let accepts_tasks = |id| {
             eligibility(state.node(id).map(Arc::as_ref), Some(&job.spec), now)
                 == NodeEligibility::Accepts
         };
+
         let mut progress = Self { desired: desired_tasks(state, job), ..Self::default() };
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
@@ -68,6 +70,7 @@ impl JobProgress {
             let is_running = tasks
                 .iter()
                 .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
+
             // In a global job, a node that accepts no new tasks still counts toward the total if it
             // has a running or finished task.
             let is_extra = node.is_some_and(|node| !accepts_tasks(node))
@@ -80,6 +83,7 @@ impl JobProgress {
                 *count = count.saturating_add(is_counted.into());
             }
         }
+
         progress
     }
 
@@ -106,6 +110,7 @@ impl<'a> Planner<'a> {
         let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
         let max = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
         let mut capacity = max.saturating_sub(busy);
+
         let is_paused = self.state.is_run_paused(job);
         for slot in slots {
             self.trim_history(job, &slot.tasks);
@@ -113,6 +118,7 @@ impl<'a> Planner<'a> {
             for task in &staying {
                 self.stop_if_old(job, task);
             }
+
             if !staying.is_empty() || is_ending || is_paused {
                 continue;
             }

@@ -156,6 +156,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
     let tasks = state.tasks().of_service(service.id);
     let service_load =
         Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
+
     let mut counts: BTreeMap<Blocker, usize> = BTreeMap::new();
     let mut is_placeable = false;
     let mut unconfirmed = None;
@@ -198,6 +199,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
         let count = counts.entry(blocker).or_default();
         *count = count.saturating_add(1);
     }
+
     if is_placeable {
         // This global service can run on at least one node, so report only the nodes whose engine
         // is not responding. Those matter because a global service's tasks cannot move to another
@@ -205,6 +207,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
         counts.retain(|blocker, _| *blocker == Blocker::SilentEngine);
         unconfirmed = None;
     }
+
     // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
     let is_start_first = service.spec.update.order == Order::StartFirst;
     let live = state.tasks().of_service(service.id).filter(|task| {
@@ -217,6 +220,7 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
     if counts.is_empty() || has_all && counts.keys().any(|blocker| blocker.is_for_next_task()) {
         return None;
     }
+
     let reasons: Vec<_> =
         counts.into_iter().map(|(blocker, count)| blocker.describe(count)).collect();
     let message = format!("no suitable node ({})", reasons.join("; "));
@@ -277,6 +281,7 @@ pub(super) fn choose(
     };
     let mut candidates: Vec<_> = nodes.iter().filter(accepts_tasks).collect();
     streak.narrow(rejecting, &mut candidates);
+
     for preference in &service.placement.preferences {
         let has_group =
             |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
@@ -285,10 +290,12 @@ pub(super) fn choose(
             let count = groups.entry(preference.group(node)).or_default();
             *count = count.saturating_add(service_load.tasks_on(node.id));
         }
+
         let least_loaded = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
         let Some((least_loaded, _)) = least_loaded else { continue };
         candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
     }
+
     let rank = |node: &&&&Arc<Node>| {
         (service_load.tasks_on(node.id), total_load.tasks_on(node.id), node.id)
     };

@@ -113,6 +113,7 @@ impl DesiredSlot<'_> {
     fn has_been_empty_too_long(&self, state: &State, now: Timestamp) -> bool {
         let mut since = self.since;
         let mut timeout_ns = TASK_MISSING_NS;
+
         for task in &self.tasks {
             let node = state.node(task.node);
             let is_reachable = node.is_some_and(|node| node.status == NodeStatus::Ready);
@@ -130,6 +131,7 @@ impl DesiredSlot<'_> {
             };
             since = since.max(last_change);
         }
+
         !self.is_finished() && since.plus(self.service.spec.restart.delay_ns).plus(timeout_ns) < now
     }
 

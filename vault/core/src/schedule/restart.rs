@@ -43,6 +43,7 @@ pub(super) fn next_attempt(
         (state, RestartCondition::OnFailure) => state != TaskState::Complete,
         (_, RestartCondition::Never) => false,
     };
+
     let ran_ns = task.started.map_or(0, |started| ended_at.nanos().saturating_sub(started.nanos()));
     let is_new_window = policy.window_ns > 0 && ran_ns >= policy.window_ns;
     let attempt = match policy.attempts_max {
@@ -50,6 +51,7 @@ pub(super) fn next_attempt(
         _ if is_new_window => 1,
         _ => task.attempt.saturating_add(1),
     };
+
     (should_restart && attempt <= policy.attempts_max)
         .then(|| NextAttempt { due: ended_at.plus(delay_ns(policy, rejected)), attempt })
 }

@@ -107,6 +107,7 @@ impl<'a> Rollout<'a> {
             });
             return;
         }
+
         if summary.old == 0 && summary.changing == 0 {
             let monitor_end =
                 update.started_at.plus(self.rules.monitor_ns).max(summary.watched_until);
@@ -116,6 +117,7 @@ impl<'a> Rollout<'a> {
                 self.schedule_wakeup(monitor_end);
             }
         }
+
         self.capacity = match self.rules.parallelism {
             0 => u64::MAX,
             max => max.saturating_sub(summary.changing),
@@ -132,6 +134,7 @@ impl<'a> Rollout<'a> {
         {
             return;
         }
+
         let newest = || slots.iter().filter_map(|slot| slot.tasks.last());
         let running =
             newest().filter(|task| task.status.state == TaskState::Running && !self.is_old(task));
@@ -140,6 +143,7 @@ impl<'a> Rollout<'a> {
             .filter_map(|task| task.started)
             .min()
             .map(|started| started.plus(self.rules.monitor_ns));
+
         match proven_at {
             Some(time) if time > now => {
                 self.capacity = 0;
@@ -165,6 +169,7 @@ impl<'a> Rollout<'a> {
                 summary.failures = summary.failures.saturating_add(1);
                 summary.last_failure = Some(task.id);
             }
+
             // Judge the slot by its newest task that should keep running. Use an exited or stopping
             // task only if there is no such task.
             let newest = slot.retained_tasks().last().or_else(|| slot.tasks.last().copied());
@@ -175,10 +180,12 @@ impl<'a> Rollout<'a> {
             if self.is_changing(newest, since, now) {
                 summary.changing = summary.changing.saturating_add(1);
             }
+
             let started = newest.started.filter(|_| newest.created_index > since);
             let monitor_end = started.map(|started| started.plus(self.rules.monitor_ns));
             summary.watched_until = summary.watched_until.max(monitor_end.unwrap_or_default());
         }
+
         summary
     }
 

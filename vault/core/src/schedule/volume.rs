@@ -16,6 +16,7 @@ impl Planner<'_> {
             .nodes()
             .filter(|node| node.status == NodeStatus::Ready && volume.spec.admits(node));
         let mut missing: BTreeSet<_> = placed.map(|node| node.id).collect();
+
         for copy in state.tasks().of_service(volume.id) {
             let is_placed_again =
                 copy.desired == TaskState::Shutdown && missing.contains(&copy.node);
@@ -28,6 +29,7 @@ impl Planner<'_> {
                 self.set_desired_state(copy, TaskState::Shutdown);
             }
         }
+
         for node in missing {
             let id = (self.new_id)();
             let copy =

@@ -70,8 +70,10 @@ impl Outbox {
     ) {
         self.discard_stale(webhook, term);
         self.check_secs = secs.saturating_add(CHECK_SECS);
+
         let observation = Observation { cluster, facts, secs };
         self.local.observe(leaderless_warnings(facts), &observation);
+
         let Some(term) = term.filter(|_| facts.has_leader) else { return };
         // Until a read succeeds, a new leader may not know everything that its predecessor has
         // sent.
@@ -121,11 +123,14 @@ impl Outbox {
             turns.record_attempt(message, is_delivered);
             should_retry = !turns.is_undeliverable(message);
         }
+
         if should_retry && let Attempt::Failed(reason) = attempt {
             return self.record_failure(reason, secs);
         }
+
         self.failures = 0;
         let is_local = self.local.finish(message);
+
         let Some(leadership) = &mut self.leadership else { return };
         let progress = &mut leadership.progress;
         let is_warning = is_local || leadership.warnings.finish(message);
@@ -133,6 +138,7 @@ impl Outbox {
             leadership.turns.finish(secs);
             progress.finished.insert(message.id().to_owned());
         }
+
         progress.failure = None;
         let count = if is_delivered { &mut progress.delivered } else { &mut progress.dropped };
         *count = count.saturating_add(1);

@@ -219,12 +219,14 @@ impl TrackedWarning {
             Some(_) => "warning.changed",
             None => "warning.began",
         };
+
         let before = self.reported_names.take();
         let has_baseline = before.is_some();
         let before = before.unwrap_or_default();
         let after = self.reported_names.insert(names.keys().cloned().collect());
         let added = sample(after.difference(&before));
         let removed = sample(before.difference(after));
+
         let mut lines = vec![format!("{level}: {text}")];
         for (label, names) in [("Now includes", &added), ("No longer includes", &removed)] {
             let is_shown = has_baseline && !names.is_empty();
@@ -232,6 +234,7 @@ impl TrackedWarning {
         }
         let manager = &now.facts.hostname;
         lines.extend([format!("Hint: {hint}"), format!("Reported by {manager}")]);
+
         let data = json!({
             "warning": id,
             "message": text,
@@ -242,6 +245,7 @@ impl TrackedWarning {
             "count": names.len(),
             "manager": manager,
         });
+
         Some(PendingMessage {
             message: Message::new(now.cluster, now.time(), kind, &lines.join("\n"), &data),
             queued_secs: now.secs,
