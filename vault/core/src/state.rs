@@ -259,20 +259,24 @@ impl State {
         if planted::on(Bug::MemoryLeakedByEachEntry) {
             std::hint::black_box(Box::leak(Box::new([index; 32])));
         }
+
         let is_current_era = command.era == self.time.era;
         if is_current_era {
             self.advance_time(command.at);
             self.end_restore_gap();
         }
+
         let rights = self.rights(command.actor.as_ref(), self.clock);
         let mut attribution =
             command.actor.as_ref().and_then(|_| self.attribute(&rights, &command.action));
+
         let cached = command.request.and_then(|id| self.requests.outcome(id));
         #[cfg(any(test, feature = "planted"))]
         let cached = cached.filter(|_| !planted::on(Bug::RetryAppliedTwice));
         if let Some(outcome) = cached {
             return Applied { outcome: outcome.clone(), events: Vec::new(), attribution };
         }
+
         let sponsors = self.sponsors_for(&rights, &command.action);
         let caller = command.actor.as_ref().and_then(|actor| rights.author(actor, sponsors));
         let adopted = if let command::Action::Case(CaseAction::Adopt(case, key)) = &command.action {
@@ -290,11 +294,13 @@ impl State {
             events: Vec::new(),
             audited: None,
         };
+
         let canaries = secret::canaries::canaries_started(&command.action);
         #[cfg(any(test, feature = "planted"))]
         if planted::on(Bug::ApplyDiffersByNode) {
             stamp.at = stamp.at.plus(u64::from(std::process::id()));
         }
+
         let is_by_root = command.actor.is_some() && rights.is_root();
         let authorized = self.authorize_entry(rights, &command.action);
         let result = authorized.and_then(|rights| {
@@ -305,6 +311,7 @@ impl State {
             }
             self.apply_action(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
+
         if self.nodes.take_catalog_change() {
             self.catalog_index = index;
         }
@@ -315,11 +322,13 @@ impl State {
             self.follow_folders(&mut stamp);
             self.sweep_links();
         }
+
         let outcome = result.unwrap_or_else(Outcome::Refused);
         let is_final = !matches!(&outcome, Outcome::Refused(refusal) if refusal.needs_reseal());
         if let Some(id) = command.request.filter(|_| is_final) {
             self.requests.insert(id, outcome.clone(), REQUEST_OBJECTS_KEPT);
         }
+
         for event in &mut stamp.events {
             event.is_by_root = is_by_root;
         }
@@ -330,6 +339,7 @@ impl State {
                 attribution.identity = identity;
             }
         }
+
         Applied { outcome, events: stamp.events, attribution }
     }
 
@@ -341,6 +351,7 @@ impl State {
         if self.cluster.is_some() {
             return Err(Refusal::ClusterExists);
         }
+
         let CreateCluster { cluster, node } = create_args;
         let id = cluster.id.object();
         stamp.record_event(ObjectKind::Cluster, EventAction::Create, id, "default");
@@ -350,9 +361,11 @@ impl State {
             node.id.object(),
             node.hostname.as_str(),
         );
+
         for certificate in [&cluster.root_certificate, &node.certificate] {
             self.record_issued(stamp.at, certificate);
         }
+
         self.cluster = Some(Arc::new(Cluster { meta: stamp.meta(), ..cluster }));
         self.nodes.insert(Node { meta: stamp.meta(), ..node });
         self.track_everything();
@@ -478,8 +491,10 @@ impl State {
         let NewTask { id, service: service_id, slot, node, attempt, beside } = new;
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
+
         let is_valid_slot =
             if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
+
         // Check whether the slot already has a task. Two managers may both briefly act as the
         // leader and try to fill the same slot.
         let fills_slot = |task: &Task| {
@@ -490,6 +505,7 @@ impl State {
         } else {
             self.tasks.of_slot(service_id, slot).any(|task| fills_slot(task))
         };
+
         if !is_valid_slot
             || is_filled
             || !self.nodes.contains(&node)
@@ -497,6 +513,7 @@ impl State {
         {
             return None;
         }
+
         Some(Task {
             slot,
             spec_index: service.spec_index,
@@ -527,6 +544,7 @@ impl State {
         let Some(before) = existing.filter(|task| task.status.state <= status.state) else {
             return;
         };
+
         let mut after = Task::clone(before);
         // A task that has not started is sent the versions in `held`, so its node must not pick
         // them.
@@ -535,6 +553,7 @@ impl State {
             after.held = held;
             after.seen = before.seen.max(seen.min(stamp.index));
         }
+
         let has_advanced = before.status.state < status.state;
         if status.state == TaskState::Running && has_advanced {
             after.started = Some(stamp.at);
@@ -547,10 +566,12 @@ impl State {
             after.status.error.truncate(end);
             self.workload_index = stamp.index;
         }
+
         if after.status.state.has_ended() {
             after.held.clear();
             after.opened.clear();
         }
+
         self.put_task(stamp, after);
     }
 }

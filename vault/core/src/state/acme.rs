@@ -169,8 +169,10 @@ impl State {
                 "an ACME key outlasts your login, so it cannot rely on a group that is assigned at login. Ask an admin to grant the role to your identity",
             ).into());
         }
+
         let names = key.spec.names().join(", ");
         let detail = format!("created ACME key {id} with profile {profile} for {names}");
+
         let mut next = Acme::clone(&self.acme);
         next.salt.get_or_insert(salt);
         key.origin.credential = stamp.caller.as_ref().and_then(|caller| caller.credential.clone());
@@ -179,6 +181,7 @@ impl State {
         next.put_key(key);
         next.require_within_quotas(id)
             .map_err(|problem| RefusalKind::Full.with_message(problem.detail))?;
+
         self.put_workload_key(id, secret)?;
         self.acme = Arc::new(next);
         stamp.audit(detail);
@@ -193,6 +196,7 @@ impl State {
         // The change passed this check before it was proposed, so it can only have lost a race. Its
         // manager then handles the request again, and reports the exact problem.
         let (next, key, _) = self.acme_after(&change).map_err(|_| Refusal::NumberTaken)?;
+
         let account = change.account;
         let event = match change.step {
             ClientStep::Register { .. } => Some("registered"),
@@ -210,6 +214,7 @@ impl State {
             let detail = format!("ACME account of key {} {event}", key.id);
             stamp.audit_certificate(&key.request(account, Vec::new()), detail);
         }
+
         stamp.audit_client(&change.client);
         self.acme = Arc::new(next);
         Ok(())

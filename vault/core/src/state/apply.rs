@@ -80,10 +80,12 @@ impl State {
                 ));
             }
         }
+
         let mut seen = BTreeSet::new();
         if !steps.iter().flat_map(Action::objects).all(|id| seen.insert(id)) {
             return invalid("a change cannot name the same secret twice".to_owned());
         }
+
         let mut next = self.clone();
         for step in steps {
             if let Err(refusal) = next.apply_action(stamp, step) {
@@ -93,6 +95,7 @@ impl State {
             }
         }
         *self = next;
+
         let [added, changed, removed] =
             [EventAction::Create, EventAction::Update, EventAction::Remove]
                 .map(|action| stamp.events.iter().filter(|event| event.action == action).count());

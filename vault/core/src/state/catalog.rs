@@ -38,6 +38,7 @@ impl State {
         let has_tag = |tags: &[String], tag: &str| {
             tags.iter().any(|candidate| candidate.eq_ignore_ascii_case(tag))
         };
+
         let Some(service) = self.services.by_name(&name) else {
             let registered = self.registrations().named(&name);
             return registered
@@ -48,6 +49,7 @@ impl State {
                 .map(|registration| SocketAddr::new(registration.address(), registration.spec.port))
                 .collect();
         };
+
         if tag.is_some_and(|tag| !has_tag(&labels::tags(&service.spec.labels), tag)) {
             return Vec::new();
         }

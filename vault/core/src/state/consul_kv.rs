@@ -57,11 +57,13 @@ impl State {
         let mut keys = Vec::<(&str, &Secret)>::new();
         let mut bytes = 0_usize;
         let visible = rights.list_under(Kind::Config, self.configs(), path, None);
+
         for (scanned, config) in visible.enumerate() {
             let name = config.name.as_str();
             let rest = name.strip_prefix(path.as_str()).filter(|_| !separator.is_empty());
             let (_, suffix) = rest.and_then(|rest| rest.split_once(separator)).unwrap_or_default();
             let key = key_of(config).strip_suffix(suffix).unwrap_or_default();
+
             let is_new = keys.last().is_none_or(|(last, _)| *last != key);
             if is_new && rights.may(verb, Kind::Config, name) {
                 let current = config.current_version().filter(|_| verb == Verb::Read);
@@ -73,12 +75,14 @@ impl State {
                 bytes = sizes.into_iter().fold(bytes, usize::saturating_add);
                 keys.push((key, config));
             }
+
             if scanned >= SCANNED_KEYS_MAX || bytes > LISTING_BYTES_MAX {
                 return Err(invalid(format!(
                     "a listing is limited to {LISTING_BYTES_MAX} bytes and {SCANNED_KEYS_MAX} keys: use a longer prefix"
                 )));
             }
         }
+
         Ok(keys)
     }
 
@@ -127,6 +131,7 @@ impl State {
         let form = Form::default();
         require_index(cas, existing.map_or(0, |config| config.meta.version_index))?;
         self.refuse_old_keys([&sealed].into_iter())?;
+
         let before = match existing {
             Some(before) if before.id == id && number >= before.next => before,
             None if number == 1 && self.configs().get(id).is_none() => {
@@ -139,10 +144,12 @@ impl State {
             }
             Some(_) | None => return Err(Refusal::NumberTaken),
         };
+
         require_replaceable(before, number)?;
         if same_as == Some(before.current()) && before.lifecycle().key.flags == flags {
             return Ok(());
         }
+
         let activate = true;
         let canary = 0;
         let label = None;

@@ -68,12 +68,14 @@ impl State {
             let is_active = cluster.active_lock_version() == Some(version);
             return if is_active { Ok(Outcome::Done) } else { Err(Refusal::OutOfSequence) };
         }
+
         let cluster = Arc::make_mut(cluster);
         if cluster.unlock_key.is_none() {
             self.pending_actions.key_after_lock = Some(stamp.index);
         }
         (cluster.unlock_key, cluster.pending_unlock_key) = (Some(key), None);
         cluster.lock_version = version;
+
         // Do not bump the version index in `meta`. The Docker client has already exited by the time
         // its key is activated, so its next update would be rejected as out of sequence.
         stamp.record_event(
@@ -82,6 +84,7 @@ impl State {
             cluster.id.object(),
             "default",
         );
+
         self.track_replacement(ClusterKey::UnlockKey);
         Ok(Outcome::Done)
     }

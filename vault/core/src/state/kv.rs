@@ -124,6 +124,7 @@ impl State {
             return Err(Refusal::NumberTaken);
         }
         self.require_replaceable(&before, cas)?;
+
         let id = key.id;
         let label = None;
         let expected = None;
@@ -139,6 +140,7 @@ impl State {
             expires: None,
         };
         let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
+
         if let Some(origin) = origin {
             self.apply_origin(&mut secret, origin)?;
         }
@@ -146,6 +148,7 @@ impl State {
         if self.version_limit(Class::Secret, &secret) == VersionLimit::ONE {
             self.drop_previous(Class::Secret, &mut secret);
         }
+
         self.store(stamp, &key, secret);
         Ok(Outcome::Rotated(vec![(id, number)]))
     }

@@ -31,6 +31,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         node.trust.rejoin_deadline_secs = deadline_after_issue(&node, stamp.at.secs());
         let id = node.id;
+
         if let Some(existing) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
             let is_same = (existing.role, existing.token) == (node.role, node.token);
             let existing_id = existing.id.object();
@@ -40,12 +41,14 @@ impl State {
                 Err(Refusal::KeyTaken)
             };
         }
+
         let token = node.token.and_then(|token| self.tokens.get(token));
         // The manager that proposed a dormant ID has checked the claim to it.
         let claimed = self.restore.is_dormant(id).then_some(id);
         if let Some(returning_id) = token.and_then(|token| token.returning).or(claimed) {
             return self.readmit_node(stamp, returning_id, node);
         }
+
         if self.nodes.contains(&id) || self.removed.contains_key(&id) {
             return Err(Refusal::NameTaken { kind: ObjectKind::Node, name: id.to_string() });
         }
@@ -61,10 +64,12 @@ impl State {
             return Err(Refusal::TokenChanges);
         }
         self.refuse_signer(node.trust.issuer)?;
+
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
         self.track_join(id, node.token);
+
         // Only a worker's self-reported attributes need confirmation. A manager has every secret
         // anyway, so its first description of itself is trusted.
         let confirmed = (node.role == Role::Worker).then(ConfirmedAttributes::default);
@@ -75,6 +80,7 @@ impl State {
         // joining.
         let trust = NodeTrust { last_seen_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
+
         stamp.record_event(
             ObjectKind::Node,
             EventAction::Create,
@@ -110,18 +116,22 @@ impl State {
         if before.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
         }
+
         self.refuse_signer(node.trust.issuer)?;
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
+
         self.track_join(id, node.token);
         if let Some(record) = self.restore.nodes.get_mut(&id) {
             record.claims = 1;
             self.removed.remove(&id);
             self.assign_missed_removals(stamp, id);
         }
+
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);
+
         let Node {
             pins, certificate, certificate_expiry_secs, token, level, engine, trust, ..
         } = node;
@@ -140,6 +150,7 @@ impl State {
                 ..before
             },
         );
+
         self.workload_index = stamp.index;
         Ok(Outcome::Created(vec![id.object()]))
     }
@@ -196,6 +207,7 @@ impl State {
             return Err(Refusal::KeyTaken);
         }
         self.refuse_signer(issued.issuer)?;
+
         let mut pins = match proven_key {
             Some(proven_key) if !node.accepts_key(proven_key) => {
                 return Err(Refusal::KeyRetired { id });
@@ -205,14 +217,17 @@ impl State {
             // Older log entries do not record which key was used.
             None => node.pins.clone(),
         };
+
         self.detect_cluster_downtime(stamp.at, &node);
         pins.retain(|pin| *pin != issued.pin);
         pins.push(issued.pin);
         let surplus = pins.len().saturating_sub(PINS_MAX);
         pins.drain(..surplus);
+
         let Issued { certificate, expiry_secs: certificate_expiry_secs, request, issuer, .. } =
             issued;
         self.record_issued(stamp.at, &certificate);
+
         let engine = node.engine.as_ref().map(|_| Engine { request });
         let trust = NodeTrust { issuer, renewal_requested_secs: None, ..node.trust };
         let raft_peer =
@@ -346,6 +361,7 @@ impl State {
             );
             return Ok(Outcome::Done);
         }
+
         let node = self.require_node(id)?;
         if node.role == Role::Manager {
             return Err(Refusal::NodeIsManager { id });
@@ -353,13 +369,16 @@ impl State {
         if node.status == NodeStatus::Ready && !is_forced {
             return Err(Refusal::NodeIsNotDown { id });
         }
+
         self.revoke_certificates(stamp.at, id, None);
         self.nodes.remove(&id);
         self.track_removal(&node, is_forced);
         self.restore.nodes.remove(&id);
+
         self.volume_reports.set(id, VolumeReport::default());
         self.prune_removed_nodes(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);
+
         stamp.record_event(
             ObjectKind::Node,
             EventAction::Remove,
@@ -395,11 +414,13 @@ impl State {
             };
             self.change_node(stamp, fenced);
         }
+
         if let Ok(survivor) = self.require_node(survivor_id) {
             // Reset the node's Raft membership state, which cancels any pending demotion. The
             // caller then registers a new peer key.
             self.nodes.insert(Node { raft_peer: RaftPeer::default(), ..survivor });
         }
+
         self.handle_manager_loss(stamp.index);
         self.tokens.revoke_all(stamp.at, Some(Role::Manager));
         self.track_everything();

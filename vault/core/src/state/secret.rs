@@ -96,6 +96,7 @@ impl SecretTable {
             let count = self.by_epoch.entry(version.sealed.epoch.0).or_default();
             *count = count.saturating_add(1);
         }
+
         if object.rotation().is_some() {
             self.scheduled.insert(object.id);
         } else {
@@ -106,6 +107,7 @@ impl SecretTable {
         } else {
             self.canaries.remove(&object.id);
         }
+
         let object = Arc::new(object);
         if let Some(before) = self.table.insert(object.id, Arc::clone(&object)) {
             self.subtract_from_totals(&before);
@@ -189,6 +191,7 @@ impl State {
         objects: Vec<NewObject>,
     ) -> Result<Outcome, Refusal> {
         self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
+
         // Validate everything before making any change, so that the command is atomic.
         let values = self.values(class);
         let mut names = BTreeSet::new();
@@ -201,6 +204,7 @@ impl State {
             refuse_object_template(object.is_template, &object.form)?;
             check_key_settings(class, &object.name, object.is_template, object.limit)?;
             consul_kv::refuse_secret(class, &object.name)?;
+
             let folded = object.name.folded();
             let is_taken = values.table.by_name(&folded).is_some();
             #[cfg(any(test, feature = "planted"))]
@@ -210,6 +214,7 @@ impl State {
                 return Err(Refusal::NameTaken { kind: class.into(), name });
             }
         }
+
         let ids = objects.iter().map(|object| object.id).collect();
         stamp.audit_expiry(objects.iter().map(|object| object.expiry));
         for new in objects {
@@ -221,6 +226,7 @@ impl State {
             self.prepare_key_write(stamp, class, &mut object);
             self.put_object(class, Secret { labels, limit, is_template, ..object });
         }
+
         Ok(Outcome::Created(ids))
     }
 
@@ -239,19 +245,23 @@ impl State {
             return Err(Refusal::InUse { kind: class.into(), name, services });
         }
         self.refuse_api_secret(&object)?;
+
         stamp.record_event(class.into(), EventAction::Remove, id, object.name.shared());
         if class.is_secret() {
             self.keep_deleted(stamp, &object);
         }
+
         self.values_mut(class).remove(id);
         if is_key(class, &object.name) {
             self.key_deletion_index = stamp.index;
         }
+
         self.canary_outcomes.remove(&id);
         self.canary_authors.remove(&id);
         if self.held_counts(id).next().is_some() {
             self.delivery_index = stamp.index;
         }
+
         Ok(Outcome::Done)
     }
 
@@ -264,8 +274,10 @@ impl State {
         self.refuse_old_keys(versions.iter().map(|version| &version.sealed))?;
         let values = self.values(class);
         reject_duplicate_ids(values, versions.iter().map(|version| version.id))?;
+
         stamp.audit_expiry(versions.iter().map(|version| ExpiryChange::of_date(version.expires)));
         let rotated = versions.iter().map(|version| (version.id, version.number)).collect();
+
         let mut changed = Vec::new();
         for version in versions {
             let object = values.get(version.id)?;
@@ -281,6 +293,7 @@ impl State {
             }
             changed.push(self.with_version(stamp, class, object, version)?);
         }
+
         self.require_canary_service(&changed)?;
         self.store_objects(stamp, class, changed);
         Ok(Outcome::Rotated(rotated))
@@ -297,12 +310,14 @@ impl State {
         let NewVersion { number, sealed, form, activate, canary, label, expires, .. } = version;
         before.refuse_during_round()?;
         refuse_object_template(before.is_template, &form)?;
+
         let expires = expires.or_else(|| before.inherited_date(&form));
         let mut object = before.clone();
         object.versions.push(Version::new(number, stamp.at, sealed, form));
         object.next = number.saturating_add(1);
         self.schedule_deletion(class, &mut object, number);
         object.change_expiry(number, ExpiryChange::of_date(expires));
+
         if activate {
             self.make_current(&mut object, number);
         } else {
@@ -312,11 +327,13 @@ impl State {
         if let Some(label) = label {
             object.tags.insert(label, number);
         }
+
         if object.tags.len() > VERSION_LABELS_MAX {
             let kind = class.into();
             let name = object.name;
             return Err(Refusal::TooManyLabels { kind, name });
         }
+
         self.protect_grants(class, before, &object)?;
         self.protect_standby(before, &object)?;
         object.record_moves(before, stamp.index);
@@ -350,6 +367,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         reject_duplicate_ids(values, targets.iter().map(|(id, _)| *id))?;
+
         let mut changed = Vec::new();
         for (id, reference) in targets {
             let mut object = Secret::clone(values.get(id)?);
@@ -357,16 +375,19 @@ impl State {
             let number = object.resolve(&reference).map(|version| version.number);
             let number = number.ok_or_else(|| no_version(class, &object, &reference))?;
             self.refuse_deleted(&object, number, stamp.at)?;
+
             if canary == 0 {
                 self.make_current(&mut object, number);
             } else {
                 require_untried(class, &object, number)?;
                 object.start_canary(canary, stamp.at);
             }
+
             self.protect_grants(class, values.get(id)?, &object)?;
             self.protect_standby(values.get(id)?, &object)?;
             changed.push(object);
         }
+
         self.require_canary_service(&changed)?;
         self.store_objects(stamp, class, changed);
         Ok(Outcome::Done)
@@ -381,6 +402,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let values = self.values(class);
         reject_duplicate_ids(values, ids.iter().copied())?;
+
         let mut changed = Vec::new();
         let mut steps = Vec::new();
         for (position, id) in ids.into_iter().enumerate() {
@@ -390,6 +412,7 @@ impl State {
             if !step.was_canary {
                 self.refuse_deleted(&object, step.to, stamp.at)?;
             }
+
             object.mark_rolled_back(step.to);
             self.make_current(&mut object, step.to);
             self.protect_grants(class, values.get(id)?, &object)?;
@@ -400,6 +423,7 @@ impl State {
             changed.push(object);
             steps.push(step);
         }
+
         self.store_objects(stamp, class, changed);
         Ok(Outcome::RolledBack(steps))
     }
@@ -415,6 +439,7 @@ impl State {
         if object.version(number).is_none() {
             return Err(no_version(class, &object, &VersionRef::Number(number)));
         }
+
         let needs_version = |grant: &Grant| {
             !grant.is_standby()
                 && object.resolve(&grant.version).is_some_and(|version| version.number == number)
@@ -430,6 +455,7 @@ impl State {
         } else {
             None
         };
+
         if let Some(reason) = reason {
             let kind = class.into();
             let name = object.name;
@@ -438,6 +464,7 @@ impl State {
         if !is_forced {
             self.refuse_held(class, &object, number)?;
         }
+
         self.unlabel_deleted(&mut object);
         object.destroy(number);
         let before = self.values(class).get(id)?;
@@ -445,6 +472,7 @@ impl State {
             self.refuse_deleted(before, object.standby(), stamp.at)?;
             self.protect_grants(class, before, &object)?;
         }
+
         self.store_objects(stamp, class, vec![object]);
         Ok(Outcome::Done)
     }
@@ -494,12 +522,14 @@ impl State {
             if self.is_watched(&object) {
                 self.delivery_index = stamp.index;
             }
+
             let before = self.values(class).table.get(object.id).cloned();
             let changes = before.and_then(|before| {
                 object.record_moves(&before, stamp.index);
                 self.note_canary_end(stamp, &before, &object, canary)
             });
             self.prepare_key_write(stamp, class, &mut object);
+
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
             stamp.record_event_with_changes(
@@ -509,6 +539,7 @@ impl State {
                 object.name.shared(),
                 changes,
             );
+
             self.put_object(class, object);
         }
     }

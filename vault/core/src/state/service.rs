@@ -63,12 +63,15 @@ impl State {
         }
         self.require_frozen_grants(id, &spec)?;
         self.refuse_dedicated(&spec, Some(&service.spec))?;
+
         if service.spec.is_volume() {
             return self.update_volume(stamp, service, *spec);
         }
+
         let before = Arc::new(service.spec.clone());
         let old_previous = service.previous.clone();
         let changed = self.with_new_spec(stamp, service, *spec, Cause::Spec, String::new())?;
+
         // Repeating an update must not overwrite the rollback target.
         let is_unchanged = changed.spec == *before;
         let (previous, changed_by) = if is_unchanged {
@@ -76,6 +79,7 @@ impl State {
         } else {
             (Some(before), stamp.author.clone())
         };
+
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
         self.put_service(
             stamp,
@@ -129,6 +133,7 @@ impl State {
         let name = service.spec.name.to_string();
         let previous_spec = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         self.require_frozen_grants(id, &previous_spec)?;
+
         let previous = Some(Arc::new(service.spec.clone()));
         let changed_by = stamp.author.clone();
         let changed = self.with_new_spec(
@@ -138,6 +143,7 @@ impl State {
             Cause::Rollback,
             "manually requested rollback".to_owned(),
         )?;
+
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
         self.put_service(
             stamp,
@@ -198,6 +204,7 @@ impl State {
         let matching_index =
             specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
         let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
+
         let running = || {
             let tasks = self.tasks.of_service(service.id);
             tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
@@ -210,6 +217,7 @@ impl State {
         while specs.len() > FORMER_SPECS_MAX {
             specs.pop_first();
         }
+
         let is_new = spec_index != current_index || cause == Cause::Rollback;
         let has_outdated = used.iter().any(|index| *index != spec_index);
         let update = match service.update {
@@ -222,6 +230,7 @@ impl State {
             // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
+
         Service { spec, spec_index, earlier_specs: specs, update, ..service }
     }
 
@@ -242,6 +251,7 @@ impl State {
             }
             _ => {}
         }
+
         let mut numbers = BTreeMap::new();
         for (index, grant) in spec.task.grants.iter().enumerate() {
             let Some(object) = self.granted_object(grant) else { continue };
@@ -251,9 +261,11 @@ impl State {
             numbers.insert(index, (object.as_ref(), version.number));
         }
         self.refuse_any_deleted(numbers.values().copied(), self.clock)?;
+
         if spec.task.follow != Follow::Pinned {
             return Ok(spec);
         }
+
         let pinned = spec.task.grants.iter().enumerate().map(|(index, grant)| {
             // Registry credentials are never pinned, because an old version may no longer work.
             let number = numbers.get(&index).copied().filter(|_| grant.is_file());
@@ -278,6 +290,7 @@ impl State {
         if std::mem::take(&mut stamp.approves_folders) {
             service.approver.clone_from(&stamp.author);
         }
+
         let id = service.id;
         let before = self.services.get(id.object()).cloned();
         let changes = before.as_ref().and_then(|before| diff_service(before, &service));
@@ -293,6 +306,7 @@ impl State {
                 self.touch_catalog(stamp, &service);
             }
         }
+
         self.index_grants(&service);
         stamp.record_event_with_changes(
             service.spec.kind(),
@@ -301,6 +315,7 @@ impl State {
             service.spec.name.as_str(),
             changes,
         );
+
         self.track_service(id, |state| state.services.insert(id.object(), Arc::new(service)));
         self.drop_unused_certificates(id);
         self.workload_index = stamp.index;
@@ -331,15 +346,18 @@ impl State {
         else {
             return Err(not_found(ObjectKind::Service, id.object()));
         };
+
         self.exposure.frozen.remove(&id);
         self.restore.record_removals(&service, None);
         self.workload_mut().records.keep_authors(service.certificate_holder(), &service.authors);
         self.unindex_grants(&service);
         self.touch_catalog(stamp, &service);
         self.drop_unused_certificates(id);
+
         let name = service.spec.name.as_str();
         stamp.record_event(service.spec.kind(), EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
+
         // Remove the registry credentials that a client supplied with the service, unless another
         // service now uses them.
         let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
@@ -350,6 +368,7 @@ impl State {
                 self.remove_secret(stamp, grant.class, grant.object).ok();
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -390,6 +409,7 @@ impl State {
         if service.update.as_ref().map_or(0, |update| update.since) != since {
             return;
         }
+
         // Keep the version index except on a rollback, so that replacing tasks does not make an
         // operator's update fail.
         let updated = match (transition, service.update.clone()) {
@@ -416,6 +436,7 @@ impl State {
                 None,
             ) => return,
         };
+
         self.put_service(stamp, EventAction::Update, updated);
     }
 
@@ -454,10 +475,12 @@ impl State {
         let Some(previous_spec) = service.previous.clone() else {
             return pause_update(stamp, service, update, task, "");
         };
+
         if only_removes_secrets(&previous_spec.task, &service.spec.task) {
             let reason = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
             return pause_update(stamp, service, update, task, reason);
         }
+
         let mut regained = previous_spec
             .task
             .grants
@@ -471,12 +494,14 @@ impl State {
             );
             return pause_update(stamp, service, update, task, &reason);
         }
+
         if let Some(author) = self.unauthorized_author(&service, &previous_spec, stamp.at) {
             let reason = format!(
                 "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );
             return pause_update(stamp, service, update, task, &reason);
         }
+
         match self.with_new_spec(
             stamp,
             service.clone(),

@@ -166,6 +166,7 @@ impl State {
         if let Holder::Task { task, node, .. } = request.holder {
             self.task_on(node, task)?;
         }
+
         let is_current =
             self.workload.authority.as_ref().is_some_and(|ca| ca.active == record.issuer)
                 && profile.version == record.profile_version;
@@ -173,6 +174,7 @@ impl State {
             return Err(Refusal::NumberTaken);
         }
         self.workload.records.require_capacity(&record)?;
+
         let until = Timestamp::from_nanos(record.expiry_secs.saturating_mul(1_000_000_000));
         stamp.audit_certificate(
             request,
@@ -184,6 +186,7 @@ impl State {
                 request.names_text()
             ),
         );
+
         self.workload_mut().records.add(Record { index: stamp.index, ..record });
         Ok(())
     }
@@ -228,15 +231,18 @@ impl State {
             let text = format!("certificate {serial} is already revoked");
             return Err(RefusalKind::Invalid.with_message(text).into());
         }
+
         let request = &record.request;
         let holder = request.holder_name();
         let names = request.names_text();
         let detail =
             format!("revoked certificate {serial} of {holder} ({}) for {names}", reason.as_str());
         stamp.audit_certificate(request, detail);
+
         let revoked = Some(Revocation { serial, at_secs: stamp.at.secs(), reason });
         self.workload_mut().records.update(serial, |record| record.revoked = revoked);
         self.workload_mut().revocation_index = stamp.index;
+
         let service = request.holder.service();
         if let Some(id) = service.filter(|id| self.services.get(id.object()).is_some()) {
             self.workload_mut().services.entry(id).or_default().changed = stamp.index;
@@ -309,6 +315,7 @@ impl State {
             (Ok(_), Some(_)) => self.notify_all_tasks(),
             (Err(_), None) => {}
         }
+
         let names = [&profile.spec().dns[..], &profile.spec().ip].concat().join(", ");
         stamp.audit(format!("profile {name} allows {names}"));
         profile.version = stamp.index;
@@ -357,20 +364,24 @@ impl State {
         if !next.is_complete() {
             return Err(Refusal::OutOfSequence);
         }
+
         new.keys.iter().try_for_each(|(_, key)| self.require_current_epoch(key))?;
         for (id, key) in new.keys {
             self.put_workload_key(id, key)?;
         }
+
         let workload = self.workload_mut();
         workload.requested_key.take_if(|id| *id == new.signer.id);
         // A thief who has the CA's keys may also have the one that was waiting to be signed.
         if let Some(id) = workload.requested_key.take_if(|_| new.is_immediate) {
             workload.keys.remove(&id);
         }
+
         if new.is_immediate {
             self.close_acme_keys();
             self.track_replacement(ClusterKey::WorkloadCa);
         }
+
         self.set_authority(stamp, next);
         Ok(())
     }

@@ -37,11 +37,13 @@ impl State {
         let mut next = Acme::clone(&self.acme);
         let now = change.at;
         next.sweep(expired_by.secs());
+
         if let ClientStep::Register { external_key, key, contacts } = &change.step {
             let is_open =
                 |key: &&Arc<ExternalKey>| self.acme_key_status(key, now) == KeyStatus::Open;
             let binding_key =
                 self.acme.key(*external_key).filter(is_open).ok_or_else(Problem::bad_binding)?;
+
             next.put_key(ExternalKey {
                 uses: binding_key.uses.saturating_add(1),
                 ..ExternalKey::clone(binding_key)
@@ -56,10 +58,12 @@ impl State {
             });
             next.require_within_quotas(change.account)?;
         }
+
         let account =
             next.account(change.account).filter(|account| account.key.digest() == change.signer);
         let account = Account::clone(account.ok_or_else(no_account)?);
         let key = self.acme_key_of(&account, now)?;
+
         Arc::make_mut(next.spent.entry(key.id).or_default())
             .spend(change.nonce, self.time.hold.is_some())?;
         let reply = self.apply_client_step(&mut next, account, &change.step, now)?;

@@ -36,12 +36,14 @@ impl State {
                 ProblemKind::InvalidProfile
                     .with_detail(format!("this account can only use profile {name}"))
             })?;
+
         let mut request = key.request(account.id, allowed_names(&key, &order.identifiers)?);
         // An order cannot specify a key usage, so it gets every usage that the profile allows.
         request.usage = Some(profile.usage());
         profile
             .check_request(&request)
             .map_err(|refusal| ProblemKind::RejectedIdentifier.with_detail(refusal.text))?;
+
         if let Some(end_secs) = order.not_after_secs {
             request.ttl_secs = Some(end_secs.saturating_sub(now.secs()));
             let invalid = |refusal| {
@@ -49,9 +51,11 @@ impl State {
             };
             profile.check_request(&request).map_err(invalid)?;
         }
+
         if let Some(id) = &order.replaces {
             request.replaces = self.replaced_serial(id, &request)?;
         }
+
         Ok(request)
     }
 
@@ -132,6 +136,7 @@ impl State {
 fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Name>, Problem> {
     let mut names = Vec::new();
     let mut subproblems = Vec::new();
+
     for identifier in identifiers {
         let problem = match identifier.name() {
             Ok(name) if key.spec.allows(&name) => {
@@ -147,6 +152,7 @@ fn allowed_names(key: &ExternalKey, identifiers: &[Identifier]) -> Result<Vec<Na
         };
         subproblems.push((identifier.clone(), problem));
     }
+
     let Some((Identifier { value, .. }, first)) = subproblems.first() else { return Ok(names) };
     let summary =
         first.kind.with_detail(format!("cannot issue a certificate for {value}: {first}"));

@@ -120,11 +120,13 @@ impl State {
         now: Timestamp,
     ) -> Result<AcmePlan, Problem> {
         use AcmePlan::{Change, Reply};
+
         let find_order = |id| {
             let id = ObjectId::parse(id).map_err(|_| Problem::not_found())?;
             self.acme.order(account.id, id, now.secs())
         };
         let malformed = |detail| Err(ProblemKind::Malformed.with_detail(detail));
+
         Ok(match operation {
             Operation::NewAccount { .. } => return malformed("this request must contain 'jwk'"),
             Operation::Account { id, .. } | Operation::Orders { account: id }

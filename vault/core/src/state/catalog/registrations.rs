@@ -36,15 +36,18 @@ impl State {
         new.owner
             .rights(&self.policy, self.clock)
             .require(&to_register(new).with_action(purpose))?;
+
         if self.services.by_name(&Folded::of(name)).is_some() {
             let text = format!("{name} is one of Coffer's services: register under another name");
             return Err(RefusalKind::Invalid.with_message(text));
         }
+
         let replaced = registrations.replaced_by(new).map(|old| old.serial);
         let retained = registrations
             .of_owner(new.owner.id)
             .filter(|instance| Some(instance.serial) != replaced);
         let owned: Vec<&Registration> = retained.map(Arc::as_ref).chain([new]).collect();
+
         let on_agent = owned.iter().filter(|instance| instance.agent == new.agent);
         let mut ids = BTreeSet::new();
         if let Some(check) =
@@ -53,6 +56,7 @@ impl State {
             let text = format!("check ID {:?} is already in use: choose another CheckID", check.id);
             return Err(RefusalKind::Invalid.with_message(text));
         }
+
         let checks = owned.iter().map(|instance| instance.spec.checks.len()).sum();
         let total = registrations.len().saturating_add(replaced.is_none().into());
         for (count, max, noun) in [
@@ -65,6 +69,7 @@ impl State {
                 return Err(RefusalKind::Full.with_message(text));
             }
         }
+
         Ok(())
     }
 

@@ -136,6 +136,7 @@ impl IssuedCertificates {
             }
             Subject::Authority | Subject::Unread => false,
         };
+
         // Also check the certificate in the node's record, because its entry may already have been
         // dropped from the log of issued certificates.
         let last = CertificateSummary::from_pem(&node.certificate);
@@ -147,6 +148,7 @@ impl IssuedCertificates {
         for (serial, expiry_secs) in to_revoke {
             self.revoked.entry(serial).or_insert(Revoked { at_secs: now.secs(), expiry_secs });
         }
+
         let is_stale = |revoked: &Revoked| {
             revoked.expiry_secs.saturating_add(REMOVED_KEPT_SECS) <= trusted_secs
         };
@@ -154,6 +156,7 @@ impl IssuedCertificates {
         for serial in stale.map(|(serial, _)| serial.clone()).collect::<Vec<_>>() {
             self.revoked.remove(&serial);
         }
+
         while self.revoked.len() > REVOKED_KEPT {
             let first = self.revoked.iter().min_by_key(|(_, revoked)| revoked.expiry_secs);
             let Some(serial) = first.map(|(serial, _)| serial.clone()) else { return };

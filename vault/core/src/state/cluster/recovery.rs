@@ -40,12 +40,14 @@ impl State {
             "" => self.nodes().next().filter(|_| self.nodes.len() == 1).cloned(),
             reference => Some(Arc::clone(self.find_node(reference)?)),
         };
+
         // A Docker Engine cannot claim a record.
         let records = self.nodes().map(AsRef::as_ref).filter(|node| node.engine.is_none());
         let records = records.chain(self.restore.dormant_workers());
         let nodes = records.map(|node| (node.id, RestoredNode::dormant(node))).collect();
         self.restore =
             Restore { epoch, index: self.index, at: self.clock, nodes, ..Restore::default() };
+
         let id = node.id;
         let mut report = VolumeReport::default();
         if let Some(replaced) = replaced {
@@ -59,10 +61,12 @@ impl State {
             self.restore.nodes.remove(&replaced.id);
             self.move_volumes(replaced.id, id);
         }
+
         if let Some(cluster) = &mut self.cluster {
             Arc::make_mut(cluster).backups.restore_on(id);
         }
         self.block_acme_keys(KeyBlock::Restored, |_| true);
+
         let mut state = self.into_single_node(node);
         state.volume_reports.set(id, report);
         Ok(state)
@@ -209,10 +213,12 @@ impl State {
             }
             self.removed.insert(other.id, other.certificate_expiry_secs);
         }
+
         self.record_issued(self.clock, &node.certificate);
         let meta =
             Meta { version_index: self.index, created_at: self.clock, updated_at: self.clock };
         self.removed.remove(&node.id);
+
         self.nodes = NodeTable::default();
         self.volume_reports = VolumeReports::default();
         self.workload_mut().holdings.clear();
@@ -220,27 +226,33 @@ impl State {
         self.nodes.insert(Node { meta, ..node });
         self.nodes.take_catalog_change();
         self.catalog_index = self.index;
+
         let before = std::mem::take(&mut self.tasks);
         let jobs = self.services.iter().filter(|service| service.spec.is_job());
         let tasks = jobs.flat_map(|job| before.of_service(job.id));
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
+
         let scheduled: Vec<_> =
             self.scheduled_secrets().map(|secret| Secret::clone(secret)).collect();
         for mut secret in scheduled {
             secret.pause_rotation(self.index);
             self.secrets.insert(secret);
         }
+
         // Anyone who has the backup file knows all of its keys and tokens, so schedule key
         // rotations and revoke the join tokens.
         self.handle_manager_loss(self.index);
         self.tokens.revoke_all(self.clock, None);
+
         // Log everyone out. Otherwise sessions and invitations that were revoked since the backup
         // would become valid again.
         Arc::make_mut(&mut self.policy).revoke_all_sessions();
+
         self.track_restore();
         self.sweep_links();
+
         self.workload_index = self.index;
         self.catalog_index = self.index;
         self.delivery_index = self.index;

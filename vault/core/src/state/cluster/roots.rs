@@ -99,6 +99,7 @@ impl State {
         begin_args: BeginRotation,
     ) -> Result<(), Refusal> {
         self.refuse_old_keys(begin_args.key.iter())?;
+
         let roots = &mut self.cluster_mut()?.roots;
         let running = roots.change.as_ref().map(|change| &change.rotation);
         let result = Rotation::begin(
@@ -113,9 +114,11 @@ impl State {
             BeginError::Running { .. } => RootRefusal::Running,
             BeginError::Exhausted => RootRefusal::Exhausted,
         })?;
+
         if (begin_args.id, begin_args.to) != (roots.last_rotation.saturating_add(1), rotation.to) {
             return Err(RootRefusal::OutOfStep.into());
         }
+
         (roots.last_used, roots.last_rotation) = (begin_args.to, begin_args.id);
         roots.lifetime_secs = begin_args.lifetime_secs.or(roots.lifetime_secs);
         let change = RootChange {
@@ -130,6 +133,7 @@ impl State {
         };
         let issued = [&change.certificate, &change.link, &change.back_link].map(String::clone);
         roots.change = Some(Box::new(change));
+
         for certificate in issued.iter().filter(|pem| !pem.is_empty()) {
             self.record_issued(stamp.at, certificate);
         }
@@ -215,13 +219,16 @@ impl State {
         let change = self.root_change_mut(id)?;
         let finish = change.rotation.finish().filter(|_| change.rotation.phase == phase);
         let RotationOutcome { signer, is_denied, .. } = finish.ok_or(RootRefusal::OutOfStep)?;
+
         if signer != change.generation {
             return self.discard_next_root();
         }
+
         let tokens = tokens.ok_or(RootRefusal::OutOfStep)?;
         self.refuse_old_keys(tokens.iter())?;
         let cluster = self.cluster_mut()?;
         let change = cluster.roots.change.take().ok_or(RootRefusal::NoRotation)?;
+
         let old = std::mem::replace(&mut cluster.root_certificate, change.certificate);
         cluster.root_key = change.key;
         cluster.roots.external = change.external;
@@ -230,6 +237,7 @@ impl State {
         if is_denied {
             deny_root_key(&mut cluster.roots, &old);
         }
+
         // Keep the cross-signed link certificates. They let a node that was offline build a chain
         // of trust from the last root that it knew to the new one.
         if change.link.is_empty() {
@@ -238,12 +246,14 @@ impl State {
             cluster.roots.links.insert(0, change.link);
             cluster.roots.links.truncate(LINKS_MAX);
         }
+
         self.pending_actions.token_changed();
         self.track_replacement(ClusterKey::WorkerToken);
         self.track_replacement(ClusterKey::ManagerToken);
         if is_denied {
             self.track_replacement(ClusterKey::RootCa);
         }
+
         self.pending_actions.root_changed(id);
         self.forget_root_key();
         Ok(())
@@ -305,6 +315,7 @@ impl State {
         now_secs: u64,
     ) -> Option<RotationEvaluation<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
+
         let progress_of = |node: &Arc<Node>| {
             let rank = match node.role {
                 Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
@@ -325,8 +336,10 @@ impl State {
                 },
             )
         };
+
         let nodes: BTreeMap<_, _> = self.nodes.values().map(progress_of).collect();
         let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
+
         let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_finishing = matches!(outlook.step, rotation::RotationAction::Finish(_));
         if is_finishing && now_secs < deadline_secs {
@@ -348,6 +361,7 @@ impl State {
                 });
             }
         }
+
         Some(outlook)
     }
 }

@@ -121,6 +121,7 @@ impl State {
         });
         let length_ns = to.since(self.clock);
         self.time.record_gap(Gap { from: self.clock, to, earlier_expiries });
+
         // The gap does not count as time that a node was away or was waited for. Otherwise, a root
         // rotation would stop waiting for the node, and its tasks would be given up.
         let cluster = self.cluster.as_mut().map(Arc::make_mut);
@@ -128,6 +129,7 @@ impl State {
             let since = Timestamp::from_secs(change.rotation.since_secs);
             change.rotation.since_secs = since.plus(length_ns).secs();
         }
+
         self.change_nodes(|node| {
             if node.status != NodeStatus::Ready && node.trust.last_seen_secs > 0 {
                 let last_seen = Timestamp::from_secs(node.trust.last_seen_secs);
@@ -186,9 +188,11 @@ impl State {
             self.request_renewals(stamp, &nodes);
             self.workload_index = self.index;
         }
+
         if self.workload.records.has_archived_until(now.secs()) {
             self.workload_mut().records.unarchive(now.secs());
         }
+
         let is_future =
             |serial| self.workload.certificate(serial)?.is_future(now.secs()).then_some(());
         if self
@@ -209,9 +213,11 @@ impl State {
             unmoved.extend((moved >= to && rewind.predates_gap(until)).then_some(moved));
             moved
         });
+
         self.rewind_cluster(&rewind);
         self.rewind_workloads(&rewind);
         Arc::make_mut(&mut self.acme).limit_expiries(to.secs(), &self.workload.records);
+
         for class in [Class::Secret, Class::Config] {
             for object in self.of_class(class).clone().iter() {
                 self.values_mut(class).insert(rewind_secret(object, &rewind));
@@ -221,9 +227,11 @@ impl State {
             let secret = rewind_secret(&deleted.secret, &rewind);
             self.trash.insert(DeletedSecret { secret });
         }
+
         self.time.begin_era(to, unmoved);
         self.clock = to;
         self.rewind_history();
+
         self.workload_index = self.index;
         self.delivery_index = self.index;
         self.catalog_index = self.index;
@@ -267,12 +275,14 @@ impl State {
             node.trust.renewal_requested_secs =
                 node.trust.renewal_requested_secs.map(|secs| rewind.adjust_event_secs(secs));
         });
+
         let Some(cluster) = self.cluster.as_mut().map(Arc::make_mut) else { return };
         rewind_meta(&mut cluster.meta, rewind);
         cluster.roots.resumed_at_secs = rewind.adjust_event_secs(cluster.roots.resumed_at_secs);
         if let Some(change) = &mut cluster.roots.change {
             change.rotation.since_secs = rewind.adjust_event_secs(change.rotation.since_secs);
         }
+
         let backups = &mut cluster.backups;
         let events = [&mut backups.set_at]
             .into_iter()
@@ -326,6 +336,7 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
         version.created_at = rewind.adjust_event_time(version.created_at);
         version.tenure = version.tenure.rewound(rewind.to);
     }
+
     if before.versions.lifecycle().is_none() {
         return object;
     }
@@ -340,6 +351,7 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
                 *deleted_at = rewind.adjust_expiry(*deleted_at);
             }
         }
+
         if let Some(rotation) = lifecycle.rotation.as_mut().map(Arc::make_mut) {
             let latest = rewind.to.plus(Timestamp::from_secs(rotation.schedule.every_secs).nanos());
             rotation.next_at = rotation.next_at.min(latest);
@@ -349,5 +361,6 @@ fn rewind_secret(before: &Secret, rewind: &Rewind) -> Secret {
                 .for_each(|time| *time = rewind.adjust_event_time(*time));
         }
     });
+
     object
 }

@@ -35,6 +35,7 @@ impl State {
             usize::try_from(self.growth(action).memory_bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX)
         };
         let values_cost = || sum(action.objects().into_iter().map(|id| self.cost_of_value(id)));
+
         let units = match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
                 objects.len().saturating_add(bytes())
@@ -108,6 +109,7 @@ impl State {
             | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,
         };
+
         let units = units.saturating_add(self.cost_of_followers(action));
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
     }

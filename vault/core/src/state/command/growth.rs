@@ -87,6 +87,7 @@ impl State {
             let old = old.map_or(0, Labels::memory_bytes);
             memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
         };
+
         match action {
             Action::Secret(SecretAction::Create(_, objects)) => {
                 sum(&mut objects.iter().map(new_bytes))

@@ -276,6 +276,7 @@ impl State {
             item.secret().and_then(|id| Some((id, self.secrets().get(id)?.rotation()?)));
         let (id, rotation) =
             scheduled.ok_or_else(|| invalid(format!("{name} has no rotation schedule")))?;
+
         let job = rotation.schedule.job.iter().map(|job| format!("service:{job}"));
         for key in [format!("schedule:{name}")].into_iter().chain(job) {
             if case.items.get(key.as_str()).is_some_and(|item| !item.state.is_closed()) {
@@ -284,9 +285,11 @@ impl State {
                 )));
             }
         }
+
         if rotation.paused_index.is_some() {
             return Err(invalid(format!("the schedule of {name} is paused. See: coffer status")));
         }
+
         let rounds_left =
             if self.is_rotating(item) { item.rounds_left } else { Some(ROUNDS_TO_DISABLE) };
         let item = Item { rounds_left, is_forced, ..item.clone() };
@@ -295,6 +298,7 @@ impl State {
             self.act_on_rotation(stamp, RotationAction::Change(id, RotationChange::Start))?;
         }
         self.put_item(number, item);
+
         let manner = if is_forced { " with --force" } else { "" };
         stamp.audit(format!("case {number}: rounds requested{manner}"));
         Ok(())
@@ -438,6 +442,7 @@ impl State {
         if self.exposure.cases.is_empty() {
             return Ok(());
         }
+
         let activating = |id, target: &dyn Fn(&Secret) -> Option<u32>| {
             let Some(secret) = self.secrets().get(id) else { return Ok(()) };
             let version = target(secret).and_then(|number| secret.version(number));
@@ -446,6 +451,7 @@ impl State {
                 self.refuse_value(rights, id, Some(version.number), &version.form)
             })
         };
+
         match action {
             SecretAction::Batch(batch) => {
                 batch.steps.iter().try_for_each(|step| self.refuse_exposed(rights, step))

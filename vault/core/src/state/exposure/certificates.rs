@@ -44,6 +44,7 @@ impl State {
             case,
             now,
         };
+
         let mut entries = BTreeMap::new();
         for record in self.workload.records.after(None) {
             let request = &record.request;
@@ -55,6 +56,7 @@ impl State {
             let Some(reason) = search.reason(record, &holder).filter(|_| is_valid()) else {
                 continue;
             };
+
             let entry = entries.entry(holder).or_insert_with_key(|holder| {
                 let key = format!("certs:{}", holder.replace(' ', ":"));
                 let item = Item::new(&key, ItemKind::Certificates, scope.into(), reason);
@@ -62,6 +64,7 @@ impl State {
             });
             entry.serials.push(record.serial);
         }
+
         entries.into_values()
     }
 }

@@ -278,11 +278,13 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
     if identity.is_some_and(|identity| identity.is_suspended) {
         return links;
     }
+
     let expiry = identity.map_or(FOREVER, |identity| identity.until);
     let mut add = |from: &Party, target, until: Timestamp| {
         let latest = links.entry((from.clone(), target)).or_default();
         *latest = until.min(expiry).max(*latest);
     };
+
     let party = Party::Subject(name.clone());
     // Every role that writes secrets also reads them, so this covers the values that it wrote.
     for binding in policy.bindings_of(name.as_str()) {
@@ -290,12 +292,14 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
             add(&party, Target::Names(binding.names.clone(), Some(binding.role)), binding.until);
         }
     }
+
     for (delegation, author) in policy.authors_of(name).filter(|(_, author)| !author.is_frozen) {
         let Some(until) = policy.delegation_expiry(name, delegation) else { continue };
         for (from, target) in delegation_links(name, delegation, author) {
             add(&from, target, until);
         }
     }
+
     let Some(identity) = identity else { return links };
     let [socket_group, _] = SubjectName::built_in();
     let is_local = identity.logins.iter().any(|login| matches!(login, Login::User(..)));
@@ -307,9 +311,11 @@ fn subject_links(policy: &Policy, name: &SubjectName) -> LinkSet {
     for (group, until) in lasting.map(|group| (group, FOREVER)).chain(from_provider) {
         add(&party, Target::Through(Party::Subject(group.clone())), until);
     }
+
     for token in &identity.tokens {
         let id = token.digest.to_string().into();
         add(&Party::Token(id), Target::Through(party.clone()), token.until);
     }
+
     links
 }

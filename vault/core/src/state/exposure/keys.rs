@@ -29,6 +29,7 @@ impl State {
             };
             let replaced_at = self.exposure.replaced_keys.get(&key).copied();
             let replaced_at = replaced_at.filter(|at| *at > span.until);
+
             let remedy = format!("coffer {}", command_for(key));
             let mut entry =
                 Entry::for_cluster(&format!("cluster:{key}"), ItemKind::Key, &reason, &remedy);
@@ -36,11 +37,13 @@ impl State {
             if key == ClusterKey::Nodes {
                 entry.exposed_until = span.until.max(joinable_until);
             }
+
             if [ClusterKey::ManagerToken, ClusterKey::WorkerToken].contains(&key) {
                 joinable_until = joinable_until.max(replaced_at.unwrap_or(FOREVER));
                 entry.item.closed =
                     replaced_at.map(|at| Signature::of_coffer(at, "it was rotated"));
             }
+
             let is_review = [ClusterKey::Nodes, ClusterKey::Settings].contains(&key);
             entry.item.state = match replaced_at {
                 Some(_) if entry.item.closed.is_some() => ItemState::Disabled,
@@ -52,6 +55,7 @@ impl State {
             };
             entries.push(entry);
         }
+
         entries
     }
 

@@ -95,6 +95,7 @@ impl Reach {
         if party.workload().is_some() {
             return next;
         }
+
         for ((_, target), period) in state.exposure.links.of(party) {
             let Some(span) = route.span.overlap(period) else { continue };
             let lasting = Span { until: period.until, ..span };
@@ -123,6 +124,7 @@ impl Reach {
                 Target::Gift(..) | Target::Secret(..) => {}
             }
         }
+
         next
     }
 
@@ -255,12 +257,14 @@ impl Reach {
                 rights.map(|(_, route)| route).chain(workloads.flat_map(|(_, routes)| routes));
             return routes.map(|route| (route, sighting.span, Some(MERGED))).collect();
         };
+
         let folded = if name.contains('/') { name.to_owned() } else { name.to_ascii_lowercase() };
         let prefixes = folded.rmatch_indices(['/', '-', '_', '.']);
         let prefixes = prefixes.filter_map(|(index, _)| folded.get(..=index));
         let rights = [folded.as_str()].into_iter().chain(prefixes).chain([""]);
         let rights = rights.filter_map(|prefix| self.rights.get(prefix)).flatten();
         let rights = rights.filter(|(names, _)| names.covers(name));
+
         let grants =
             self.grants.get(&id).into_iter().flatten().filter_map(
                 |(version, route)| match version {
@@ -280,6 +284,7 @@ impl Reach {
                     None => Some((route, sighting.span, Some(MERGED))),
                 },
             );
+
         rights.map(|(_, route)| (route, sighting.span, None)).chain(grants).collect()
     }
 

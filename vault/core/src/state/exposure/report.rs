@@ -244,19 +244,23 @@ impl State {
         if item.kind == ItemKind::Key && item.state == ItemState::Replaced {
             entry.remedy = format!("coffer exposure confirm {case} {}", item.key);
         }
+
         let Some(id) = item.secret() else { return };
         let secret = self.secrets().get(id);
         if let Some(secret) = secret {
             item.scope = secret.name.shared();
         }
+
         // A later round of the schedule must wait for its holders again.
         item.is_forced &= self.is_rotating(item);
         let (state, holders) = self.assess(id, item);
         entry.holders = holders;
+
         let is_back = state == ItemState::Exposed && item.state != ItemState::Accepted;
         if item.state.is_closed() && !is_back {
             return;
         }
+
         item.state = state;
         let rotation = secret.and_then(|secret| secret.rotation()).filter(|_| state.is_closed());
         item.closed = rotation.map(|rotation| {
@@ -326,6 +330,7 @@ fn merge_item(stored: Option<&Item>, entry: &mut Entry) {
             | ItemState::Removed
             | ItemState::Adopted => false,
         };
+
         if stays_closed {
             item.state = stored.state;
             item.closed.clone_from(&stored.closed);
@@ -333,12 +338,14 @@ fn merge_item(stored: Option<&Item>, entry: &mut Entry) {
         if item.is_secret() && !has_new_value && !stored.reason.is_gap {
             item.reason = Arc::clone(&stored.reason);
         }
+
         item.versions.extend(stored.versions.iter().rev().take(ITEM_VERSIONS_MAX));
         item.fingerprints.extend(&stored.fingerprints);
         item.rounds_left = stored.rounds_left;
         item.is_forced = stored.is_forced;
         item.index = stored.index;
     }
+
     item.versions.sort_unstable();
     item.versions.dedup();
     item.fingerprints.sort_unstable();

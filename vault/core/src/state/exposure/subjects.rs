@@ -39,10 +39,12 @@ impl Rights {
         if let Some((name, version)) = reference.rsplit_once('@') {
             return self.find_version(state, name, version);
         }
+
         let typed = reference.split_once(':');
         let typed = typed.filter(|(kind, _)| ["identity", "token", "node"].contains(kind));
         let (kind, name) = typed.unwrap_or(("", reference));
         let may_see_people = self.require_some(Verb::See, Kind::Access);
+
         let mut found = BTreeSet::new();
         if ["", "identity"].contains(&kind) && may_see_people.is_ok() {
             // An identity may have existed only between a backup and its restore.
@@ -52,10 +54,12 @@ impl Rights {
                 name.filter(|name| is_assumed || state.remembers(name)).map(Subject::Identity),
             );
         }
+
         if ["", "token"].contains(&kind) && may_see_people.is_ok() {
             found
                 .extend(state.token_identity(name).map(|owner| Subject::Token(name.into(), owner)));
         }
+
         if ["", "node"].contains(&kind) && self.may(Verb::See, Kind::Node, "") {
             let nodes = state.nodes().map(|node| (node.id, node.has_name(name)));
             let removed =
@@ -71,6 +75,7 @@ impl Rights {
                     .map(Subject::Node),
             );
         }
+
         if found.len() > 1 {
             let choices: Vec<_> =
                 found.iter().take(5).map(|subject| state.describe_choice(subject)).collect();
@@ -82,6 +87,7 @@ impl Rights {
         if let Some(subject) = found.pop_first() {
             return Ok(subject);
         }
+
         may_see_people?;
         let hint = state.exposure.gap.as_ref().map(|gap| {
             format!(

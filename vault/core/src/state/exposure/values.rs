@@ -83,6 +83,7 @@ impl SecretItems {
             let key = [secret.id.as_str(), suffix].concat();
             Item::new(&key, kind, secret.name.shared(), Arc::clone(&reason))
         });
+
         let is_unsure = |reason: &Reason| reason.text.contains(UNSURE);
         let has_doubt = is_unsure(&item.reason) || is_unsure(&reason);
         // The current version matters most.
@@ -93,6 +94,7 @@ impl SecretItems {
             Arc::make_mut(&mut item.reason).text =
                 format!("{} ({UNSURE} for some of these versions)", item.reason.text);
         }
+
         item.versions.push(number);
         item.fingerprints.extend(fingerprints);
     }
@@ -121,9 +123,11 @@ impl State {
             }
             secrets.push((secret.as_ref(), items));
         }
+
         secrets.extend(
             self.trash.oldest_first().map(|deleted| (&deleted.secret, SecretItems::default())),
         );
+
         for (fingerprint, sightings) in &self.exposure.sightings.past {
             let covered = sightings
                 .iter()
@@ -136,10 +140,12 @@ impl State {
                 leaked.add(&[*fingerprint], &name, &reason);
             }
         }
+
         let recorded = case.iter().flat_map(|case| case.items.values());
         for item in recorded.filter(|item| reach.has_gap() || !item.reason.is_gap) {
             leaked.add(&item.fingerprints, &item.scope, &item.reason);
         }
+
         leaked.sort();
         secrets
             .into_iter()
@@ -157,12 +163,14 @@ impl State {
             numbers.extend(self.held_counts(secret.id).map(|holder| holder.version));
             numbers.extend(self.consumed_versions(secret.id).map(|held| held.version));
         }
+
         let is_disabled =
             |number| secret.rotation().is_some_and(|rotation| rotation.has_disabled(number));
         numbers.extend(destroyed.keys().filter(|number| !is_disabled(**number)));
         let gone = numbers.into_iter().filter(|number| {
             (1..secret.next).contains(number) && secret.version(*number).is_none()
         });
+
         gone.flat_map(move |number| {
             let created_at = destroyed.get(&number).copied().unwrap_or_default();
             let span = Span { is_merged: true, ..Span::since(created_at.min(self.clock)) };
@@ -187,6 +195,7 @@ impl State {
     pub(super) fn assess(&self, id: ObjectId, item: &Item) -> (ItemState, Vec<(String, Holder)>) {
         let is_exposed = |number: u32| item.versions.binary_search(&number).is_ok();
         let secret = self.secrets().get(id);
+
         let mut holders = Vec::new();
         if self.held_counts(id).next().is_some() || self.consumed_versions(id).next().is_some() {
             let meta = Meta { version_index: 0, created_at: self.clock, updated_at: self.clock };
@@ -203,10 +212,12 @@ impl State {
                 holders.extend(holding.map(|holder| (name.clone(), holder)));
             }
         }
+
         let is_held = holders.iter().any(|(_, holder)| !holder.needed.is_empty());
         let is_disabled = secret.and_then(|secret| secret.rotation()).is_some_and(|rotation| {
             item.versions.iter().all(|number| rotation.has_disabled(*number))
         });
+
         let is_granted = secret.is_some_and(|secret| {
             let services = self.services_granted(id).filter(|service| !self.is_frozen(service.id));
             let grants = services.flat_map(|service| &service.spec.task.grants);
@@ -215,6 +226,7 @@ impl State {
                 .filter_map(|grant| secret.resolve(&grant.version))
                 .any(|version| is_exposed(version.number))
         });
+
         let state = if self.is_current(item) {
             ItemState::Exposed
         } else if is_disabled {
@@ -241,6 +253,7 @@ impl State {
         let has_had_rounds = item.rounds_left == Some(0);
         let current = secret.and_then(|secret| secret.current_version());
         let is_object = current.is_some_and(|version| version.form.is_object());
+
         match secret.and_then(|secret| Some((secret, secret.rotation()?))) {
             Some((secret, _)) if self.round_waits_for(secret).is_some() => {
                 format!("coffer exposure rotate --force {case} {name}")

@@ -28,10 +28,12 @@ impl State {
         {
             self.require_unreferenced(secret, &[number].into())?;
         }
+
         if let Some(version) = secret.versions.last_mut() {
             version.created_at = origin.created_at;
         }
         secret.meta.created_at = secret.meta.created_at.min(origin.created_at);
+
         // The writer controls the secret's own rules, but must not escape those of the mount.
         let secs =
             self.mount_of(Class::Secret, secret).map_or(0, |mount| mount.rules.delete_after_secs);
@@ -42,6 +44,7 @@ impl State {
                 None => lifecycle.deleted.remove(&number),
             }
         });
+
         if origin.is_destroyed {
             secret.destroy(number);
         }

@@ -179,6 +179,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let kind = Class::Secret.into();
         let name = secret.name.clone();
+
         let dependents = self.services_granted(secret.id).filter(|service| {
             let running =
                 self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
@@ -195,10 +196,12 @@ impl State {
         if !services.is_empty() {
             return Err(Refusal::InUse { kind, name, services });
         }
+
         if let Some(number) = secret.canary_version().filter(|number| numbers.contains(number)) {
             let reason = "being tested by a canary: roll back to abort the canary first".to_owned();
             return Err(Refusal::VersionNeeded { kind, name, number, reason });
         }
+
         if numbers.contains(&secret.current()) { self.refuse_api_secret(secret) } else { Ok(()) }
     }
 }

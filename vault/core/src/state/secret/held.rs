@@ -91,11 +91,13 @@ impl State {
         // task's output only as long as the task is assigned to it.
         let needs_spec = !reached.has_ended() || self.is_on_engine(task);
         let spec = self.task_spec(task).filter(|_| needs_spec).cloned();
+
         // Omit the spec of a stopping task if one of its secrets or configs was removed. This makes
         // the node delete the task's files.
         let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
         let exists = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
         let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(exists));
+
         let grants = spec.as_ref().map_or(&[][..], |spec| &spec.grants);
         let is_live = spec.as_ref().is_some_and(|spec| matches!(spec.follow, Follow::Live(_)));
         let is_displaced = self.is_displaced(task);
@@ -103,6 +105,7 @@ impl State {
             .iter()
             .map(|grant| self.version_for(task, is_live, grant, orders).filter(|_| !is_displaced));
         let versions: Vec<_> = versions.collect();
+
         let service = self.services.get(task.service.object());
         let facts = TaskMetadata {
             service: task.service,
@@ -114,6 +117,7 @@ impl State {
                 .map_or("", Names::prefix)
                 .to_owned(),
         };
+
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
         let (seen, changed_at) = self.last_change(task.service, grants);
         let desired = if service.is_none() {
@@ -127,6 +131,7 @@ impl State {
         } else {
             task.desired
         };
+
         Assignment {
             facts: Some(Arc::new(facts)),
             desired,
@@ -178,6 +183,7 @@ impl State {
         if self.is_on_engine(task) {
             return self.version_on_engine(task, grant);
         }
+
         let is_new = task.status.state <= TaskState::Assigned;
         let is_staying = task.desired == TaskState::Running;
         if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service))
@@ -186,6 +192,7 @@ impl State {
                 is_live.then(|| self.canary_version_for(task, grant, orders)).flatten();
             return canary_version.or_else(|| self.granted_version(task.service, grant));
         }
+
         // A task that has not started yet receives the versions that it was created with.
         let is_starting = is_new && is_staying;
         let held = task.held.iter().filter(|held| is_starting && grant.delivers(held));
@@ -277,6 +284,7 @@ impl State {
                     .any_value(held.object)
                     .is_some_and(|object| object.canary_version() == Some(held.version))
         };
+
         let rank = |task: &Arc<Task>| {
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
             let holders = usage.map_or(&[][..], |usage| &usage.holders);
@@ -294,10 +302,12 @@ impl State {
                 task.node,
             )
         };
+
         let is_staying = |task: &&Arc<Task>| match self.volume_of(task) {
             Some(_) => self.is_ready(task.node) && !self.is_displaced(task),
             None => task.desired < TaskState::Remove && !self.is_on_engine(task),
         };
+
         let ranked: BTreeSet<_> =
             self.tasks.of_service(service).filter(is_staying).map(rank).collect();
         let mut seen = BTreeSet::new();

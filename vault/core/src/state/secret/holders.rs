@@ -81,6 +81,7 @@ impl Evidence<'_> {
         let is_delivery_only = self.is_delivery_only || desired.is_delivery_only;
         let has_opened_other = !desired.covers(self.opened);
         let exempt = desired.exempt.clone().map(Cause::Exempt);
+
         let (state, cause) = if self.failure.is_some() {
             (HolderState::Failing, self.failure)
         } else if self.delay.is_some() {
@@ -100,8 +101,10 @@ impl Evidence<'_> {
             let remark = if is_delivery_only { Some(Cause::DeliveryOnly) } else { unobserved };
             (HolderState::Delivered, self.action.or(exempt).or(remark))
         };
+
         let is_waived = is_delivery_only && !cause.as_ref().is_some_and(Cause::is_pending);
         let needed = if is_waived { Vec::new() } else { [self.given, self.opened].concat() };
+
         // A failing holder is listed under the versions that it failed with.
         let opened = if state == HolderState::Failing { &[] } else { self.opened };
         let mut in_use = HeldVersion::in_use(self.given, opened);
@@ -109,6 +112,7 @@ impl Evidence<'_> {
         in_use.sort_by_key(|held| {
             (held.is_standby, desired.versions.contains(held), Some(held) != main)
         });
+
         let mut listed = BTreeSet::new();
         Holder {
             kind: self.kind,
@@ -208,6 +212,7 @@ impl Holder {
         if self.state != HolderState::Stale || cause.is_pending() || *cause == Cause::Copied {
             return cause.to_string();
         }
+
         let name = quoted(&self.name);
         let (command, setting) = match self.kind {
             HolderKind::Container if swarm_slot(&self.name).is_some() => {
@@ -231,6 +236,7 @@ impl Holder {
                 );
             }
         };
+
         format!("{cause}; restart it with '{command}', or {setting}")
     }
 }
@@ -253,17 +259,20 @@ impl State {
         for id in services {
             groups.extend(self.task_holders(id, object, &mut by_copy));
         }
+
         let mut paused = BTreeMap::new();
         for (node, usage, reported) in reports {
             let given = reported.given(object.id);
             if given.is_empty() {
                 continue;
             }
+
             let volume = self.service_named(&usage.volume);
             let copy = volume.and_then(|volume| by_copy.get(&(volume.id, node))).cloned();
             let (desired, delay) = copy.unwrap_or_else(|| {
                 (Desired::new(object, &grants_of(volume, object.id), |_| None), None)
             });
+
             let is_paused = *paused
                 .entry((&usage.volume, usage.is_rollback, usage.is_needed))
                 .or_insert_with(|| self.are_restarts_paused(usage));
@@ -274,8 +283,10 @@ impl State {
             if !desired.covers(HeldVersion::of_object(&usage.shown, object.id)) {
                 evidence.delay = evidence.delay.or(delay).or(Some(Cause::Delivering));
             }
+
             groups.entry(usage.volume.clone()).or_default().holders.push(evidence.assess(&desired));
         }
+
         groups
     }
 
@@ -291,6 +302,7 @@ impl State {
         let name = self.holder_name(id);
         let grants = grants_of(service, object.id);
         let long_running = service.filter(|service| !grants.is_empty() && !service.spec.is_job());
+
         let mut holders = Vec::new();
         for task in self.tasks.of_service(id).filter(|task| !task.status.state.has_ended()) {
             let desired = Desired::new(object, &grants, |grant| {
@@ -301,6 +313,7 @@ impl State {
             if evidence.given.is_empty() && grants.is_empty() {
                 continue;
             }
+
             let is_complete = grants.is_empty()
                 || desired.versions.iter().all(|held| evidence.given.contains(held));
             evidence.delay = if is_complete && desired.covers(evidence.given) {
@@ -308,12 +321,14 @@ impl State {
             } else {
                 Some(self.task_delay(service, task, object))
             };
+
             let is_settling = service.is_some_and(|service| is_monitored(service, task));
             evidence.action = is_settling.then_some(Cause::Settling);
             let delay = evidence.delay.clone();
             holders.push(evidence.assess(&desired));
             by_copy.insert((id, task.node), (desired, delay));
         }
+
         let mut missing = 0;
         if let Some(service) = long_running {
             let desired = Desired::new(object, &grants, |_| None);
@@ -322,6 +337,7 @@ impl State {
             let listed = holders.len().try_into().unwrap_or(u64::MAX);
             missing = desired_tasks(self, service).saturating_sub(listed);
         }
+
         let is_relevant = !grants.is_empty() || !holders.is_empty();
         is_relevant.then_some((name, HolderGroup { holders, missing }))
     }
@@ -337,11 +353,13 @@ impl State {
         let current =
             record.map(|record| HeldVersion::of_certificate(&grant.target, record.serial));
         let desired = Desired { versions: Vec::from_iter(current), ..Desired::default() };
+
         let delay = if self.is_ready(task.node) {
             (!certificate.is_current(self, now_secs)).then_some(Cause::Delivering)
         } else {
             Some(Cause::NodeDown)
         };
+
         let error = certificate.holding.map(|holding| holding.report.error.clone());
         let files = Evidence {
             failure: error.filter(|error| !error.is_empty() && delay.is_none()).map(Cause::Failed),
@@ -349,6 +367,7 @@ impl State {
             ..self.task_evidence(task, service.spec.name.as_str(), slot)
         };
         let mut evidence = vec![files];
+
         if let Some(usage) = self
             .volume_report(task.node)
             .and_then(|report| report.volume(service.spec.name.as_str()))
@@ -362,6 +381,7 @@ impl State {
                 }));
             }
         }
+
         let assess = |evidence: Evidence<'_>| {
             Evidence { given: &desired.versions, delay: delay.clone(), ..evidence }.assess(&desired)
         };
@@ -382,6 +402,7 @@ impl State {
         if reports.is_empty() {
             return BTreeMap::new();
         }
+
         let opened = reports.iter().flat_map(|(.., reported)| &reported.opened);
         let mut objects: BTreeSet<_> = opened.map(|held| held.object).collect();
         objects.extend(volume.spec.task.grants.iter().map(|grant| grant.object));
@@ -389,14 +410,17 @@ impl State {
             let object = self.any_value(id)?;
             self.holders_among(object, [volume.id], reports.iter().copied()).remove(name)
         });
+
         let certified = self
             .task_certificates(volume)
             .flat_map(|certificate| self.certificate_holders(&certificate, now_secs));
+
         let mut worst = BTreeMap::new();
         for (node, usage) in self.volume_uses(name) {
             let holders = self.assess_names(volume, node, usage);
             worst.extend(holders.map(|holder| ((node, holder.name.clone()), holder)));
         }
+
         for holder in groups.flat_map(|group| group.holders).chain(certified) {
             if let Some(existing) = worst.get_mut(&(holder.node, holder.name.clone()))
                 && existing.kind == holder.kind
@@ -405,6 +429,7 @@ impl State {
                 *existing = holder;
             }
         }
+
         worst
     }
 
@@ -420,6 +445,7 @@ impl State {
             versions.iter().map(|held| held.object).filter(|id| *id != volume.id.object()).collect()
         };
         let shown = objects(&usage.shown);
+
         let mut copies = self
             .tasks
             .of_service(volume.id)
@@ -427,6 +453,7 @@ impl State {
         let is_report_late = !volume.spec.live_folders().is_empty()
             && !shown.is_empty()
             && copies.any(|task| objects(&task.held) != shown);
+
         let is_paused = self.are_restarts_paused(usage);
         usage.holders.iter().map(move |reported| {
             let is_outdated = reported.awaits_restart && reported.failure.is_none()
@@ -434,6 +461,7 @@ impl State {
             let mut evidence = self.holder_evidence(node, usage, reported, is_outdated, is_paused);
             evidence.delay = evidence.delay.or_else(|| is_report_late.then_some(Cause::Delivering));
             let mut holder = evidence.assess(&Desired::default());
+
             if reported.has_old_variables
                 && holder.state == HolderState::Delivered
                 && !reported.is_delivery_only
@@ -546,15 +574,18 @@ impl State {
         if spec.is_volume() || object.current() == 1 && object.next == 2 {
             return Vec::new();
         }
+
         let mut tasks: Vec<_> = self.tasks.of_service(service.id).collect();
         tasks.sort_by_key(|task| task.created_index);
         let slot = |task: &Task| (task.slot, spec.is_global().then_some(task.node));
         let newest: BTreeMap<_, _> = tasks.into_iter().map(|task| (slot(task), task)).collect();
+
         let will_restart = spec.restart.retries_forever();
         let is_updating = service.update.as_ref().is_some_and(Update::is_in_progress);
         let retained = newest
             .into_values()
             .filter(|task| task.desired < TaskState::Remove && task.slot <= spec.replicas);
+
         let unreplaced = retained.filter_map(|task| {
             let evidence = || self.task_evidence(task, spec.name.as_str(), object.id);
             if task.status.state == TaskState::Shutdown && is_updating {
@@ -563,6 +594,7 @@ impl State {
             if ![TaskState::Failed, TaskState::Rejected].contains(&task.status.state) {
                 return None;
             }
+
             // The task's own error is left out, because it can quote a health check's output.
             let failure = if task.status.at >= object.meta.updated_at {
                 Cause::Failed(format!("it failed; see: coffer service ps {}", spec.name))
@@ -608,6 +640,7 @@ impl State {
         let Some(service) = service.filter(|_| task.desired == TaskState::Running) else {
             return Cause::Stopping;
         };
+
         let is_live = self.gets_live_updates(task) && task.spec_index == service.spec_index;
         if task.status.state < TaskState::Running {
             Cause::Starting

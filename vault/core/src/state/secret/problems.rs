@@ -154,6 +154,7 @@ impl State {
     pub fn audit_blind_spots(&self, service: &Service, object: ObjectId) -> BTreeSet<String> {
         let name = &service.spec.name;
         let is_volume = service.spec.is_volume();
+
         let explain = |node| {
             let host = self.node_name(node);
             let report = self.volume_report(node);
@@ -171,6 +172,7 @@ impl State {
             let kind = service.spec.kind();
             Some(format!("opens by {kind} {name} are not recorded: {reason}"))
         };
+
         let describe_copy = |grant: &Grant| {
             if grant.object == object {
                 grant.variable.as_ref().filter(|_| !is_volume)?;
@@ -181,6 +183,7 @@ impl State {
             self.any_value(grant.object).filter(|other| other.is_template)?;
             Some(format!("{name} may read it through the template {}", grant.name))
         };
+
         let copies = service.spec.task.grants.iter().filter_map(describe_copy);
         self.nodes_running(service).into_iter().filter_map(explain).chain(copies).collect()
     }
@@ -195,9 +198,11 @@ impl State {
             slow_to_stop: self.slow_to_stop(now),
             ..DeliveryProblems::default()
         };
+
         self.add_volume_problems(&mut problems);
         self.add_holder_problems(&mut problems, now);
         self.add_reported_problems(&mut problems);
+
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
             if self.canary_outcome(object.id).is_some_and(|outcome| {
                 outcome.result == CanaryResult::Untested
@@ -207,6 +212,7 @@ impl State {
             {
                 problems.untested_canaries.push((class, object.name.to_string()));
             }
+
             let outcome = self
                 .reverted_canary(object)
                 .filter(|outcome| object.version(outcome.version).is_some());
@@ -214,6 +220,7 @@ impl State {
                 problems.failed_canaries.push((class, object.name.to_string()));
             }
         }
+
         problems
     }
 
@@ -224,12 +231,14 @@ impl State {
             self.any_value(held.object).is_some_and(|object| !is_latest(object, held))
         });
         let old: BTreeSet<_> = old.map(|held| held.object).collect();
+
         let failed = self
             .tasks
             .iter()
             .filter(|task| [TaskState::Failed, TaskState::Rejected].contains(&task.status.state));
         let grants = failed.filter_map(|task| self.task_spec(task)).flat_map(|spec| &spec.grants);
         let suspects = grants.map(|grant| grant.object).chain(old.iter().copied());
+
         for (class, object) in self.values_of(suspects.collect()) {
             let groups = self.holders(object);
             let holders = || groups.values().flat_map(|group| &group.holders);
@@ -239,6 +248,7 @@ impl State {
                     holder.needed.iter().any(|held| !is_latest(object, held))
                         && (holder.needs_operator() || is_late && holder.is_pending())
                 });
+
             let entry = || (class, object.name.to_string());
             if is_lagging {
                 problems.lagging.push(entry());
@@ -251,6 +261,7 @@ impl State {
                 problems.failing_tasks.push(entry());
             }
         }
+
         let on_time = self
             .scheduled_secrets()
             .filter(|secret| secret.rotation().is_some_and(|rotation| rotation.failure.is_none()));

@@ -95,15 +95,18 @@ impl HolderSearch<'_> {
         if self.secret.rotation().is_some_and(|rotation| rotation.is_forced) {
             return None;
         }
+
         let state = self.state;
         let id = self.secret.id;
         let mut services = state.services_holding(id);
         services.retain(|service| !state.is_left_behind(self.secret, *service));
+
         // Tasks that have exited count, because a volume's files outlive its task.
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
         let task_blockers = services.iter().filter_map(|service| self.find_task_blocker(*service));
+
         let groups = state.holders(self.secret);
         let holders =
             groups.iter().filter(|(name, _)| self.waits_for(name)).flat_map(|(name, group)| {
@@ -137,10 +140,12 @@ impl HolderSearch<'_> {
         if expected.is_standby && service.is_some_and(|service| service.spec.is_job()) {
             return None;
         }
+
         let mut grants =
             service.iter().flat_map(|service| service.task_specs()).flat_map(|spec| &spec.grants);
         let is_granted = grants.any(|grant| grant.delivers(expected));
         let moved_index = state.last_move(secret, id, |number| number != expected.version);
+
         let blocking = state.tasks.of_service(id).filter(|task| {
             let is_in_transit =
                 !expected.is_standby && state.may_hold_unreported(task) && task.seen < moved_index;
@@ -150,6 +155,7 @@ impl HolderSearch<'_> {
             is_in_transit || is_lost && is_granted
         });
         let task = blocking.min_by_key(|task| (!self.is_down(task.node), task.node))?;
+
         let name = state.holder_name(id);
         let advice = if service.is_none() || task.desired > TaskState::Running {
             "wait for it to stop".to_owned()
@@ -161,6 +167,7 @@ impl HolderSearch<'_> {
 
     fn find_volume_blocker(&self, node: NodeId) -> Option<Blocker> {
         let report = self.state.volume_report(node)?;
+
         // A container or unit may have started with these versions since the report.
         let stale = report
             .volumes
@@ -174,6 +181,7 @@ impl HolderSearch<'_> {
                     "check that node's log",
                 )
             });
+
         let is_relevant = |usage: &VolumeUse| {
             let consumed = usage.holders.iter().flat_map(|holder| &holder.held);
             usage.shown.iter().chain(consumed).any(|held| self.covers(held))
@@ -189,6 +197,7 @@ impl HolderSearch<'_> {
                     &format!("repair that node ({reason})"),
                 )
             });
+
         most_urgent(stale.into_iter().chain(blind_spot))
     }
 
@@ -204,6 +213,7 @@ impl HolderSearch<'_> {
         {
             return None;
         }
+
         let is_stale = holder.state == HolderState::Stale && !holder.is_pending();
         // These texts do not change from one moment to the next, since a change costs a log entry.
         let advice = match holder.kind {
@@ -214,11 +224,13 @@ impl HolderSearch<'_> {
                 format!("see 'coffer volume ps {service}'")
             }
         };
+
         let name = if holder.kind == HolderKind::Task && !is_stale {
             format!("a task of {service}")
         } else {
             format!("{} {}", holder.kind, holder.name)
         };
+
         let mut blocker = self.lagging_holder_blocker(service, &name, holder.node, &advice);
         if is_stale {
             blocker.grace_secs = self.secret.rotation().map_or(0, |rotation| {

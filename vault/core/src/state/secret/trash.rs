@@ -236,6 +236,7 @@ impl State {
                 return Err(Refusal::NamedTwice { kind, name: name.clone() });
             }
         }
+
         for id in ids {
             let Some(deleted) = self.trash.remove(*id) else { continue };
             let DeletedSecret { secret } = Arc::unwrap_or_clone(deleted);
@@ -243,12 +244,14 @@ impl State {
             stamp.record_event(kind, EventAction::Create, secret.id, secret.name.shared());
             let mut secret = Secret { meta, ..secret };
             secret.pause_rotation(stamp.index);
+
             // Its versions count as new ones, and no longer as those in the trash.
             self.exposure.sightings.update(None, &mut secret, stamp.at);
             self.exposure.sightings.release_all(&secret);
             self.reopen_cases(&secret);
             self.secrets.insert(secret);
         }
+
         self.delivery_index = stamp.index;
         Ok(Outcome::Done)
     }

@@ -64,6 +64,7 @@ impl State {
         let mut copies: BTreeMap<_, _> = placed.map(|node| (node.id, None)).collect();
         let live = self.tasks.of_service(volume.id).filter(|task| !task.status.state.has_ended());
         copies.extend(live.map(|task| (task.node, Some(task.as_ref()))));
+
         let (last_change, _) = self.last_change(volume.id, &volume.spec.task.grants);
         let state_of = |node, copy: Option<&Task>| match copy {
             _ if !self.is_ready(node) => CopyState::Down,
@@ -81,6 +82,7 @@ impl State {
             }
             Some(_) | None => CopyState::Updating,
         };
+
         let copies = copies.into_iter().map(|(node, copy)| (state_of(node, copy), node, copy));
         let mut copies: Vec<_> = copies.collect();
         copies.sort_by_key(|(state, ..)| *state);
@@ -101,12 +103,14 @@ impl State {
             if !is_placed(self) || is_placed(after) {
                 continue;
             }
+
             let names =
                 usage.holders.iter().map(|holder| format!("{} {}", holder.kind, holder.name));
             let names = names.chain(
                 (usage.is_truncated || !report.blind_spot.is_empty())
                     .then(|| "unknown holders".to_owned()),
             );
+
             let node = self.node_name(id);
             if rights.may(Verb::See, Kind::Service, &usage.volume) {
                 holders.extend(
@@ -116,6 +120,7 @@ impl State {
                 holders.extend(names.map(|_| format!("a holder on {node} (hidden from you)")));
             }
         }
+
         if holders.is_empty() {
             return Ok(());
         }

@@ -234,6 +234,7 @@ impl<'a> Selection<'a> {
             .iter()
             .filter_map(|entry| VariableName::parse(entry.split('=').next()?).ok());
         let variables = spec.task.grants.iter().filter_map(|grant| grant.variable.clone());
+
         let (remaining, gone): (Vec<_>, Vec<_>) = followed.clone().partition(|grant| {
             let mut folders = spec.task.environment.folders.iter();
             state.secrets().get(grant.object).is_some()
@@ -241,6 +242,7 @@ impl<'a> Selection<'a> {
                     folder.relative(grant.name.as_str()) == Some(grant.target.as_str())
                 })
         });
+
         Self {
             spec,
             reserved: remaining.iter().map(|grant| grant.target.as_str()).collect(),
@@ -281,8 +283,10 @@ impl<'a> Selection<'a> {
             .filter(|secret| state.refuse_deleted(secret, secret.current(), state.clock).is_ok())
             .filter_map(|secret| Some((secret, folder.relative(secret.name.as_str())?)))
             .collect();
+
         candidates
             .sort_by_cached_key(|(secret, path)| !self.delivered.contains_key(&(secret.id, path)));
+
         let mut sources = BTreeMap::new();
         for (secret, path) in candidates {
             match self.grant_for(state, secret, path, &sources) {
@@ -299,6 +303,7 @@ impl<'a> Selection<'a> {
                 }
             }
         }
+
         self.variables.extend(sources.into_keys());
     }
 
@@ -316,6 +321,7 @@ impl<'a> Selection<'a> {
         if secret.is_template {
             return Err(Omission::Template);
         }
+
         let is_delivered = self.delivered.contains_key(&(secret.id, path));
         let is_free = self.has_room_for(path)
             && (is_delivered || !self.conflicts_with_earlier_folder(state, secret, path));
@@ -334,6 +340,7 @@ impl<'a> Selection<'a> {
             field: None,
             is_delivery_only: false,
         };
+
         let environment = &self.spec.task.environment;
         if environment.tag.is_some() {
             // Only a placeholder can use the secret, so its name needs no approval.
@@ -342,6 +349,7 @@ impl<'a> Selection<'a> {
         if !environment.has_variables {
             return Ok(Some(grant));
         }
+
         let variable = variable_for(path).ok_or(Omission::Name)?;
         if self.variables.contains(&variable) {
             return Ok(None);
@@ -353,6 +361,7 @@ impl<'a> Selection<'a> {
         if !is_allowed && is_dangerous(&variable) {
             return Err(Omission::Dangerous(variable));
         }
+
         let needs_word = !is_allowed && variable.as_str() == STAGE;
         let grant = self.hold_back_unfit(state, secret, grant, needs_word)?;
         Ok(Some(Grant { variable: Some(variable), ..grant }))

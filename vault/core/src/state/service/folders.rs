@@ -88,6 +88,7 @@ impl Rights {
             if is_examined && service.spec.task.environment.tag.is_some() {
                 notices.warnings.extend(self.describe_unused(state, service, names));
             }
+
             notices.warnings.truncate(NOTICES_MAX);
             notices.followers.push(follower);
             if service.spec.is_volume()
@@ -96,6 +97,7 @@ impl Rights {
                 notices.volumes.push(service.id);
             }
         }
+
         notices.followers.sort();
         notices
     }
@@ -284,6 +286,7 @@ impl State {
         {
             return Ok((spec, false));
         }
+
         let before = existing.map(|service| &service.spec.task);
         let invalid = |text: String| Refusal::from(RefusalKind::Invalid.with_message(text));
         let is_new =
@@ -295,6 +298,7 @@ impl State {
                 )));
             }
         }
+
         for folder in spec.live_folders() {
             let others = self
                 .followed
@@ -310,6 +314,7 @@ impl State {
                 )));
             }
         }
+
         // Scaling or restarting a pinned service keeps its versions.
         let is_kept = before.is_some_and(|before| {
             task.follow == Follow::Pinned
@@ -318,6 +323,7 @@ impl State {
         if is_kept {
             return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
         }
+
         let may_add = stamp.approves_folders
             && existing.is_none_or(|service| !self.is_frozen(service.id))
             || existing.is_some_and(|service| self.is_approved(service, &spec));
@@ -331,6 +337,7 @@ impl State {
                 FolderProblem::Outgrown
             )));
         }
+
         let spec = expansion.spec.checked().map_err(|error| invalid(error.to_string()))?;
         Ok((spec, expansion.is_incomplete))
     }

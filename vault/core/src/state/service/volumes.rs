@@ -135,6 +135,7 @@ impl State {
                 changes.extend(reloads.into_iter().map(|(old, new)| (&old.opened, &new.opened)));
             }
         }
+
         let newest = |held: &HeldVersion| {
             let object = self.any_value(held.object)?;
             let version = if held.is_standby { object.standby() } else { object.current() };
@@ -144,6 +145,7 @@ impl State {
         let can_wait = changes.iter().all(|(before, after)| {
             before.len() == after.len() && before.iter().zip(*after).all(is_caught_up)
         });
+
         let opened = changes.into_iter().flat_map(|(_, after)| after).filter(|_| can_wait);
         opened.filter_map(|held| Some(self.any_value(held.object)?.meta.version_index)).max()
     }

@@ -162,6 +162,7 @@ impl State {
         let rotating =
             self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
+
         let is_old = |record: &&Arc<Record>| {
             let status = self.certificate_status(record, now_secs);
             let is_accepted = status.is_in_use() || status == CertificateStatus::Replaced;
@@ -170,12 +171,14 @@ impl State {
         };
         let mut old = self.workload.records.after(None).filter(is_old).peekable();
         let has_old = old.peek().is_some();
+
         let mut counts = BTreeMap::new();
         for record in old.filter(|record| record.request.holder.service().is_none()) {
             let holder = (record.request.scope(), record.request.holder_name());
             let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
             *count = count.saturating_add(1);
         }
+
         let outside = counts.into_iter().map(|((scope, holder), (first, count))| {
             let noun = if count == 1 { "certificate" } else { "certificates" };
             let text = format!(
@@ -184,6 +187,7 @@ impl State {
             );
             Blocker { needs_operator: true, scope: scope.to_owned(), text }
         });
+
         let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
         let tasks =
@@ -192,6 +196,7 @@ impl State {
             needs_operator: blocker.needs_operator || is_late,
             ..blocker
         });
+
         // Once the old root has no valid certificate left, an operator has nothing to protect.
         tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
     }
@@ -209,6 +214,7 @@ impl State {
             if !contents.has_roots && (!is_stuck || contents.certificates.is_empty()) {
                 return None;
             }
+
             if is_stuck || task.seen < since_index {
                 let needs_operator = is_stuck || !self.is_ready(task.node);
                 return Some(Blocker {
@@ -217,10 +223,12 @@ impl State {
                     text: format!("{copy} has not received the new root"),
                 });
             }
+
             self.volume_report(task.node)?.volume(&scope)?.holders.first()?;
             let text = format!("the users of {copy} may not have reloaded {ROOTS_FILE}");
             Some(Blocker { needs_operator: true, scope, text })
         };
+
         self.tasks.iter().filter_map(blocker).collect()
     }
 
@@ -238,11 +246,13 @@ impl State {
                 new.map_or(u64::MAX, |record| record.index)
             }
         };
+
         let name = certificate.task_name();
         let noun = if certificate.service.spec.is_volume() { "volume" } else { "task" };
         let scope = certificate.service.spec.name.to_string();
         let task = format!("{noun} {name} on {}", self.node_name(certificate.task.node));
         let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
+
         let (needs_operator, text) =
             match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {
                 Some((report, _)) if !report.error.is_empty() => {
@@ -276,6 +286,7 @@ impl State {
                     (false, format!("{task} still uses an old certificate: {}", stale.reason()))
                 }
             };
+
         Some(Blocker { needs_operator, scope, text })
     }
 
@@ -284,6 +295,7 @@ impl State {
         let Some(authority) = &self.workload.authority else {
             return CertificateProblems::default();
         };
+
         let is_failing = |certificate: TaskCertificateState<'_>| {
             certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
                 || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
@@ -298,6 +310,7 @@ impl State {
                 .filter(|service| self.task_certificates(service).any(predicate));
             matching.map(|service| service.spec.name.to_string()).collect()
         };
+
         let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
         CertificateProblems {
             failing: services(&is_failing),

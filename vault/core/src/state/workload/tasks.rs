@@ -92,6 +92,7 @@ impl CertificateGrant {
         let invalid = |reason: String| {
             RefusalKind::Invalid.with_message(format!("certificate {}: {reason}", self.target))
         };
+
         let templates = if self.dns.is_empty() {
             profile.exact_templates(&variables)
         } else {
@@ -106,6 +107,7 @@ impl CertificateGrant {
                 DnsName::parse(&text).map_err(|error| invalid(format!("{text}: {error}")))?;
             names.push(Name::Dns(name));
         }
+
         for address in &self.addresses {
             let address = match address {
                 CertificateAddress::Fixed(address) => Some(*address),
@@ -115,8 +117,10 @@ impl CertificateGrant {
                 address.ok_or_else(|| invalid("the node's address is unknown".to_owned()))?;
             names.push(Name::Ip(address.to_canonical()));
         }
+
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
+
         Ok(CertificateRequest {
             profile: self.profile.clone(),
             holder,
@@ -173,6 +177,7 @@ impl State {
             self.grant_at(task, task_request.position).filter(is_granted).ok_or_else(|| {
                 RefusalKind::Denied.with_message("the service no longer has this certificate")
             })?;
+
         let holder = holder_of(task, grant);
         let shared = self.workload.shared.get(&(service.id, grant.digest()));
         let shared = shared.filter(|_| grant.per == Per::Service);
@@ -183,6 +188,7 @@ impl State {
         };
         let record = latest.and_then(|serial| self.workload.certificate(serial));
         let record = record.filter(|record| record.request.holder == holder);
+
         let mut variables = match grant.per {
             Per::Service => Variables::default(),
             Per::Task => self.variables_of(task, task_request.address),
@@ -194,6 +200,7 @@ impl State {
             replaces: latest.filter(|_| record.is_some() || shared.is_some()),
             ..grant.request(&profile, holder, variables)?
         };
+
         let is_fresh = |record: &&Arc<Record>| {
             self.workload.is_fresh(record, now_secs) && record.request.names == request.names
         };
@@ -203,6 +210,7 @@ impl State {
                 None => TaskCertificatePlan::Keep(record),
             });
         }
+
         Ok(match grant.per {
             Per::Service => TaskCertificatePlan::Generate(request, grant.key_type),
             Per::Task => TaskCertificatePlan::Sign(request),

@@ -111,6 +111,7 @@ impl<'a> Round<'a> {
             let interval = format_duration(schedule.every_secs);
             format!("coffer secret update --rotate-every {interval} {}", quoted(&secret.name))
         };
+
         if rotation.paused_index.is_some() {
             return Some(format!(
                 "it is paused because the secret was restored. To resume: {}",
@@ -125,6 +126,7 @@ impl<'a> Round<'a> {
                 resume()
             ));
         }
+
         state.value_problem(secret, schedule, *now)
     }
 

@@ -28,6 +28,7 @@ impl State {
                 "secret '{name}' has no rotation schedule. Set one with --rotate-every"
             ))
         });
+
         let (detail, rotation) = match change {
             RotationChange::Set(schedule) => (
                 format!("scheduled {schedule}"),
@@ -56,6 +57,7 @@ impl State {
                 ("canceled".to_owned(), Some(rotation))
             }
         };
+
         stamp.audited = Some((String::new(), format!("rotation {detail}")));
         secret.set_rotation(rotation);
         self.store_objects(stamp, Class::Secret, vec![secret]);
@@ -71,6 +73,7 @@ impl State {
         let refuse =
             |reason| invalid(format!("cannot schedule secret '{}': {reason}", secret.name));
         let schedule = schedule.checked().map_err(|error| refuse(error.to_string()))?;
+
         // The job may be created later, since it cannot be granted a secret that does not exist
         // yet.
         let job = schedule.job.as_ref().and_then(|name| self.service_named(name.as_str()));
@@ -79,11 +82,13 @@ impl State {
         {
             return Err(refuse(reason));
         }
+
         let author = stamp.author.clone();
         let set_by = stamp.caller.iter().flat_map(|caller| caller.names()).cloned().collect();
         if let Some(author) = &author {
             self.check_schedule_count(author, secret).map_err(refuse)?;
         }
+
         let Some(existing) = secret.rotation() else {
             let mut granted = self.services_granted(secret.id);
             if schedule.job.is_none() && granted.any(|job| job_problem(job, secret).is_none()) {
@@ -110,6 +115,7 @@ impl State {
                 failure: None,
             });
         };
+
         let mut rotation =
             Rotation { schedule, author, set_by, ..resume_schedule(existing.clone()) };
         if rotation.schedule.users != existing.schedule.users
@@ -118,6 +124,7 @@ impl State {
             secret.refuse_during_round()?;
             rotation.first_version = secret.current();
         }
+
         if rotation.step == RoundStep::Idle {
             rotation.next_at = add_secs(rotation.step_at, rotation.schedule.every_secs);
         }
