@@ -229,6 +229,7 @@ impl Heads {
         time: Timestamp,
     ) {
         let Some(raft_id) = node.raft_id else { return };
+
         if let Some(previous) = self.published_by(node).copied() {
             let is_stale = |log: Log| {
                 log.select(reports).earlier.number != log.select(&previous.chains).head.number
@@ -236,6 +237,7 @@ impl Heads {
             if Log::ALL.into_iter().any(is_stale) {
                 return;
             }
+
             for log in Log::ALL {
                 let losses = log.select(reports).losses(
                     log,
@@ -247,6 +249,7 @@ impl Heads {
                 self.record_losses(node, log, &losses, time);
             }
         }
+
         let chains = reports.map(|report| report.chain);
         self.managers.insert(node.id, PublishedHeads { raft_id, at: time, keep_secs, chains });
     }

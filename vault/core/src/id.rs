@@ -24,6 +24,7 @@ impl ObjectId {
         if let Some(first) = entropy.first_mut() {
             *first |= 0x80;
         }
+
         let mut limbs = [0_u32; 5];
         let (first, rest) =
             entropy.split_first().map_or((0, &[][..]), |(first, rest)| (*first, rest));
@@ -31,6 +32,7 @@ impl ObjectId {
         for (limb, word) in limbs.iter_mut().zip([u32::from(first)].into_iter().chain(words)) {
             *limb = word;
         }
+
         // A 136-bit number with its top bit set has 27 base-36 digits. The ID omits the first and
         // the last digit.
         let mut digits = [0_u8; 27];
@@ -41,6 +43,7 @@ impl ObjectId {
                 remainder = remainder.wrapping_div(36);
             }
         }
+
         let mut text = [0_u8; LEN];
         for (byte, digit) in text.iter_mut().zip(digits.iter().skip(1)) {
             *byte = DIGITS.get(usize::from(*digit)).copied().unwrap_or(b'0');

@@ -282,6 +282,7 @@ impl Secret {
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
     pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
         let mut moves = self.versions.moves().clone();
+
         // Canary tasks were reading the pending version instead of `current`. If the canary was
         // abandoned, record this as if the `current` label had been moved away from the pending
         // version.
@@ -292,6 +293,7 @@ impl Secret {
             self.change_lifecycle(|lifecycle| lifecycle.rolled_back.insert(number));
             moves.insert(Move { label: VersionLabel::current(), number, index });
         }
+
         let moved =
             before.tags.iter().filter(|(label, number)| self.tags.get(label) != Some(*number));
         for (label, number) in moved {
@@ -300,6 +302,7 @@ impl Secret {
         if before.standby() != self.standby() {
             moves.insert(Move { label: VersionLabel::standby(), number: before.standby(), index });
         }
+
         moves.retain(|label_move| self.version(label_move.number).is_some());
         self.versions.set_moves(moves);
     }

@@ -214,6 +214,7 @@ impl ServiceSpec {
     pub fn checked(self) -> Result<Self, SpecError> {
         catalog_labels::port(&self.labels)?;
         catalog_labels::drain_ns(&self.labels)?;
+
         let counts = [
             ("arguments", self.task.command.len()),
             ("entry point arguments", self.task.image.as_ref().map_or(0, Image::entrypoint_len)),
@@ -227,6 +228,7 @@ impl ServiceSpec {
         if let Some((field, count)) = oversized {
             return Err(SpecError::EntriesTooMany { what: field, count });
         }
+
         let has_command = self.task.command.first().is_some_and(|program| !program.is_empty());
         if !self.is_volume() && self.task.image.is_none() && !has_command {
             return Err(SpecError::CommandMissing);
@@ -234,6 +236,7 @@ impl ServiceSpec {
         if self.task.environment.folders.len() > FOLDERS_MAX {
             return Err(SpecError::FoldersTooMany);
         }
+
         self.task.validate_variables(self.is_volume())?;
         self.task.validate()?;
         self.validate_certificates()?;
@@ -241,6 +244,7 @@ impl ServiceSpec {
             self.validate_volume()?;
         }
         self.validate_durations()?;
+
         if self.replicas > REPLICAS_MAX {
             return Err(SpecError::ReplicasTooMany { requested: self.replicas });
         }
@@ -253,6 +257,7 @@ impl ServiceSpec {
         if self.max_concurrent > 0 && self.mode != Mode::ReplicatedJob {
             return Err(SpecError::NoReplicatedJob);
         }
+
         Ok(self)
     }
 
@@ -379,6 +384,7 @@ impl TaskSpec {
         if self.image.is_some() && self.delivery == Delivery::Strict {
             return Err(SpecError::StrictImage);
         }
+
         let bytes = self.strings().map(String::len).fold(0_usize, usize::saturating_add);
         if bytes > COMMAND_BYTES_MAX {
             return Err(SpecError::CommandTooLong { bytes });
@@ -386,6 +392,7 @@ impl TaskSpec {
         if self.strings().any(|word| word.contains('\0')) {
             return Err(SpecError::Nul);
         }
+
         let is_malformed = |entry: &String| entry.find('=').is_none_or(|index| index == 0);
         if let Some(position) = self.env.iter().position(is_malformed) {
             return Err(SpecError::Env { position: position.saturating_add(1) });
@@ -393,10 +400,12 @@ impl TaskSpec {
         let values = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.1));
         let mut templates = values.filter(|value| value.contains("{{"));
         templates.try_for_each(|value| Template::parse(value.as_bytes()).map(drop))?;
+
         if self.grants.len() > GRANTS_MAX {
             return Err(SpecError::GrantsTooMany { count: self.grants.len() });
         }
         self.grants.iter().try_for_each(Grant::validate)?;
+
         self.health.as_ref().map_or(Ok(()), Health::validate)?;
         ContainerOptions::from_limits(self.limits).validate()?;
         if let Some(image) = &self.image {
@@ -406,6 +415,7 @@ impl TaskSpec {
             image.options.validate()?;
             self.validate_links(&image.options)?;
         }
+
         self.validate_registries()?;
         Ok(self.validate_targets()?)
     }

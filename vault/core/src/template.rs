@@ -206,10 +206,12 @@ impl Subject<'_> {
         let is_global = facts.slot == 0;
         let slot = if is_global { node_id.to_owned() } else { facts.slot.to_string() };
         let name = format!("{}.{slot}.{task}", facts.service_name);
+
         let labels = facts.labels.as_map().iter();
         let labels = labels.map(|(key, value)| (key.clone(), Value::text(value.as_str())));
         let platform =
             [("Architecture", Value::text(architecture)), ("OS", Value::text(os))].to_vec();
+
         let service = [
             ("ID", Value::text(facts.service.to_string())),
             ("Name", Value::text(facts.service_name.as_str())),
@@ -225,6 +227,7 @@ impl Subject<'_> {
             ("Name", Value::text(name)),
             ("Slot", Value::text(slot)),
         ];
+
         let parts = [("Service", service), ("Node", node), ("Task", task)];
         let parts = parts.map(|(name, fields)| (name, Value::Record(fields.to_vec().into())));
         Value::Record(parts.to_vec().into())

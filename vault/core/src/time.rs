@@ -102,6 +102,7 @@ pub fn parse_duration(text: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = if text == "0" { "0s" } else { text };
     let mut total_ns = 0_u64;
+
     loop {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
@@ -115,11 +116,13 @@ pub fn parse_duration(text: &str) -> Option<u64> {
             "d" => 86_400_000_000_000,
             _ => return None,
         };
+
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let digits: u128 = [whole, fraction].concat().parse().ok()?;
         let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
         let part_ns = digits.checked_mul(unit_ns)?.div_ceil(scale);
         total_ns = total_ns.checked_add(part_ns.try_into().ok()?)?;
+
         rest = tail;
         if rest.is_empty() {
             return Some(total_ns);

@@ -120,6 +120,7 @@ impl KeySpec {
         if uses_max == 0 {
             return Err(invalid("--uses must be at least 1"));
         }
+
         let parse_pattern = |text: &String| {
             DnsPattern::parse(text)
                 .map_err(|error| invalid(format!("invalid --dns {text:?}: {error}")))
@@ -127,6 +128,7 @@ impl KeySpec {
         let parse_network = |text: &String| {
             Network::parse(text).map_err(|error| invalid(format!("invalid --ip {text:?}: {error}")))
         };
+
         let service = (!service.is_empty()).then(|| ServiceName::parse(service).map_err(invalid));
         Ok(Self {
             profile: Profile::parse_name(profile)?,

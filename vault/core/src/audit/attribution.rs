@@ -42,6 +42,7 @@ impl Attribution {
         } else {
             return None;
         };
+
         let identity = name.map_or_default(|name| name.to_string());
         let is_by_device_flow =
             matches!(change, PolicyChange::JwtLogin(entry) if entry.is_by_device_flow);

@@ -71,6 +71,7 @@ impl CheckTimers {
         let now_secs = now_ms / 1_000;
         self.timers.retain(|(serial, _), _| registrations.get(*serial).is_some());
         self.reports.retain(|_, bucket| !bucket.is_full(now_secs));
+
         let mut report = CheckReport::default();
         for owner in registrations.owners() {
             let rights = owner.rights(state.policy(), now);
@@ -85,6 +86,7 @@ impl CheckTimers {
                     None => report.expired.push(instance.serial),
                 }
             }
+
             let bucket =
                 self.reports.entry(owner.id).or_insert_with(|| TokenBucket::new(REPORTS, now_secs));
             if !changed.is_empty() && bucket.has_tokens(now_secs) {
@@ -92,6 +94,7 @@ impl CheckTimers {
                 report.changed.append(&mut changed);
             }
         }
+
         (report != CheckReport::default()).then_some(report)
     }
 

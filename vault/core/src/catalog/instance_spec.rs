@@ -85,11 +85,13 @@ impl InstanceSpec {
         if self.checks.len() > CHECKS_MAX {
             return Err(InstanceError::TooManyChecks);
         }
+
         let ids = || self.checks.iter().map(|check| &check.id).chain([&self.id]);
         let is_printable = |id: &str| id.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if !ids().all(|id| (1..=ID_BYTES_MAX).contains(&id.len()) && is_printable(id)) {
             return Err(InstanceError::Id);
         }
+
         if self.checks.iter().any(|check| check.period_ms == 0) {
             return Err(InstanceError::Field("check", "a TTL, or HTTP or TCP with an Interval"));
         }
@@ -98,10 +100,12 @@ impl InstanceSpec {
         {
             return Err(InstanceError::Field("CheckID", "an ID that Consul does not reserve"));
         }
+
         let names = self.checks.iter().map(|check| &check.name);
         if names.clone().any(|name| json_bytes(name) > CHECK_NAME_BYTES_MAX) {
             return Err(InstanceError::Field("check Name", "at most 256 bytes"));
         }
+
         let paths = self.probes().filter_map(|probe| probe.path.as_ref());
         let meta = self.meta.as_map().iter().flat_map(|(key, value)| [key, value]);
         let texts = ids().chain(names).chain(paths).chain(meta).chain(self.tags.iter());

@@ -81,6 +81,7 @@ impl Balancers {
         if texts.len() > BALANCERS_MAX {
             return Err(BalancerError::TooMany);
         }
+
         let mut balancers: Vec<Balancer> = Vec::new();
         for text in texts {
             let (network, mechanism) = match text.split_once('=') {
@@ -88,6 +89,7 @@ impl Balancers {
                 Some((network, "x-forwarded-for")) => (network, Mechanism::ForwardedFor),
                 _ => return Err(BalancerError::Form),
             };
+
             let network = Network::parse(network).or(Err(BalancerError::Form))?;
             if network.is_everything() {
                 return Err(BalancerError::Everyone(network));
@@ -95,8 +97,10 @@ impl Balancers {
             if let Some(other) = balancers.iter().find(|other| other.network.overlaps(network)) {
                 return Err(BalancerError::Overlap(other.network, network));
             }
+
             balancers.push(Balancer { network, mechanism });
         }
+
         Ok(Self(balancers.into()))
     }
 

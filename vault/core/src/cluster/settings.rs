@@ -118,11 +118,13 @@ impl fmt::Display for SettingsChange {
         let Self { task_history, keep_deleted_secs, cert_expiry_secs, labels, force_rotate, api } =
             self;
         let ApiChange { addr, names, certificate, consul, dns, balancers, min_tls } = api;
+
         let list =
             |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(",") };
         let certificate = certificate.map(|certificate| {
             list(certificate.secrets().iter().flatten().map(ToString::to_string).collect())
         });
+
         let settings = [
             ("task-history-limit", task_history.map(|limit| limit.to_string())),
             ("keep-deleted", keep_deleted_secs.map(format_duration)),
@@ -140,6 +142,7 @@ impl fmt::Display for SettingsChange {
             ("load-balancer", balancers.as_ref().map(|balancers| list(balancers.to_strings()))),
             ("min-tls", min_tls.map(|version| version.as_str().to_owned())),
         ];
+
         f.write_str("set")?;
         let mut changed = settings.into_iter().filter_map(|(name, value)| Some((name, value?)));
         changed.try_for_each(|(name, value)| write!(f, " {name}={value}"))

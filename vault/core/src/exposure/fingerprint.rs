@@ -74,7 +74,9 @@ fn compute(key: &[u8], id: ObjectId, is_object: bool, value: &Plaintext) -> Vec<
             fingerprints.push(Fingerprint::new(Fingerprint::PORTABLE, tag.as_ref()));
         }
     };
+
     add(Fingerprint::WHOLE, value.expose(), !is_object);
+
     let fields = is_object.then(|| fields::split(value.expose()).ok()).flatten();
     let mut private = fields.iter().flatten().filter(|(name, value)| {
         !PUBLIC_FIELDS.iter().any(|public| public.eq_ignore_ascii_case(name))
@@ -83,9 +85,11 @@ fn compute(key: &[u8], id: ObjectId, is_object: bool, value: &Plaintext) -> Vec<
     for (_, value) in private.by_ref().take(FIELDS_FOLLOWED_MAX) {
         add(Fingerprint::FIELD, value.expose(), true);
     }
+
     if private.next().is_some() {
         // Assume that the remaining fields never change.
         add(Fingerprint::FIELD, b"", false);
     }
+
     fingerprints
 }

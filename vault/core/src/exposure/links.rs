@@ -211,6 +211,7 @@ impl Ledger {
                 self.add_merged((link.0.widened(), link.1.widened(team)), span);
             }
         }
+
         // Grants are bounded by the number of secrets instead.
         let named = self.merged.iter().filter(|((party, _), _)| party.workload().is_none());
         let ends = named.map(|(link, span)| (span.until, link));
@@ -220,6 +221,7 @@ impl Ledger {
             if matches!(link.0, Party::Token(_)) {
                 continue;
             }
+
             let target = match link.1.names() {
                 _ if team.is_all() => Target::Cluster,
                 Some(names) => Target::Names(names.clone(), None),

@@ -84,6 +84,7 @@ impl Sightings {
     pub(crate) fn update(&mut self, before: Option<&Secret>, after: &mut Secret, now: Timestamp) {
         let is_renamed = before.is_some_and(|before| before.name != after.name);
         let delivered = [Some(after.current()), after.canary_version()];
+
         for version in after.versions.iter_mut() {
             let is_new = before.is_none_or(|before| before.version(version.number).is_none());
             if is_new {
@@ -92,6 +93,7 @@ impl Sightings {
             if is_new || is_renamed {
                 version.tenure = Tenure { since: now, current: None };
             }
+
             let current = &mut version.tenure.current;
             *current = if delivered.contains(&Some(version.number)) {
                 Some(current.iter().copied().fold(Span::since(now), Span::merge))
@@ -99,6 +101,7 @@ impl Sightings {
                 current.map(|span| span.ended(now))
             };
         }
+
         let Some(before) = before else { return };
         for version in &before.versions {
             let is_dropped = after.version(version.number).is_none();

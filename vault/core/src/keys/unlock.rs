@@ -34,6 +34,7 @@ impl UnlockKey {
         if digits.len() != DIGITS {
             return Err(KeyTextError);
         }
+
         let mut key = Box::new(Zeroizing::new([0; KEY_BYTES]));
         let mut pending = 0_u32;
         let mut bits = 0_u32;
@@ -48,6 +49,7 @@ impl UnlockKey {
                 pending &= (1_u32 << bits).wrapping_sub(1);
             }
         }
+
         // The last digit has two spare bits. Require them to be zero, so that each key has only one
         // encoding.
         let is_exact = pending == 0;

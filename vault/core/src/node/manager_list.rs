@@ -113,6 +113,7 @@ impl TrustedManagers {
             // No managers are known yet, so accept the first list.
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
         }
+
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|manager| manager.id).collect();
         let from_electors: Vec<_> =
             statements.iter().filter(|statement| electors.contains(&statement.from)).collect();
@@ -122,6 +123,7 @@ impl TrustedManagers {
             0 => statements.to_vec(),
             _ => from_electors.iter().copied().cloned().collect(),
         };
+
         let known_ids = self.candidates().iter().map(|manager| manager.id).collect();
         let managers = confirmed_managers(&known_ids, &counted);
         if counted.is_empty() {
@@ -130,6 +132,7 @@ impl TrustedManagers {
         if managers.is_empty() {
             return Self { managers, ..self };
         }
+
         let has_majority = from_electors.len().saturating_mul(2) > electors.len();
         let electors = if has_majority { managers.clone() } else { self.electors };
         Self { managers, electors }

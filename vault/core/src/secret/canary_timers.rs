@@ -39,6 +39,7 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
     let mut previous = std::mem::take(timers);
     let followers = followers(state);
     let mut canary_targets = CanaryTargets::new();
+
     for class in [Class::Secret, Class::Config] {
         for object in state.canaries(class) {
             let Some(version) = object.pending() else { continue };
@@ -52,6 +53,7 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
                 );
                 verdict = Verdict::Failed(Failure { service: String::new(), reason });
             }
+
             let since = previous.0.remove(&key).unwrap_or(now);
             let is_early = now < since.plus(monitor_ns)
                 || verdict == Verdict::Healthy
@@ -64,15 +66,18 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
             if verdict == Verdict::Healthy && is_early {
                 verdict = Verdict::Wait;
             }
+
             groups
                 .entry((class, object.canary_started_at(version)))
                 .or_default()
                 .push((key, verdict));
         }
     }
+
     let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
     let aborted = outcomes.filter(|outcome| outcome.result == CanaryResult::Aborted);
     let aborted: BTreeSet<_> = aborted.map(|outcome| outcome.started_at).collect();
+
     let decisions = groups.into_iter().filter_map(|((class, started_at), objects)| {
         // Objects that were rotated together pass or fail together.
         let (targets, verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
@@ -180,6 +185,7 @@ impl Trial<'_> {
                 self.state.first_canary_slots(service.id, count),
             )
         });
+
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
             let is_canary =
                 if task.slot > 0 { slots.contains(&task.slot) } else { nodes.contains(&task.node) };
@@ -187,6 +193,7 @@ impl Trial<'_> {
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
             is_canary && !is_leaving && specs.contains(&task.spec_index)
         });
+
         let mut worst = Verdict::Healthy;
         let mut healthy = BTreeSet::new();
         for task in tasks {
@@ -196,6 +203,7 @@ impl Trial<'_> {
             }
             worst = worst.max(verdict.unwrap_or(Verdict::Healthy));
         }
+
         let spec = &service.spec;
         let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
         let expected = if spec.is_global() { nodes.len() } else { slots.count() };
@@ -210,6 +218,7 @@ impl Trial<'_> {
         let is_long_running = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
             || state == TaskState::Complete && is_long_running;
+
         let held = HeldVersion::new(self.object.id, self.version.number);
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };

@@ -186,6 +186,7 @@ fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
     let mut strings = 0_usize;
     let mut is_in_string = false;
     let mut is_escaped = false;
+
     for &byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -200,6 +201,7 @@ fn compact(json: &[u8]) -> Result<Zeroizing<Vec<u8>>, FieldsError> {
         }
         out.push(byte);
     }
+
     Ok(out)
 }
 

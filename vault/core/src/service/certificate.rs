@@ -137,6 +137,7 @@ impl CertificateGrant {
         {
             return Err(CertificateGrantError::Profile);
         }
+
         let target = self.target.clone();
         let count = self.dns.len().saturating_add(self.addresses.len());
         if count > NAMES_MAX {
@@ -148,6 +149,7 @@ impl CertificateGrant {
         if let (Per::Service, Some(name)) = (self.per, self.task_specific_name()) {
             return Err(CertificateGrantError::NeedsPerTask { target, what: name });
         }
+
         // System calls interpret `u32::MAX` as "leave the owner unchanged".
         if [self.uid, self.gid].contains(&Some(u32::MAX)) {
             return Err(CertificateGrantError::Owner);
@@ -155,6 +157,7 @@ impl CertificateGrant {
         if self.key_mode & !KEY_MODE_MAX != 0 {
             return Err(CertificateGrantError::Mode { mode: self.key_mode });
         }
+
         if self
             .exec
             .as_ref()
@@ -162,6 +165,7 @@ impl CertificateGrant {
         {
             return Err(CertificateGrantError::Exec { target });
         }
+
         Ok(self)
     }
 

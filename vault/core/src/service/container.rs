@@ -351,9 +351,11 @@ impl ContainerOptions {
         if let Some((what, count)) = over_limit {
             return Err(ContainerError::TooMany { what, count });
         }
+
         self.validate_mounts()?;
         self.validate_ports()?;
         self.validate_networks()?;
+
         let Self { limits, reserved, dns, .. } = self;
         for nano_cpus in [limits.nano_cpus, reserved.nano_cpus] {
             if nano_cpus > 0 && nano_cpus < NANO_CPUS_MIN {
@@ -365,15 +367,18 @@ impl ContainerOptions {
                 return Err(ContainerError::Memory(bytes));
             }
         }
+
         let exceeds = |reserved: u64, limit: u64| limit > 0 && reserved > limit;
         if exceeds(reserved.nano_cpus, limits.nano_cpus)
             || exceeds(reserved.memory_bytes, limits.memory_bytes)
         {
             return Err(ContainerError::Reserved);
         }
+
         if !(-1_000..=1_000).contains(&self.oom_score_adj) {
             return Err(ContainerError::OomScore(self.oom_score_adj));
         }
+
         let is_host = |host: &&String| {
             host.split_once(':')
                 .is_some_and(|(name, address)| !name.is_empty() && !address.is_empty())
@@ -409,6 +414,7 @@ impl ContainerOptions {
         if bytes > MOUNTS_BYTES_MAX {
             return Err(ContainerError::MountsLong(bytes));
         }
+
         let mut targets = BTreeSet::new();
         for mount in &self.mounts {
             let target = mount.target.trim_end_matches('/');
@@ -418,6 +424,7 @@ impl ContainerOptions {
             if !target.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
                 return Err(ContainerError::Target(mount.target.clone()));
             }
+
             let resolved = resolve_var_run(target);
             let hides_reserved = RESERVED_DIRS.iter().any(|dir| is_in(dir, &resolved));
             // Allow a tmpfs at exactly `/run`. Engines mount shorter paths first, so the secrets
@@ -427,6 +434,7 @@ impl ContainerOptions {
             if !is_run_tmpfs && (hides_reserved || is_reserved(target)) {
                 return Err(ContainerError::Taken(mount.target.clone()));
             }
+
             if !targets.insert(target) {
                 return Err(ContainerError::MountTwice(mount.target.clone()));
             }
@@ -437,6 +445,7 @@ impl ContainerOptions {
                 Source::Bind { .. } | Source::Volume(_) | Source::Tmpfs { .. } => {}
             }
         }
+
         Ok(())
     }
 

@@ -55,10 +55,12 @@ impl ImageRef {
             let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
             ImageError::Reference(text.get(..end).unwrap_or_default().to_owned())
         };
+
         let (tagged, digest) = match text.split_once('@') {
             Some((tagged, digest)) => (tagged, Some(digest)),
             None => (text, None),
         };
+
         // A colon before the last '/' introduces a port, not a tag.
         let last_start = tagged.rfind('/').map_or(0, |slash| slash.saturating_add(1));
         let colon = tagged.get(last_start..).and_then(|part| part.find(':'));
@@ -67,6 +69,7 @@ impl ImageRef {
             Some((name, tag)) => (name, tag.get(1..)),
             None => (tagged, None),
         };
+
         let is_valid = text.len() <= IMAGE_BYTES_MAX
             && is_name(name)
             && tag.is_none_or(is_tag)

@@ -53,6 +53,7 @@ impl TaskSpec {
             if name.is_some_and(|name| name.matches('/').count() > TARGET_DEPTH_MAX) {
                 return Err(TargetError::TooDeep.into());
             }
+
             let file = name.map(|name| format!("/run/{}s/{name}", grant.class));
             let mut paths = file.into_iter().chain(grant.link().filter(|_| self.image.is_some()));
             if let Some(first) = paths.find_map(|path| by_path.insert(path, grant)) {
@@ -63,6 +64,7 @@ impl TaskSpec {
                 return Err(TargetPathError::Twice { class, first, second, target });
             }
         }
+
         for (path, inside) in &by_path {
             let mut directories =
                 path.match_indices('/').filter_map(|(index, _)| path.get(..index));
@@ -72,6 +74,7 @@ impl TaskSpec {
                 return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });
             }
         }
+
         Ok(())
     }
 }

@@ -63,6 +63,7 @@ impl TaskSpec {
         {
             return Err(VariableError::Folders);
         }
+
         let env_names = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
         let mut names: BTreeSet<&str> = env_names.collect();
         for grant in &self.grants {
@@ -82,6 +83,7 @@ impl TaskSpec {
                 return Err(VariableError::Live(variable.clone()));
             }
         }
+
         Ok(())
     }
 }

@@ -315,6 +315,7 @@ impl ServiceSpec {
         if let Some(grant) = self.task.grants.iter().find(is_misplaced) {
             return Err(SpecError::NotAFile { name: grant.name.clone() });
         }
+
         let variable = self.task.grants.iter().find(|grant| grant.variable.is_some());
         if let Some(grant) = variable.filter(|_| !self.task.environment.has_variables) {
             return Err(SpecError::NoVariables { name: grant.name.clone() });
@@ -322,10 +323,12 @@ impl ServiceSpec {
         if self.task.environment.tag.is_some() && !self.task.only_follows_one_folder() {
             return Err(SpecError::Placeholders);
         }
+
         if self.paths().any(|path| matches!(path.split('/').next(), Some(INDEX_FILE | FIELDS_DIR)))
         {
             return Err(SpecError::ReservedTarget);
         }
+
         let mut paths: Vec<_> = self.paths().collect();
         paths.sort_by(|a, b| a.split('/').cmp(b.split('/')));
         let conflict = paths.iter().zip(paths.iter().skip(1)).find(|(path, next)| {
@@ -402,6 +405,7 @@ impl VolumeReport {
             self.volumes.truncate(HOLDERS_REPORTED_MAX);
             TOO_MANY.clone_into(&mut self.blind_spot);
         }
+
         // Small entries come first, so that a large volume leaves the others complete.
         let mut by_size: Vec<_> = self.volumes.iter_mut().collect();
         by_size.sort_by_cached_key(|usage| {
@@ -411,6 +415,7 @@ impl VolumeReport {
                 .map(|holder| holder.held.len().max(HELD_REPORTED_MAX / HOLDERS_REPORTED_MAX))
                 .fold(usage.shown.len(), usize::saturating_add)
         });
+
         let mut holders_left = HOLDERS_REPORTED_MAX;
         let mut versions_left = HELD_REPORTED_MAX;
         for usage in by_size {
@@ -428,6 +433,7 @@ impl VolumeReport {
             }
             usage.holders.retain(|holder| try_add(1, holder.held.len().max(holder.opened.len())));
         }
+
         sanitize(&mut self.blind_spot);
         self.newer_files.truncate(NEWER_FILES_MAX);
         self.newer_files.iter_mut().for_each(sanitize);
@@ -436,6 +442,7 @@ impl VolumeReport {
             sanitize(&mut usage.next);
             usage.holders.iter_mut().for_each(ReportedHolder::sanitize);
         }
+
         self
     }
 }

@@ -226,6 +226,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     let mut out = Vec::new();
     let mut rest = format;
     let mut values = values.iter();
+
     while let Some(offset) = rest.iter().position(|byte| *byte == b'%') {
         let (plain, after) = rest.split_at(offset);
         out.extend(plain);
@@ -235,6 +236,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
             out.push(b'%');
             continue;
         }
+
         let value = values.next().ok_or(Fault::Format)?;
         let is_number = matches!(value, Value::Number(_)) && verb != b'c';
         pad(&mut out, &spec, format_value(value, verb, &spec)?, is_number);
@@ -242,6 +244,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
             return Err(Fault::Work);
         }
     }
+
     out.extend(rest);
     if values.next().is_some() { Err(Fault::Format) } else { Ok(out) }
 }
@@ -249,6 +252,7 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
 fn parse_format_spec(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
     let mut spec = FormatSpec::default();
     let mut is_after_point = false;
+
     loop {
         let (byte, rest) = text.split_first().ok_or(Fault::Format)?;
         text = rest;

@@ -105,6 +105,7 @@ impl Parser<'_> {
         if self.depth > TEMPLATE_DEPTH_MAX {
             return Err(self.error(Fault::Deep));
         }
+
         let mut nodes = Vec::new();
         let ending = loop {
             let (line, tokens) = match self.pieces.next() {
@@ -115,6 +116,7 @@ impl Parser<'_> {
                 }
                 Some(Piece::Action { line, tokens }) => (line, tokens),
             };
+
             self.line = line;
             match split_keyword(&tokens) {
                 Some(("end", [])) => break Terminator::End,
@@ -122,6 +124,7 @@ impl Parser<'_> {
                 _ => nodes.extend(self.parse_action(&tokens)?),
             }
         };
+
         self.depth = self.depth.saturating_sub(1);
         Ok((nodes, ending))
     }
@@ -231,6 +234,7 @@ fn split_assignment(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
     let kind_at = |index: usize| tokens.get(index).map(|token| &token.kind);
     let first = kind_at(0);
     let second = kind_at(2);
+
     let assignment = match (first, kind_at(1), second, kind_at(3)) {
         (Some(Kind::Variable(name)), Some(operator @ (Kind::Declare | Kind::Assign)), ..) => {
             Some((vec![name.clone()], operator, 2))
@@ -243,6 +247,7 @@ fn split_assignment(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
         ) => Some((vec![name.clone(), second_name.clone()], operator, 4)),
         _ => None,
     };
+
     match assignment {
         Some((names, operator, length)) => {
             (names, *operator == Kind::Declare, tokens.get(length..).unwrap_or_default())
@@ -260,6 +265,7 @@ fn parse_commands(
     if depth > TEMPLATE_DEPTH_MAX {
         return Err(Fault::Deep);
     }
+
     let mut commands = Vec::new();
     let mut operands = Vec::new();
     loop {
@@ -273,6 +279,7 @@ fn parse_commands(
                 continue;
             }
         };
+
         if operands.is_empty() {
             return Err(Fault::Expression);
         }
@@ -310,6 +317,7 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
             return Err(Fault::Expression);
         }
     };
+
     while let [Token { kind: Kind::Field(name), has_space: false }, after @ ..] = rest {
         fields.push(name.clone());
         rest = after;

@@ -145,10 +145,12 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         if choice.kind == BlockKind::Range {
             return self.eval_range(choice, &value, dot);
         }
+
         if let Some(name) = pipe.names.first() {
             let stored = self.set_variable(name, value.clone(), pipe.is_new);
             stored.map_err(|fault| pipe.error(fault))?;
         }
+
         let flow = match (value.is_true(), choice.kind) {
             (true, BlockKind::With) => self.walk_nested(&choice.then, &value, line)?,
             (true, BlockKind::If | BlockKind::Range) => {
@@ -156,6 +158,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             }
             (false, _) => self.walk_nested(&choice.otherwise, dot, line)?,
         };
+
         self.variables.truncate(scope_start);
         Ok(flow)
     }
@@ -179,11 +182,13 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                 return Err(pipe.error(Fault::Kind));
             }
         };
+
         let scope_start = self.variables.len();
         let mut is_empty = true;
         for (key, value) in items {
             is_empty = false;
             self.spend(key.estimated_size()).map_err(|fault| pipe.error(fault))?;
+
             let stored = match pipe.names.as_slice() {
                 [] => Ok(()),
                 [name] => self.set_variable(name, value.clone(), pipe.is_new),
@@ -192,12 +197,14 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                     .and_then(|()| self.set_variable(value_name, value.clone(), pipe.is_new)),
             };
             stored.map_err(|fault| pipe.error(fault))?;
+
             let flow = self.walk_nested(&choice.then, &value, pipe.line)?;
             self.variables.truncate(scope_start);
             if flow == Flow::Break {
                 break;
             }
         }
+
         if is_empty { self.walk_nested(&choice.otherwise, dot, pipe.line) } else { Ok(Flow::On) }
     }
 
@@ -294,6 +301,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
         let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
         self.spend(weight.saturating_mul(cost))?;
+
         let Some(lookup) = function.lookup() else {
             if let (Function::Join, [separator, words @ ..]) = (function, values) {
                 self.spend(separator.estimated_size().saturating_mul(words.len()))?;
@@ -302,8 +310,10 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             self.spend(value.estimated_size())?;
             return Ok(value);
         };
+
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
         self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
+
         let resolver = self.resolver.as_mut().ok_or(Fault::LookupNotAllowed)?;
         let name = std::str::from_utf8(name).unwrap_or_default();
         let contents = resolver(lookup, name);
@@ -311,6 +321,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             TemplateLookup::Value(class) => contents.ok_or(Fault::Target(class))?,
             TemplateLookup::Variable => contents.unwrap_or_default(),
         };
+
         self.spend(contents.len())?;
         Ok(Value::text(contents))
     }

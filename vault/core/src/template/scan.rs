@@ -50,6 +50,7 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
     let mut pieces = Vec::new();
     let mut trims = false;
     let mut count = 0_usize;
+
     loop {
         let length = find(scanner.rest, b"{{");
         let mut plain = scanner.take(length.unwrap_or(scanner.rest.len()));
@@ -60,6 +61,7 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
             pieces.push(Piece::Text(plain));
             return Ok(pieces);
         }
+
         scanner.take(2);
         if scanner.rest.starts_with(b"-") && scanner.rest.get(1).is_some_and(|byte| is_space(*byte))
         {
@@ -68,9 +70,11 @@ pub(super) fn scan(text: &[u8]) -> Result<Vec<Piece<'_>>, TemplateError> {
             plain = end.and_then(|end| plain.get(..=end)).unwrap_or_default();
         }
         pieces.push(Piece::Text(plain));
+
         let line = scanner.line;
         let action = scanner.scan_action().map_err(|fault| TemplateError { line, fault })?;
         trims = action.trims;
+
         let tokens = action.tokens.as_ref().map_or(0, Vec::len);
         count = count.saturating_add(tokens).saturating_add(1);
         if count > TOKENS_MAX {
@@ -137,6 +141,7 @@ impl<'a> Scanner<'a> {
                 Err(Fault::Unclosed)
             };
         }
+
         let mut tokens = Vec::new();
         loop {
             let has_space = !self.take_while(is_space).is_empty();
@@ -160,6 +165,7 @@ impl<'a> Scanner<'a> {
         if first.is_ascii_digit() || b"+-".contains(&first) && has_digit_next {
             return self.scan_number().map(Kind::Number);
         }
+
         self.take(1);
         Ok(match first {
             b'|' => Kind::Pipe,

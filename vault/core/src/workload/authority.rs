@@ -142,11 +142,13 @@ impl Authority {
                 changed_secs,
             });
         };
+
         if current.cas.len() >= CAS_MAX {
             return Err(RefusalKind::Full.with_message(format!(
                 "there are already {CAS_MAX} CAs: wait until the certificates of the retired ones have expired"
             )));
         }
+
         let (active, phase) = match (&new.root, current.phase) {
             (None, phase) => (next, phase),
             (Some(_), Phase::Stable) => {
@@ -157,6 +159,7 @@ impl Authority {
                     .with_message("a root rotation is already in progress; see: coffer cert ca"));
             }
         };
+
         Ok(Self {
             cas: current.cas.iter().cloned().chain(added).collect(),
             active,

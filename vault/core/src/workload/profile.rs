@@ -82,6 +82,7 @@ impl Profile {
 
     pub fn parse(mut spec: ProfileSpec) -> Result<Self, AccessRefusal> {
         spec.name = Self::parse_name(&spec.name)?;
+
         let bytes: usize = spec.dns.iter().chain(&spec.ip).map(String::len).sum();
         if spec.dns.len().max(spec.ip.len()) > PATTERNS_MAX || bytes > PROFILE_BYTES_MAX {
             return invalid(format!(
@@ -91,6 +92,7 @@ impl Profile {
         if bytes == 0 {
             return invalid("a profile must allow some names: pass --dns or --ip");
         }
+
         let names_service =
             |pattern: &String| format!(".{pattern}.").contains(&format!(".{SERVICE}."));
         let is_per_service = spec.dns.iter().all(names_service)
@@ -101,6 +103,7 @@ impl Profile {
                 "every team may use the default profile, so each of its names must have {SERVICE} as a label. For other names or addresses, create another profile"
             ));
         }
+
         let example = Variables::example("service");
         for pattern in &spec.dns {
             if let Err(error) = DnsPattern::parse(&example.render(pattern).unwrap_or_default()) {
@@ -109,12 +112,14 @@ impl Profile {
                 ));
             }
         }
+
         let network = |text: &String| {
             Network::parse(text)
                 .or_else(|error| invalid(format!("invalid network {text:?}: {error}")))
         };
         let networks = spec.ip.iter().filter(|text| *text != NODE_ADDRESS).map(network);
         let networks = networks.collect::<Result<_, _>>()?;
+
         Self { spec, networks, version: 0 }.with_valid_terms()
     }
 
@@ -127,10 +132,12 @@ impl Profile {
         if ttl_secs.zip(*max_ttl_secs).is_some_and(|(ttl, max)| ttl > max) {
             return invalid("--ttl must not exceed --max-ttl");
         }
+
         let is_printable = common_name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         if common_name.len() > COMMON_NAME_BYTES_MAX || !is_printable {
             return invalid("a common name may have at most 64 printable ASCII characters");
         }
+
         if trust_domain.is_empty() {
             return Ok(self);
         }
@@ -141,6 +148,7 @@ impl Profile {
         if self.usage() != Usage::Both {
             return invalid("SPIFFE requires both server and client use: pass --use both");
         }
+
         Ok(self)
     }
 
@@ -213,6 +221,7 @@ impl Profile {
                 self.name()
             ));
         }
+
         if let Some(name) = self.first_refused(names, variables) {
             let is_wildcard = matches!(name, Name::Dns(name) if name.is_wildcard());
             let kind = if is_wildcard { "wildcard" } else { "name" };
@@ -220,6 +229,7 @@ impl Profile {
                 self.refuse(&format!("the {kind} {name}"), &self.describe_allowed_names(variables))
             );
         }
+
         let domain = &self.spec.trust_domain;
         let service = variables.service.as_ref().filter(|_| !domain.is_empty());
         Ok(Terms {

@@ -165,10 +165,12 @@ impl Record {
         if self.is_archived {
             return vec![(Total::Archived, usize::MAX)];
         }
+
         let mut totals = vec![(Total::Issuer(self.issuer), usize::MAX)];
         if self.charge == Charge::Released {
             return totals;
         }
+
         totals.push((Total::Charged(self.issuer), usize::MAX));
         if let Holder::Acme { account, .. } = self.request.holder {
             totals.push((Total::Of(format!("ACME account {account}")), ACCOUNT_RECORD_BYTES_MAX));
@@ -181,9 +183,11 @@ impl Record {
                 HOLDER_RECORD_BYTES_MAX,
             ));
         }
+
         let max =
             if self.request.owner.is_empty() { RECORD_BYTES_MAX } else { OWNER_RECORD_BYTES_MAX };
         totals.push((Total::Payer(self.payer()), max));
+
         totals.extend(self.evictable_for().map(|name| (Total::Evictable(name), usize::MAX)));
         totals.push((Total::Unexpired, usize::MAX));
         totals
