@@ -53,11 +53,13 @@ impl AssignmentStream {
         let message = self.stream.message().await?;
         let message =
             message.ok_or_else(|| Status::unavailable("the manager ended the session"))?;
+
         let is_complete = message.r#type() == Type::Complete;
         if !is_complete && message.applies_to != self.reached {
             return Err(Status::data_loss("missed an assignment update from the manager"));
         }
         self.reached = message.results_in;
+
         let has_more = message.coffer_goes_on;
         let mut update =
             AssignmentUpdate { is_complete, tasks: Vec::new(), values: Vec::new(), has_more };
@@ -76,6 +78,7 @@ impl AssignmentStream {
             };
             update.values.push(decode_assigned_value(class, value, is_present)?);
         }
+
         Ok(update)
     }
 }
@@ -92,6 +95,7 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
     let spec = spec.and_then(|bytes| decode_task_bytes(bytes).ok()).map(Arc::new);
+
     let annotations = task.service_annotations.clone().unwrap_or_default();
     let service_name = annotations.name;
     let slot = task.slot;
@@ -105,6 +109,7 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
         slot,
         team,
     });
+
     let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
     Ok(Assignment {
         spec,
@@ -195,6 +200,7 @@ fn encode_update(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     // which would otherwise look like a success.
     let has_container_status =
         status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
+
     swarmkit::TaskStatusUpdate {
         task_id: report.task.to_string(),
         status: Some(swarmkit::TaskStatus {

@@ -56,6 +56,7 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
         has_tty,
         is_stdin_open,
     } = options;
+
     let mut host_config = Map::new();
     let network = match network {
         Network::Runner => Value::Null,
@@ -86,11 +87,13 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
             host_config.insert(name.to_owned(), value);
         }
     }
+
     host_config.extend(init.map(|init| ("Init".to_owned(), init.into())));
     if *log != LogDriver::default() {
         host_config
             .insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
     }
+
     let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
     let mut settings = json!({"HostConfig": host_config, "ExposedPorts": exposed});
     for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|flag| *flag.1)

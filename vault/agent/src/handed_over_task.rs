@@ -159,6 +159,7 @@ impl SavedTaskRecord {
             values,
             certificates,
         } = &self.versions;
+
         let encode_value = |(key, encode_value): (&ValueKey, &Value)| wire::TaskValue {
             class: u32::from(!key.class.is_secret()),
             object: key.object.to_string(),
@@ -188,6 +189,7 @@ impl SavedTaskRecord {
             values: values.iter().map(encode_value).collect(),
             certificates: certificates.iter().map(encode_certificate).collect(),
         });
+
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
         let values = values.values().map(|value| value.content.expose());
         let sets = certificates.iter().flat_map(|certificate| {
@@ -202,6 +204,7 @@ impl SavedTaskRecord {
         let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| DecodeError)?;
         let (message, mut rest) = rest.split_at_checked(length).ok_or(DecodeError)?;
         let message: wire::TaskRecord = message::decode(message)?;
+
         let mut values = BTreeMap::new();
         for value in message.values {
             let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
@@ -210,6 +213,7 @@ impl SavedTaskRecord {
             values.insert(key, value);
             rest = tail;
         }
+
         let spec = decode_task(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
         let version_at = |numbers: &[u32], index: usize| {
             numbers.get(index).copied().filter(|number| *number > 0)
@@ -219,6 +223,7 @@ impl SavedTaskRecord {
             let previous = version_at(&message.previous, index);
             FileVersions { grant: grant.clone(), desired: current, current, previous }
         };
+
         let certificates = message
             .certificates
             .into_iter()
@@ -234,6 +239,7 @@ impl SavedTaskRecord {
             unhealthy: message.unhealthy,
             values,
         };
+
         Ok(Self {
             spec: Arc::new(spec),
             facts: message.facts.map(decode_facts).transpose()?.map(Arc::new),
@@ -379,6 +385,7 @@ impl SavedTask {
         let node = node.clone();
         let recipient =
             Recipient { task: self.id, spec: Arc::clone(spec), facts, node, platform: None };
+
         let files = |select_version: fn(&FileVersions) -> Option<u32>,
                      select_set: fn(&HeldCertificate) -> &CertificateSet| {
             let renderer = recipient.renderer(WorkBudget::default());
@@ -389,8 +396,10 @@ impl SavedTask {
             files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
             Ok::<_, RunError>(files)
         };
+
         let current = files(|file| file.current, |certificate| &certificate.current)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
+
         // The previous revision is optional. The current files work without it, and most tasks
         // never had one.
         let has_changed = versions.files.iter().any(|file| file.previous != file.current)
@@ -398,6 +407,7 @@ impl SavedTask {
         let previous = has_changed
             .then(|| files(|file| file.previous, HeldCertificate::previous))
             .and_then(Result::ok);
+
         let namespace = File::from(self.task_fds.namespace.try_clone()?);
         Ok(VisibleFiles { current, previous, namespace: PidNamespace::from_file(namespace)? })
     }

@@ -66,12 +66,14 @@ async fn run_checks(
     let start = Instant::now();
     let elapsed_ns = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let mut checks = if was_healthy { Checks::healthy() } else { Checks::default() };
+
     loop {
         let pause = Duration::from_nanos(checks.pause_ns(&health, elapsed_ns()));
         tokio::select! {
             () = sleep(pause) => {}
             () = sender.closed() => return,
         }
+
         let timeout = Duration::from_nanos(health.timeout_ns);
         let Ok(outcome) = prober.probe(timeout).await else { return };
         if outcome != ProbeOutcome::Exited(0)
@@ -81,6 +83,7 @@ async fn run_checks(
             // The engine is unreachable, so the failure says nothing about the container.
             continue;
         }
+
         match checks.record(&health, outcome == ProbeOutcome::Exited(0), elapsed_ns()) {
             Verdict::Unsure => {}
             Verdict::Healthy => {

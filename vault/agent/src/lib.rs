@@ -137,6 +137,7 @@ async fn serve(
             inherited.iter().map(|task| task.id),
         )
     });
+
     let mut certificate_reports = Box::pin(certificates.forward_reports());
     let mut open_reports = JoinSet::new();
     open_reports.spawn(Arc::clone(setup.delivery.task_opens()).forward(roles.clone()));
@@ -154,11 +155,13 @@ async fn serve(
         inherited: BTreeMap::new(),
         is_confirmed: false,
     };
+
     for task in inherited {
         // Reserve the task's user ID before it can be assigned to a new task.
         let user_lease = agent.users.reserve(task.record.uid);
         agent.inherited.insert(task.id, (task, user_lease));
     }
+
     let mut is_first = true;
     loop {
         let role = roles.borrow_and_update().clone();
@@ -169,11 +172,13 @@ async fn serve(
             changed = roles.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
+
         // Drop the previous assignments, because they may hold a reference to a manager that needs
         // to shut down and close its files.
         agent.works.send_replace(Arc::default());
         is_first = false;
     }
+
     drop(certificate_reports);
     open_reports.shutdown().await;
     agent.stop_all().await;
@@ -190,6 +195,7 @@ impl Agent {
             role.wait_until_synced().await;
             self.is_confirmed = true;
         }
+
         let mut works = role.works();
         let mut confirmation = Box::pin(role.wait_until_synced());
         loop {
@@ -198,6 +204,7 @@ impl Agent {
             self.reconcile_volumes(&work);
             self.reconcile(&role, &work);
             drop(work);
+
             tokio::select! {
                 () = volumes::wait_for_release(self.setup.volumes.as_deref()) => {}
                 () = &mut confirmation, if !self.is_confirmed => {
@@ -300,9 +307,11 @@ impl Agent {
         // them.
         let node = self.node.clone();
         let node_ports = Vec::new();
+
         let (team, service) =
             facts.as_ref().map_or(("", ""), |facts| (&facts.team, &facts.service_name));
         let charge = setup.budget.new_charge(team, service);
+
         run::Job {
             task,
             spec,

@@ -60,6 +60,7 @@ async fn publish(
     let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
     let since = period_to_nanos(since);
     let range = Range { tail: decode_tail(tail), since, follow };
+
     let (sender, receiver) = mpsc::channel(LINES_WAITING_MAX);
     let to_message = move |lines: Vec<LogLine>| swarmkit::PublishLogsMessage {
         subscription_id: id.clone(),
@@ -69,6 +70,7 @@ async fn publish(
     let first = stream::iter([to_message(Vec::new())]);
     let rest = ReceiverStream::new(receiver).ready_chunks(LINES_WAITING_MAX).map(to_message);
     let publishing = client.publish_logs(first.chain(rest));
+
     // Finished tasks produce no more output.
     let is_running = |task: &TaskId| {
         let work = works.borrow();
@@ -77,6 +79,7 @@ async fn publish(
     let selection =
         || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(is_running) };
     let streaming = logs.stream_lines(range, selection, sender);
+
     let (result, ()) = tokio::join!(publishing, streaming);
     if let Err(status) = result {
         tracing::debug!(error = status.message(), "cannot publish task logs");

@@ -156,6 +156,7 @@ impl Logs {
             range.tail.map_or(usize::MAX, |lines| usize::try_from(lines).unwrap_or(usize::MAX));
         let mut changes = self.changes();
         let mut ends = BTreeMap::new();
+
         loop {
             changes.borrow_and_update();
             let TaskSelection { tasks, has_more } = tasks();
@@ -165,10 +166,12 @@ impl Logs {
                 let start = ends.insert(task, end).unwrap_or(start);
                 pending.extend(self.next(task, start..end, range.since));
             }
+
             let sent = send_lines(self, pending, range.since, &lines).await;
             if sent.is_none() || !has_more || !range.follow {
                 return;
             }
+
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 () = lines.closed() => return,

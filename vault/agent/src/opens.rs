@@ -87,6 +87,7 @@ impl FileSet<'_> {
             let inputs = inputs.filter_map(|(object, name)| self.find(object, name));
             versions.extend(inputs.chain([file]).filter_map(|file| self.version_of(file)));
         }
+
         Some(TrackedFile {
             key,
             versions: Vec::from_iter(versions),

@@ -48,6 +48,7 @@ pub(super) async fn authorize(
     if credential.is_none() && !dir.exists() {
         return Ok(());
     }
+
     let name = format!("{repository}:{tag}");
     let proof = match credential {
         Some(credential) => credential.secret.to_string(),
@@ -57,6 +58,7 @@ pub(super) async fn authorize(
     if engine.image_id(repository, tag).await?.is_some_and(|id| is_allowed(&id)) {
         return Ok(());
     }
+
     let header = credential.map_or("", |credential| &credential.header);
     let pull = async {
         engine.pull(repository, tag, header).await?;
@@ -71,6 +73,7 @@ pub(super) async fn authorize(
         Ok(result) => result.map_err(|error| ImageError::Pull(name, error))?,
         Err(_) => return Err(ImageError::Timeout(name)),
     };
+
     if credential.is_none() && !image_dir.exists() {
         return Ok(());
     }

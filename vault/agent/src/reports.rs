@@ -253,12 +253,14 @@ async fn forward(mut roles: RoleReceiver, mut receiver: mpsc::UnboundedReceiver<
                 QueueMessage::AfterOpens(opens) => awaited_opens = Some(opens),
             }
         }
+
         while let Some(opens) = &awaited_opens
             && opens.flush(&mut roles).await.is_none()
             && !receiver.is_closed()
         {
             sleep(RETRY).await;
         }
+
         for reports in split_batches(reports) {
             send_with_retry(&mut roles, reports, || receiver.is_closed()).await;
         }

@@ -202,10 +202,12 @@ impl Job {
         let opens = Arc::clone(&versions.opens);
         opens.set_init(init_pid, &self.spec);
         let mut save_opens_at = Instant::now();
+
         let mut health = self.watch_health(&running, &mut versions);
         self.save_state(&versions, &delivered, init_pid, task_fds.as_ref());
         self.report(&versions);
         let outputs = self.copy_streams(&mut running, client, commands.clone());
+
         let stop = running.stop_handle();
         let mut last_command = TaskCommand::Run;
         let mut revoke_at = None;
@@ -213,6 +215,7 @@ impl Job {
             // The previous daemon may have exited before it could stop the task.
             self.stop(&stop, self.spec.stop.grace_ns).await;
         }
+
         let exit = loop {
             let save = |versions: &TaskVersions| {
                 self.save_state(versions, &delivered, init_pid, task_fds.as_ref());
@@ -265,6 +268,7 @@ impl Job {
                 }
             }
         };
+
         outputs.await;
         drop((renewals, delivered));
         self.setup.logs.end(id, self.setup.budget.finished_task_reserve());
@@ -357,6 +361,7 @@ impl Job {
                 .adopt(*inherited, versions)
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
         };
+
         let error = match started {
             Ok(started) => {
                 if is_inherited {
@@ -366,6 +371,7 @@ impl Job {
             }
             Err(error) => error,
         };
+
         let code = match &error {
             RunError::Launch(launch) => Some(launch.exit_code()),
             _ => None,
@@ -530,12 +536,14 @@ impl Job {
             .into_iter()
             .flatten()
             .all(|files| SavedBackend::of(files) == SavedBackend::Memory);
+
         let mut versions = versions.clone();
         if is_in_memory {
             // The kernel keeps open in-memory files alive, so previous versions need not be saved.
             versions.files.iter_mut().for_each(|file| file.previous = None);
             versions.drop_unused();
         }
+
         let record = SavedTaskRecord {
             spec: Arc::clone(&self.spec),
             init_pid,
@@ -546,6 +554,7 @@ impl Job {
             secrets: SavedBackend::of(&delivered.secrets),
             configs: delivered.configs.as_ref().map(SavedBackend::of),
         };
+
         if let Err(error) = record.save(&self.setup.supervisor, self.task, task_fds, delivered) {
             tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
             // Remove the previous record, or the next daemon would restore old secrets from it.

@@ -148,6 +148,7 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
         swarmkit::NodeRole::Worker => Role::Worker,
         swarmkit::NodeRole::Manager => Role::Manager,
     };
+
     let spec = node.spec.unwrap_or_default();
     let availability = match node_spec::Availability::try_from(spec.availability) {
         Ok(node_spec::Availability::Active) => Availability::Active,
@@ -155,11 +156,13 @@ fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Stat
         Ok(node_spec::Availability::Drain) => Availability::Drain,
         Err(_) => return Err(parse_error()),
     };
+
     let issuance = node.certificate.unwrap_or_default().status.unwrap_or_default().state;
     let rotate = i32::from(swarmkit::issuance_status::State::Rotate);
     let peers = message.managers.into_iter().filter_map(|manager| manager.peer);
     let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
     let roots = String::from_utf8(message.root_ca).map_err(|_| parse_error())?;
+
     Ok(SessionUpdate {
         role,
         availability,

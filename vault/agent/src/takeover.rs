@@ -61,6 +61,7 @@ pub fn inherit(
             }));
         }
     }
+
     let mut visible_tasks = Vec::new();
     for task in saved_tasks {
         match task.visible_files() {
@@ -71,6 +72,7 @@ pub fn inherit(
             }
         }
     }
+
     // Blocked readers are served as soon as a file system resumes, so register the tasks first to
     // get those opens audited.
     for (SavedTask { id, record, .. }, visible) in &visible_tasks {
@@ -85,6 +87,7 @@ pub fn inherit(
             context.task_opens.register(tree, *id, opens);
         }
     }
+
     let shared =
         files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
     let tasks = visible_tasks.into_iter().filter_map(|(task, visible)| {
@@ -111,6 +114,7 @@ fn resume(
     let (key, offered) = saved.note.split_first_chunk::<16>().ok_or_else(invalid_data)?;
     let offered =
         offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
+
     let published =
         tasks.iter().flat_map(|(task, VisibleFiles { current, previous, namespace })| {
             let secrets = (
@@ -133,6 +137,7 @@ fn resume(
                 }
             })
         });
+
     let saved_system = saved_file_system(saved.files, offered, saved_waiters.get(WAITERS))?;
     let system =
         FileSystem::resume(options(*key, None, context), saved_system, published.collect())?;

@@ -139,6 +139,7 @@ impl Job {
     ) -> Option<Signal> {
         let id = self.task;
         let assignment = work.assignments.get(&self.task)?;
+
         versions.renumber_lost(assignment, &work.values);
         let changes_files = versions.set_desired(assignment);
         let signal = match self.spec.follow {
@@ -150,10 +151,12 @@ impl Job {
                 return None;
             }
         };
+
         let cost = self.decrypt_versions(&work.values, versions);
         // Drop `work` early. It may hold a reference to the manager, which must shut down if this
         // node is demoted.
         drop(work);
+
         let files = async { self.build_files(cost? + delivered.old_bytes(), versions).await }.await;
         let result = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
@@ -177,12 +180,14 @@ impl Job {
                 None
             }
         };
+
         let node_opens = self.setup.delivery.task_opens();
         node_opens.check_soon();
         // Otherwise the old version would look unused, although the program has just opened it.
         if versions.opens.has_unreported_first_open() {
             self.reports.wait_for_opens(node_opens);
         }
+
         self.report(versions);
         signal_to_send
     }

@@ -105,6 +105,7 @@ pub(super) fn build_files(
             value,
         });
     }
+
     let mut secrets = Vec::new();
     let mut configs = Vec::new();
     let mut inputs = TemplateInputs::new();
@@ -112,6 +113,7 @@ pub(super) fn build_files(
         let grant = &versions.files[*position].grant;
         (grant.object.to_string(), file_name(*position, grant))
     };
+
     for granted in &granted_values {
         let (class, name) = class_and_name(granted.grant);
         let rendered = renderer.render_value(class, granted.value, &granted_values);
@@ -123,6 +125,7 @@ pub(super) fn build_files(
         }
         if class.is_secret() { secrets.push(file) } else { configs.push(file) }
     }
+
     Ok(Files { inputs, secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
 }
 

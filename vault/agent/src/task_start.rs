@@ -246,6 +246,7 @@ impl Job {
                 &self.node_ports,
             )?,
         };
+
         let prepared = coffer_runner::launch(&spec, mounts).await?;
         let namespace = PidNamespace::for_process(prepared.init_pid()).map_err(RunError::Admit)?;
         files.admit(&namespace.into()).map_err(RunError::Admit)?;

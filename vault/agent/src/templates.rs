@@ -157,6 +157,7 @@ impl Renderer<'_> {
                 inputs: BTreeSet::new(),
             });
         }
+
         let mut created_at = value.created_at;
         let mut inputs = BTreeSet::new();
         let mut inputs_hash = Context::new(&SHA256);
@@ -179,6 +180,7 @@ impl Renderer<'_> {
                 self.env.get_or_init(env).get(name).map(|value| (*value).into())
             }
         };
+
         let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Intermediate buffers are wiped when they are freed.
         let rendered = template.render(&self.subject()?, Some(&mut look_up), &self.work)?;
@@ -186,6 +188,7 @@ impl Renderer<'_> {
         if rendered.len() >= end {
             return Err(RenderError::Long { class, end });
         }
+
         let content = Guarded::filled(rendered.len(), |buffer| buffer.copy_from_slice(&rendered))?;
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
         let inputs_hash = inputs_hash.finish();

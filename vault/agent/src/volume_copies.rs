@@ -97,6 +97,7 @@ impl Agent {
                 volumes.revoke(facts.service);
             }
         }
+
         let mut previous = std::mem::take(&mut self.copies);
         for (id, assignment, facts) in assignments() {
             if !self.is_confirmed || assignment.volume.is_none() || assignment.reached.has_ended() {
@@ -142,6 +143,7 @@ impl Agent {
             volumes.source(facts).or_else(|| volumes.adopt(facts, assignment.volume.as_ref()?))
         });
         let (seen, changed_at) = published.as_ref().map_or_default(|source| source.last_change);
+
         let updater = Updater {
             recipient: Recipient {
                 task,
@@ -160,6 +162,7 @@ impl Agent {
             versions: TaskVersions { seen, changed_at, ..TaskVersions::default() },
             certified: None,
             renewals: None,
+
             published: published.map(|source| Source { task, ..source }),
         };
         let mut running = JoinSet::new();
@@ -194,17 +197,20 @@ impl Updater {
             self.charge.wait_for_turn().await;
             let work = wait_for_assignment(&mut works, task, |_| true).await;
             let assignment = work.assignments[&task].clone();
+
             let error = tokio::select! {
                 biased;
                 result = Box::pin(self.update(work, &assignment)) => result.err().unwrap_or_default(),
                 // Stop waiting for a certificate that may no longer be needed.
                 _ = wait_for_assignment(&mut works, task, |next| next.spec != assignment.spec) => continue,
             };
+
             let outcome = Some((assignment.clone(), error.clone()));
             if error.is_empty() || reported != outcome {
                 self.report(&error).await;
                 reported = outcome;
             }
+
             loop {
                 tokio::select! {
                     _ = wait_for_assignment(&mut works, task, |next| !next.is_unchanged_from(&assignment)) => break,
@@ -394,6 +400,7 @@ impl Updater {
         if let Some(renewals) = self.renewals.take() {
             renewals.shut_down().await;
         }
+
         let find_held = |grant: &CertificateGrant| match &self.certified {
             Some(certified) => self
                 .versions
@@ -402,10 +409,12 @@ impl Updater {
                 .cloned(),
             None => HeldCertificate::from_files(&self.published.as_ref()?.files, &grant.target),
         };
+
         let mut renewer =
             Renewer::new(&self.recipient, &self.charge, &self.client, self.works.clone());
         self.versions.certificates = renewer.fetch_first(false, find_held).await?;
         self.certified = Some(grants.clone());
+
         let notifier = Notifier::Volume(self.volumes.clone(), self.facts.service_name.clone());
         self.renewals = Some(renewer.start(&self.versions.certificates, notifier));
         Ok(())

@@ -109,11 +109,13 @@ impl ValueReader<'_> {
         let view = manager.consensus().view();
         let Some(stored) = view.state.of_class(key.class).get(key.object) else { return Ok(None) };
         let Some(version) = stored.version(key.version) else { return Ok(None) };
+
         let open = || manager.open_version(key.class, key.object, version);
         let created_at = version.created_at;
         let is_template = stored.is_template;
         let to_value = |content| Value { created_at, is_template, content: Arc::new(content) };
         let Some(field) = key.field else { return Ok(Some(to_value(open()?))) };
+
         let object = Some(ValueKey { field: None, ..key });
         if self.object != object {
             // A value that is not an object has no fields.
@@ -121,6 +123,7 @@ impl ValueReader<'_> {
             let fields = fields.map(|(name, value)| (FieldDigest::of(key.object, &name), value));
             (self.object, self.fields) = (object, fields.collect());
         }
+
         let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
         Ok(Some(to_value(Guarded::filled(bytes.len(), |buffer| buffer.copy_from_slice(bytes))?)))
     }
@@ -134,9 +137,11 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
     let mut last_indexes = indexes_of(&initial_view.state);
     let assignments = initial_view.state.assignments(manager.node_id());
     drop(initial_view);
+
     let values = Values::Sealed(Arc::clone(&manager));
     let (sender, works) =
         watch::channel(Arc::new(Work { assignments, values, is_synced: true, is_removed: false }));
+
     tokio::spawn(async move {
         loop {
             let next = async {
@@ -150,6 +155,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
                 () = sender.closed() => None,
             };
             let Some(view) = view else { return };
+
             last_indexes = indexes_of(&view.state);
             let throttle = Throttle::begin();
             let assignments = view.state.assignments(manager.node_id());
@@ -161,6 +167,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
                 *work = Arc::new(Work { assignments, values, is_synced: true, is_removed: false });
                 has_changed
             });
+
             // Without throttling, thousands of changing tasks would monopolize the agent's thread.
             tokio::select! {
                 () = throttle.end().wait() => {}
@@ -168,5 +175,6 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
             }
         }
     });
+
     works
 }

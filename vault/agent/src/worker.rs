@@ -315,13 +315,16 @@ impl Worker {
             .chain(known_peers.into_iter().map(|peer| peer.addr))
             .chain(self.hints.addresses());
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
+
         let poller = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster, is_by_key };
         let responses = poller.poll_known_managers(&before.candidates(), addrs).await;
         let after = before.clone().updated_from(&responses);
+
         let is_unchanged = after == before && self.addresses().managers == peers(&after.managers);
         if responses.is_empty() || is_unchanged {
             return Ok(());
         }
+
         let names: Vec<_> = after.managers.iter().map(|manager| manager.id.as_str()).collect();
         tracing::info!(managers = names.join(" "), "this worker's managers changed");
         self.save_managers(after)
@@ -473,6 +476,7 @@ pub async fn renew_certificate_loop(worker: &Worker) {
         let now_secs = clock::now().secs().max(earliest_secs);
         coffer_pki::renewal::due_secs(&claim, jitter, now_secs).saturating_sub(now_secs)
     };
+
     loop {
         let remaining = Duration::from_secs(seconds_left());
         let request = worker.wants_renewal.notified();
@@ -481,6 +485,7 @@ pub async fn renew_certificate_loop(worker: &Worker) {
         {
             continue;
         }
+
         if let Err(error) = worker.renew().await {
             let error = coffer_os::error_chain::chain(&error);
             tracing::warn!(error, "cannot renew this worker's certificate; retrying");

@@ -87,6 +87,7 @@ impl CertificateClient {
         let team =
             self.team_requests.get_or_create(team.to_owned(), || Semaphore::new(TEAM_REQUESTS_MAX));
         let _permits = (team.acquire().await, self.requests.acquire().await);
+
         let (local_key, csr) = match grant.per {
             Per::Service => (None, Vec::new()),
             Per::Task => {
@@ -104,10 +105,12 @@ impl CertificateClient {
             held: current.map(|set| set.serial),
             address: None,
         };
+
         let is_direct = grant.addresses.contains(&CertificateAddress::Node);
         let _connection =
             if is_direct { Some(self.direct_connections.acquire().await) } else { None };
         let response = self.call(|role| wire::send_request(role, request, is_direct)).await?;
+
         Ok(FetchedCertificate {
             set: build_certificate_set(&response, local_key.as_deref(), current)
                 .map_err(internal_error)?,

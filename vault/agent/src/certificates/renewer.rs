@@ -118,6 +118,7 @@ impl Renewer {
                 self.held.push(held);
                 continue;
             }
+
             let fetched = self.fetch(slot).await;
             let slot = &mut self.slots[self.held.len()];
             let status = match fetched {
@@ -128,6 +129,7 @@ impl Renewer {
                 }
                 Err(status) => status,
             };
+
             let error = status.message().to_owned();
             if is_refusal(&status) {
                 return Err(RunError::Certificate(slot.grant.target.clone(), error));
@@ -136,6 +138,7 @@ impl Renewer {
             slot.report(self.task, None, &self.client);
             sleep(slot.request.remaining()).await;
         }
+
         Ok(self.held.clone())
     }
 
@@ -181,6 +184,7 @@ impl Renewer {
             .map(|(slot, _)| &slot.notification)
             .chain(self.slots.iter().map(|slot| &slot.request));
         let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
+
         let task = self.task;
         let last_revision = self.assigned_revision;
         // The revision is a log index, so it can also fall if the cluster has lost writes.
@@ -193,6 +197,7 @@ impl Renewer {
             Ok(work) = self.works.wait_for(is_new) => self.assigned_revision = revision_of(&work, task),
             () = sleep(pause) => return,
         }
+
         self.slots.iter_mut().for_each(|slot| slot.request.make_due());
     }
 
@@ -207,6 +212,7 @@ impl Renewer {
         let due: Vec<_> =
             (0..self.held.len()).filter(|index| self.slots[*index].request.is_due()).collect();
         let responses = join_all(due.iter().map(|index| self.fetch(&self.slots[*index]))).await;
+
         let mut next = self.held.clone();
         let mut changed = Vec::new();
         for (index, response) in due.iter().zip(&responses) {
@@ -216,6 +222,7 @@ impl Renewer {
                 changed.push(*index);
             }
         }
+
         let mut switched = Ok(());
         if !changed.is_empty() {
             notifier.wait_for_load().await;
@@ -228,6 +235,7 @@ impl Renewer {
                 self.sent.clear();
             }
         }
+
         for (index, response) in due.into_iter().zip(responses) {
             let request = &mut self.slots[index].request;
             let renewed = switched.clone().and(response).and_then(|fetched| {

@@ -166,6 +166,7 @@ impl NodeOpens {
         let tasks: BTreeMap<_, _> = self.tasks.lock().values().cloned().collect();
         let changes: Vec<_> =
             tasks.iter().filter_map(|(id, opens)| Some((*id, opens.unreported()?))).collect();
+
         let longest = changes.iter().map(|(_, opened)| opened.len()).fold(1, usize::max);
         let mut is_complete = true;
         for batch in changes.chunks((HELD_REPORTED_MAX / longest).max(1)) {
@@ -178,14 +179,17 @@ impl NodeOpens {
                     .for_each(|opens| opens.state.lock().reported.clear());
                 return None;
             };
+
             if receipt.is_deferred {
                 is_complete = false;
                 continue;
             }
+
             for (id, opened) in batch {
                 tasks[id].state.lock().reported.clone_from(opened);
             }
         }
+
         Some(is_complete)
     }
 }

@@ -177,6 +177,7 @@ pub fn serve(
     let socket = listen(&path).inspect_err(|error| {
         tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
     });
+
     let supervisor = supervisor.clone();
     let handler = move |stream: UnixStream| {
         let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
@@ -193,6 +194,7 @@ pub fn serve(
             }
         }
     };
+
     let accepting = tokio::spawn(accept(socket.ok()?, UNITS_MAX, handler)).abort_handle();
     Some(ListenerGuard { accepting, path })
 }
@@ -266,6 +268,7 @@ impl Volumes {
         let service = volume_of(&request.unit)?;
         let name = service.as_str();
         self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
+
         let inner = &mut *self.inner.lock();
         if !inner.has_source(name) {
             return Err(if inner.is_absent(name) {
@@ -274,6 +277,7 @@ impl Volumes {
                 CredentialError::NotReady(name.to_owned())
             });
         }
+
         let source = &inner.files.sources[name];
         if request.id == CREDENTIAL {
             let held = source
@@ -284,6 +288,7 @@ impl Volumes {
             inner.record_load(request, Record { name: name.to_owned(), held, ..Record::default() });
             return Ok((opens, Arc::new(value)));
         }
+
         let missing =
             || CredentialError::NoSecret { volume: name.to_owned(), id: request.id.clone() };
         let (mut file, mut held) = source.credential(&request.id).ok_or_else(missing)?;
@@ -300,6 +305,7 @@ impl Volumes {
                 opened.record(&certificate);
             }
         }
+
         let details = source.open_details(file).ok_or_else(missing)?;
         let value = Arc::clone(&file.content);
         inner.record_load(

@@ -209,6 +209,7 @@ impl Volumes {
         inner.ledger.manifests.remove(name);
         inner.ledger.unit_volumes.remove(name);
         self.released.notify_one();
+
         let Some(volume) = inner.files.volumes.get_mut(name) else { return };
         self.changed.notify_one();
         volume.files.truncate_all();
@@ -219,6 +220,7 @@ impl Volumes {
                 tracing::warn!(name, %error, "emptied a volume's files but cannot remove them");
             }
         }
+
         if !volume.is_shared {
             inner.files.volumes.remove(name);
             mount_points::unmount_volume(&self.mount_dir, name);

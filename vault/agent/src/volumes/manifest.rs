@@ -94,10 +94,12 @@ impl Entry {
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mut file = fs::File::from(openat(root, name.as_str(), flags, Mode::empty()).ok()?);
         let metadata = file.metadata().ok()?;
+
         let mut is_read = true;
         let content = Guarded::filled(metadata.len().try_into().ok()?, |buffer| {
             is_read = file.read_exact(buffer).is_ok();
         });
+
         Some(File {
             name,
             uid: metadata.uid(),

@@ -325,6 +325,7 @@ async fn record_pending(volumes: &Volumes) {
     if opens.is_empty() {
         return;
     }
+
     let users = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
     let mut users = users.ok().and_then(Result::ok).unwrap_or_default();
     let mut mounts = BTreeMap::new();
@@ -340,9 +341,11 @@ async fn record_pending(volumes: &Volumes) {
         let pid = details.ok().and_then(|details| details.ok()?.pid());
         mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
     }
+
     // Keep the previous round's names, in case a container was just removed.
     let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
     let previous_names = std::mem::replace(&mut *names, latest);
+
     for ((origin, details), (timestamp, count)) in opens {
         let name = match &origin {
             Origin::Container(id) => names.get(id).or_else(|| previous_names.get(id)).or(Some(id)),

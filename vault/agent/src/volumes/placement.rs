@@ -89,6 +89,7 @@ impl Volumes {
         for volume in inner.files.volumes.values() {
             volume.files.remove_replaced(REPLACED_RETENTION);
         }
+
         let idle_since = std::mem::take(&mut inner.placement.idle_since);
         let mut retained = inner.names();
         retained.retain(|name| inner.is_absent(name));
@@ -100,6 +101,7 @@ impl Volumes {
             let may_restart = !inner.placement.displaced.contains(&name)
                 || unit_volumes.contains(&name)
                 || survey.containers.values().any(|user| user.volumes.contains(&name));
+
             let since = idle_since
                 .get(&name)
                 .copied()
@@ -111,6 +113,7 @@ impl Volumes {
                 self.remove_files(inner, &name);
             }
         }
+
         !inner.placement.idle_since.is_empty()
     }
 

@@ -62,6 +62,7 @@ impl Reads {
             }
             (None, _) => (Reader::Mount(mount_of(descriptor).unwrap_or(0)), true),
         };
+
         let mut pin = None;
         if matches!(reader, Reader::Mount(_)) {
             let earlier = self.waiting.range((reader.clone(), (0, 0))..).next();
@@ -69,6 +70,7 @@ impl Reads {
                 earlier.filter(|(key, _)| key.0 == reader).and_then(|(_, read)| read.pin.clone());
             pin = earlier.or_else(|| descriptor.try_clone_to_owned().ok().map(Arc::new));
         }
+
         self.sequence += 1;
         let key = (reader.clone(), inode);
         let is_news = is_relevant && !self.handled.contains(&key);

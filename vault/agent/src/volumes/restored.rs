@@ -60,12 +60,14 @@ impl Source {
         if !self.restore.precedes(volume) {
             return false;
         }
+
         self.restore.epoch = volume.restore_epoch;
         let (last_index, _) = std::mem::take(&mut self.last_change);
         if last_index <= volume.restore_index {
             // This node is not ahead of the backup.
             return true;
         }
+
         for file in self.files.iter_mut().filter(|file| !is_certified(file, spec)) {
             match spec
                 .grants
@@ -79,6 +81,7 @@ impl Source {
                 None => drop(self.restore.ungranted.insert(file.name.as_str().to_owned())),
             }
         }
+
         true
     }
 

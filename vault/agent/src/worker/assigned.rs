@@ -83,6 +83,7 @@ impl WorkerAssignments {
         if update.is_complete {
             *received = ReceivedAssignments::default();
         }
+
         for (task, assignment) in update.tasks {
             match assignment {
                 Some(assignment) => {
@@ -92,12 +93,14 @@ impl WorkerAssignments {
                 None => received.assignments.remove(&task),
             };
         }
+
         for (key, value) in update.values {
             match value {
                 Some(value) => received.values.insert(key, value),
                 None => received.values.remove(&key),
             };
         }
+
         if !update.has_more {
             received.forget_unused();
             let assignments = received.assignments.clone();

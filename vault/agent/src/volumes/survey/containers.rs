@@ -178,6 +178,7 @@ impl Surveyor {
             .filter(|_| has_unidentified)
             .flat_map(|(pid, id)| mounts_of((*pid).into()).into_iter().map(|mount| (mount, *id)))
             .collect();
+
         let Inner { ledger, opens, .. } = &mut *volumes.inner.lock();
         let gaps = std::mem::take(&mut opens.gaps);
         let containers = self.containers.values().filter(|container| has_process(container));
@@ -197,6 +198,7 @@ impl Surveyor {
             (key, record)
         });
         ledger.containers = records.collect();
+
         for read in reads {
             let id = match &read.reader {
                 Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
