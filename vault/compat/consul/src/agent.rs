@@ -114,6 +114,7 @@ async fn mark_unchecked(
     if instance.checks.iter().any(|check| check.id == check_id) {
         return Ok(());
     }
+
     instance.checks.push(InstanceCheck {
         id: check_id,
         name: "A separate check was refused: register checks with their service".to_owned(),
@@ -122,6 +123,7 @@ async fn mark_unchecked(
         status: "critical".to_owned(),
         ..InstanceCheck::default()
     });
+
     // The instance may be at one of its limits.
     if client.register(instance).await.is_err() {
         client.deregister(v1::DeregisterRequest { id: id.to_owned(), node: None }).await?;

@@ -111,10 +111,12 @@ fn resolve(query: &Query<'_>, catalog: &impl Catalog) -> Result<Vec<Record>, Opt
         .map(|label| String::from_utf8_lossy(label.as_slice()).to_ascii_lowercase())
         .collect();
     let labels: Vec<_> = labels.iter().map(String::as_str).collect();
+
     let [labels @ .., "consul"] = labels.as_slice() else { return Err(OptRcode::REFUSED) };
     if query.qclass() != Class::IN || [Rtype::AXFR, Rtype::IXFR].contains(&kind) {
         return Err(OptRcode::REFUSED);
     }
+
     let address = |ip: IpAddr| {
         let record_type = if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA };
         [record_type, Rtype::ANY].contains(&kind).then_some(Record::Address(ip))
@@ -150,15 +152,18 @@ fn write_sections<'a>(
 ) -> Result<AdditionalBuilder<Buffer<'a>>, PushError> {
     let mut question = builder.question();
     question.push(query)?;
+
     let mut answer = question.answer();
     if records.iter().any(|record| push(&mut answer, query.qname(), *record).is_err()) {
         answer.header_mut().set_tc(true);
         return Ok(answer.additional());
     }
+
     let mut authority = answer.authority();
     if records.is_empty() && authority.header().aa() {
         push(&mut authority, &name("consul"), Record::Soa)?;
     }
+
     let targets = records.iter().filter_map(|record| match record {
         Record::Service(address) => Some(address.ip()),
         Record::Address(_) | Record::Soa => None,

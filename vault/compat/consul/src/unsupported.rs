@@ -56,19 +56,23 @@ pub(crate) fn refuse_options(request: &ApiRequest, headers: &HeaderMap) -> Resul
     if let Some(name) = ["acquire", "release"].into_iter().find(|name| request.has(name)) {
         return Err(Failure::unsupported(&format!("locks (?{name})"), LOCK_HINT));
     }
+
     let is_set = |name: &&str| request.params(name).any(|value| !value.is_empty());
     if let Some(name) = SELECTORS.into_iter().find(is_set) {
         return Err(Failure::unsupported(&format!("?{name}"), "remove the parameter"));
     }
+
     let is_sent = |name: &&str| headers.get_all(*name).iter().any(|value| !value.is_empty());
     if let Some(name) = ["x-consul-namespace", "x-consul-partition"].into_iter().find(is_sent) {
         return Err(Failure::unsupported(name, "remove the header"));
     }
+
     let mut datacenters = request.params("dc").chain(request.params("datacenter"));
     if datacenters.any(|name| !name.is_empty() && name != DATACENTER) {
         let message = format!("No path to datacenter: the only one is {DATACENTER}");
         return Err(Failure::new(StatusCode::INTERNAL_SERVER_ERROR, message));
     }
+
     if request.has("stale") && request.has("consistent") {
         let message = "Cannot specify ?stale with ?consistent, conflicting semantics.";
         return Err(Failure::invalid(message));

@@ -55,6 +55,7 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
+
     let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.to_str().unwrap_or("?"));
     let is_json = |kind: &&str| {
         let kind = kind.split(';').next().unwrap_or_default();
@@ -65,9 +66,11 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
             "unsupported Content-Type header ({kind}): must be 'application/json'"
         )));
     }
+
     if estimate_value_count(bytes) > VALUES_MAX {
         return Err(HttpError::bad_request(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
+
     // Parser errors give a position but never quote the input, so they are safe to return.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {

@@ -107,6 +107,7 @@ pub(crate) async fn store(
         let response = rpc(calls::secrets(&backend.calls).create(request)).await?;
         response.ids.into_iter().next().unwrap_or_default()
     };
+
     Grant::for_registry(&secret_id, &name)
         .map_err(|error| HttpError::bad_request(error.to_string()))
 }

@@ -67,11 +67,13 @@ impl Engine {
             request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
         let mut response =
             sender.send_request(request).await.map_err(|error| engine_error(&error))?;
+
         let Some(client) =
             on_upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         else {
             return Ok(response.map(|body| body.map_err(Into::into).boxed_unsync()));
         };
+
         let engine = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             // There is nothing to relay if either side has disconnected.
@@ -82,6 +84,7 @@ impl Engine {
                 tracing::debug!(%error, "a terminal connection failed");
             }
         });
+
         let (head, _) = response.into_parts();
         Ok(Response::<Body>::from_parts(head, full_body(Bytes::new())))
     }

@@ -109,6 +109,7 @@ async fn swarm_events(
     let after = since.map(|_| 0);
     let request = v1::WatchEventsRequest { after, only_past: false, until };
     let events = rpc(calls::events(&backend.calls).watch(request)).await?;
+
     let is_match = move |event: &v1::Event| {
         let matches_object = |kind: &str| {
             filters.matches(kind, |reference| {
@@ -125,6 +126,7 @@ async fn swarm_events(
             && filters.matches_labels("label", &attributes(event))
             && ENGINE_KINDS.iter().all(|kind| filters.matches(kind, |_| false))
     };
+
     let lines = events.filter_map(move |event| match event {
         Ok(event) if is_match(&event) => Some(Ok(format_event(&event).into_bytes())),
         Ok(_) => None,

@@ -111,6 +111,7 @@ async fn swarm_info(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
     let (state, is_manager) = node_state(status.as_ref());
     let status = status.unwrap_or_default();
+
     let mut info = json!({
         "NodeID": status.node_id,
         "NodeAddr": "",
@@ -125,12 +126,14 @@ async fn swarm_info(backend: &Backend) -> Value {
         }
         return info;
     }
+
     let local = status.managers.iter().find(|manager| manager.node_id == status.node_id);
     let host = local.and_then(|local| local.addr.rsplit_once(':')).map_or("", |(host, _)| host);
     info["NodeAddr"] = host.into();
     let to_json =
         |manager: &v1::ManagerState| json!({ "NodeID": manager.node_id, "Addr": manager.addr });
     info["RemoteManagers"] = status.managers.iter().map(to_json).collect();
+
     // Both calls need a quorum. If there is none, still report what this node knows locally.
     match (nodes::fetch_all(backend).await, swarm::cluster_json(backend).await) {
         (Ok(listing), Ok(cluster)) => {

@@ -109,6 +109,7 @@ pub async fn serve(
             Ok::<_, Infallible>(response)
         }
     });
+
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         // A client may close its write side and still wait for the response.

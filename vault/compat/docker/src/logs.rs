@@ -71,6 +71,7 @@ async fn follow(
     if streams.is_empty() {
         return Err(HttpError::bad_request("Bad parameters: you must choose at least one stream"));
     }
+
     let tail = match query.text("tail") {
         "" | "all" => None,
         lines => Some(
@@ -85,6 +86,7 @@ async fn follow(
         tail,
         since: time::parse(query.text("since"))?.unwrap_or(0),
     };
+
     let nodes = nodes::fetch_all(backend).await?.nodes.into_iter();
     let options = LogOptions {
         streams,
@@ -95,11 +97,13 @@ async fn follow(
         service,
         nodes: nodes.map(|node| (node.hostname, node.id)).collect(),
     };
+
     let lines = rpc(calls::services(&backend.calls).logs(request)).await?;
     let frames = lines.filter_map(move |line| match line {
         Ok(line) => options.frame(&line).map(|bytes| Ok(Frame::data(Bytes::from(bytes)))),
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
+
     let content_type = if version >= MULTIPLEXED_SINCE && !is_raw {
         "application/vnd.docker.multiplexed-stream"
     } else {
@@ -120,6 +124,7 @@ impl LogOptions {
         if self.task.as_ref().is_some_and(|task| *task != line.task_id) {
             return None;
         }
+
         let mut text = Vec::new();
         if self.timestamps {
             text.extend_from_slice(time::rfc3339_fixed_width(line.at).as_bytes());
@@ -133,8 +138,10 @@ impl LogOptions {
             );
             text.extend_from_slice(details.as_bytes());
         }
+
         text.extend_from_slice(&line.line);
         text.push(b'\n');
+
         if self.is_raw {
             return Some(text);
         }

@@ -124,6 +124,7 @@ async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpE
             network.labels.extend(owner.map(|stack| (STACK.to_owned(), stack.clone())));
         }
     }
+
     let filters = vec![v1::Filter { key: "label".to_owned(), value: NETWORK_LABEL.to_owned() }];
     let mut after = Some(String::new());
     while let Some(from) = after {
@@ -143,6 +144,7 @@ async fn fetch_all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpE
         }
         after = Some(page.next).filter(|next| !next.is_empty());
     }
+
     Ok(networks)
 }
 
@@ -159,10 +161,12 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
         "IPAM",
         "EnableIPv4",
     ])?;
+
     let driver = fields.text("Driver")?;
     if !["", "overlay", "bridge"].contains(&driver.as_str()) {
         return Err(HttpError::unsupported(&format!("network driver {driver}")));
     }
+
     // `encrypted` is safe to accept, because traffic never leaves the node.
     fields.object("Options")?.reject_unknown_fields(&["encrypted"])?;
     let ipam = fields.object("IPAM")?;
@@ -171,6 +175,7 @@ fn parse_name(fields: JsonObject<'_>) -> Result<String, HttpError> {
     {
         return Err(HttpError::unsupported("IPAM (network subnets and addresses)"));
     }
+
     let attachment = Attachment::parse(fields.text("Name")?, Vec::new());
     Ok(attachment.map_err(|error| HttpError::bad_request(error.to_string()))?.network)
 }
@@ -184,6 +189,7 @@ async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) ->
             let text = format!("network with name {name} already exists");
             return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
+
         let mut labels = fields.labels("Labels")?;
         labels.insert(NETWORK_LABEL.to_owned(), name.clone());
         let spec =
@@ -191,6 +197,7 @@ async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) ->
         let value = format!(
             "Placeholder for network {name}. To remove it, run: docker network rm {name}\n"
         );
+
         let values = vec![v1::NewValue {
             spec: Some(spec),
             value: value.into(),
@@ -201,6 +208,7 @@ async fn create(backend: &Backend, fields: JsonObject<'_>, is_in_stack: bool) ->
         let request = v1::CreateSecretsRequest { values, request_id: Vec::new() };
         rpc(calls::configs(&backend.calls).create(request)).await?;
     }
+
     created(&json!({ "Id": name, "Warning": NO_OVERLAY }))
 }
 
@@ -236,12 +244,14 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> H
     let is_for_stack = query.text("filters").contains(STACK);
     let networks =
         if is_for_stack { fetch_all(backend).await? } else { list_best_effort(backend).await? };
+
     let prefix = if is_for_stack { STACK_ID_PREFIX } else { "" };
     let matching =
         networks.iter().filter(|(name, network)| matches_filters(&filters, name, network));
     let mut items: Vec<_> = matching
         .map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network))
         .collect();
+
     if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
         if items.is_empty() {
             return engine.forward(request).await;
@@ -254,5 +264,6 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> H
             engine_networks.as_array().into_iter().flatten().filter(is_engine_only).cloned(),
         );
     }
+
     ok(&items.into())
 }

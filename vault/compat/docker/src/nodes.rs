@@ -90,9 +90,11 @@ pub(crate) async fn update(
         return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
     fields.reject_unknown_fields(&["Labels", "Role", "Availability"])?;
+
     let role = parse_role(&fields.text("Role")?)?;
     let labels = fields.labels("Labels")?;
     let availability = parse_availability(&fields.text("Availability")?)?;
+
     let node = find(backend, reference).await?;
     let request = v1::UpdateNodeRequest {
         force: false,
@@ -103,6 +105,7 @@ pub(crate) async fn update(
         label_add: changed_entries(&node.labels, labels),
         expected: Some(expected),
     };
+
     // A role change waits for Raft, which may take longer than an ordinary call.
     let mut nodes = calls::nodes(&backend.calls);
     calls::long_rpc(async move { nodes.update(request).await }).await?;

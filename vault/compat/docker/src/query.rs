@@ -53,8 +53,10 @@ impl Query {
         if text.is_empty() {
             return Ok(Vec::new());
         }
+
         let invalid = || HttpError::bad_request("invalid filter");
         let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(invalid()) };
+
         let mut filters = Vec::new();
         for (name, values) in object {
             let values: Vec<String> = match values {
@@ -71,6 +73,7 @@ impl Query {
             };
             filters.extend(values.into_iter().map(|value| (name.clone(), value)));
         }
+
         if filters.len() > FILTERS_MAX {
             return Err(HttpError::bad_request(format!("more than {FILTERS_MAX} filters")));
         }

@@ -22,6 +22,7 @@ pub(crate) fn add_warnings(
             .into_iter()
             .flatten()
     };
+
     // The nodes on which each service is reachable, by network and service.
     let mut reachable: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     for task in tasks.iter() {
@@ -32,12 +33,14 @@ pub(crate) fn add_warnings(
                 .extend(Some(task.node_id.clone()).filter(|id| !engines.contains(id)));
         }
     }
+
     for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
         let others = networks_of(task).filter_map(|network| reachable.get(network)).flatten();
         let mut others = others.filter(|(name, _)| **name != task.service_name);
         let Some((name, _)) = others.find(|(_, nodes)| !nodes.contains(&task.node_id)) else {
             continue;
         };
+
         let reason = if engines.contains(&task.node_id) {
             "a Docker Engine that joined as a worker does not support service networks"
         } else {

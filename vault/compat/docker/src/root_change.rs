@@ -34,12 +34,14 @@ impl RootChange {
         let is_supplied = !certificate.is_empty() || !key.is_empty();
         let signer = if is_supplied { &certificate } else { &root.certificate };
         let external_cas = external_cas(ca_config, signer)?;
+
         if !is_supplied && settings.force_rotate.is_none() {
             let has_changed = external_cas != root.external;
             return Ok(
                 has_changed.then_some(Self::SignBy(v1::SignByRequest { external: external_cas }))
             );
         }
+
         // Clients send back the external CAs of the old root CA. Drop them if the cluster will hold
         // the new root CA's key, because they do not apply to that CA.
         let is_for_old_root = external_cas == root.external && (!is_supplied || !key.is_empty());

@@ -69,6 +69,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let path = names.clone();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let method = request.method().clone();
+
     let is_served_here = match names.as_slice() {
         [first, ..] => !ENGINE_PATHS.contains(first),
         [] => true,
@@ -79,6 +80,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
             None => Err(HttpError::no_engine()),
         };
     }
+
     let query = Query::parse(uri.query().unwrap_or_default())?;
     let length = request.body().size_hint().upper().map(usize::try_from);
     let length = length.and_then(Result::ok).unwrap_or(usize::MAX).min(body::BYTES_MAX);
@@ -86,6 +88,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     // The reservation is held until the request has been handled.
     let permit = Arc::clone(&backend.quota).try_acquire_many_owned(length);
     let permit = permit.map_err(|_| response::too_many_requests())?;
+
     if let ["networks", rest @ ..] = names.as_slice() {
         return response::list_within_quota(
             backend,
@@ -93,6 +96,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
         )
         .await;
     }
+
     if ["GET", "HEAD"].contains(&method.as_str()) {
         if names == ["events"] {
             return Box::pin(events::follow(backend, &query, request)).await;
@@ -105,6 +109,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
             _ => handler.await,
         };
     }
+
     let (head, body) = request.into_parts();
     let body = if method == "POST" {
         body::parse_json(&head, &body::read_all(body).await?)?
@@ -112,6 +117,7 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
         Value::Null
     };
     let registry_auth = credentials::from_headers(&head.headers)?;
+
     let task_backend = backend.clone();
     let (sender, receiver) = oneshot::channel();
     (backend.protect)(Box::pin(async move {

@@ -104,8 +104,10 @@ pub(crate) async fn create(
         }
         named_body["Name"] = random_service_name((backend.random)()).into();
     }
+
     let ParsedSpec { mut spec, warnings } =
         docker::read(JsonObject::from_value(&named_body)?, None)?;
+
     let name = spec.name.clone();
     let mut registry = None;
     if let Some(registry_auth) = registry_auth {
@@ -119,12 +121,14 @@ pub(crate) async fn create(
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
     }
+
     let spec = Some(message::encode_spec(&spec));
     let request = v1::CreateServiceRequest { spec, request_id: Vec::new() };
     let response = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
     if let (Err(_), Some(registry)) = (&response, registry) {
         credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
+
     let response = response?;
     created(&json!({ "ID": response.id, "Warnings": warnings_json(warnings) }))
 }
@@ -147,6 +151,7 @@ pub(crate) async fn update(
     if !is_rollback && !["", "spec"].contains(&query.text("registryAuthFrom")) {
         return Err(HttpError::unsupported("a registryAuthFrom other than spec"));
     }
+
     let Service { id: reference, version_index, spec: old_spec, .. } =
         find(backend, reference).await?;
     if is_rollback {
@@ -154,9 +159,11 @@ pub(crate) async fn update(
         rpc(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));
     }
+
     let ParsedSpec { mut spec, warnings } =
         docker::read(JsonObject::from_value(body)?, Some(&old_spec))?;
     let name = spec.name.clone();
+
     let mut new_registry = None;
     // An update that is going to be rejected must not change the credentials.
     if let Some(registry_auth) = registry_auth
@@ -167,12 +174,14 @@ pub(crate) async fn update(
         new_registry = old_spec.task.registry().is_none().then(|| registry.clone());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
+
     let spec = Some(message::encode_spec(&spec));
     let request = v1::UpdateServiceRequest { reference, spec, expected };
     let result = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
     if let (Err(_), Some(registry)) = (&result, new_registry) {
         credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
+
     result?;
     ok(&json!({ "Warnings": warnings_json(warnings) }))
 }

@@ -40,6 +40,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
     if !fields.flag("ForceNewCluster")? {
         require_no_swarm(backend).await?;
     }
+
     fields.reject_unknown_fields(&[
         "ListenAddr",
         "AdvertiseAddr",
@@ -53,17 +54,20 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         "DataPathPort",
     ])?;
     swarm_settings::refuse_overlay(fields)?;
+
     if nodes::parse_availability(&fields.text("Availability")?)? != v1::Availability::Active {
         let hint =
             "the first node always starts as active; change it afterward with 'docker node update'";
         return Err(refuse(Some("--availability"), "Availability", hint));
     }
+
     let spec = fields.object("Spec")?;
     let settings = swarm_settings::parse(spec)?;
     if spec.object("CAConfig")?.reject_unknown_fields(&["NodeCertExpiry", "ForceRotate"]).is_err() {
         let hint = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
         return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", hint));
     }
+
     let encryption = spec.object("EncryptionConfig")?;
     let request = v1::InitRequest {
         advertise_addr: fields.text("AdvertiseAddr")?,
@@ -76,6 +80,7 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
         availability: None,
         settings: Some(swarm_settings::changed_settings(settings, &swarm_settings::defaults())),
     };
+
     let mut swarm = calls::swarm(&backend.calls);
     let response = long_rpc(async move { swarm.init(request).await }).await?;
     ok(&response.node_id.into())
@@ -92,6 +97,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
         "JoinToken",
         "Availability",
     ])?;
+
     let remotes = fields.texts("RemoteAddrs")?;
     let mut last_error = HttpError::bad_request("at least 1 RemoteAddr is required to join");
     for remote in remotes {
@@ -104,6 +110,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
             volumes: false,
             if_missing: false,
         };
+
         let mut swarm = calls::swarm(&backend.calls);
         match timeout(calls::LONG_DEADLINE, swarm.join(request)).await {
             Ok(Ok(response)) if response.get_ref().done => return empty_response(StatusCode::OK),
@@ -197,12 +204,14 @@ async fn has_autolock(backend: &Backend) -> bool {
 pub(crate) async fn cluster_json(backend: &Backend) -> Result<Value, HttpError> {
     let swarm = inspect_swarm(backend).await?;
     let root = root_certificate::status(backend).await?;
+
     let mut spec = swarm_settings::to_json(&swarm.settings.unwrap_or_default());
     spec["EncryptionConfig"] = json!({ "AutoLockManagers": has_autolock(backend).await });
     let to_json = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
     if !root.external.is_empty() {
         spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(to_json).collect();
     }
+
     let created_at = time::rfc3339(swarm.created_at);
     Ok(json!({
         "ID": swarm.cluster_id,
@@ -245,10 +254,12 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
     if swarm.version_index != expected {
         return Err(HttpError::out_of_sequence());
     }
+
     let fields = JsonObject::from_value(body)?;
     let requested = swarm_settings::parse(fields)?;
     let mut settings =
         swarm_settings::changed_settings(requested, &swarm.settings.unwrap_or_default());
+
     let root_status = root_certificate::status(backend).await?;
     let root = RootChange::of(fields.object("CAConfig")?, &settings, &root_status)?;
     let force_rotate = settings.force_rotate.take();
@@ -256,15 +267,18 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         // The rotation request already carries the new certificate lifetime.
         settings.cert_expiry_secs = None;
     }
+
     let mut changes = parse_changes(fields, has_autolock(backend).await, query)?;
     changes
         .extend((settings != v1::SwarmSettings::default()).then(|| Change::Set(settings.into())));
+
     // Dry-run every change except the first, so that a rejection cannot leave the update half
     // applied. The first change needs no dry run, because nothing has been applied yet if it is
     // rejected.
     for change in changes.iter().skip(usize::from(root.is_none())) {
         change.apply(backend, true).await?;
     }
+
     if let Some(root) = root {
         root.apply(backend).await?;
     }
@@ -275,6 +289,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Ht
         let counter_update = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
         Change::Set(counter_update.into()).apply(backend, false).await.ok();
     }
+
     for change in &changes {
         change.apply(backend, false).await?;
     }

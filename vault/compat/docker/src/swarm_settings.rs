@@ -57,6 +57,7 @@ pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
 /// Parses the settings in a spec, rejecting unsupported ones.
 pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError> {
     refuse_fixed(spec)?;
+
     let orchestration = spec.object("Orchestration")?;
     let authority = spec.object("CAConfig")?;
     let history_field = "TaskHistoryRetentionLimit";
@@ -68,6 +69,7 @@ pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError
         "SigningCACert",
         "SigningCAKey",
     ])?;
+
     let labels = spec.has("Labels").then(|| spec.labels("Labels")).transpose()?;
     // Go clients send 0 for an unset field.
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
@@ -132,6 +134,7 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     if !["", "default"].contains(&spec.text("Name")?.as_str()) {
         return Err(HttpError::bad_request("swarm spec must be named \"default\""));
     }
+
     for &(section, field, default, flag) in FIXED {
         if !is_default(spec.object(section)?, field, default) {
             return Err(refuse(flag, &format!("{section}.{field}"), SET_AUTOMATICALLY));
@@ -140,6 +143,7 @@ fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     let fixed: Vec<_> = FIXED.iter().map(|(_, field, ..)| *field).collect();
     spec.object("Raft")?.reject_unknown_fields(&fixed)?;
     spec.object("Dispatcher")?.reject_unknown_fields(&fixed)?;
+
     spec.object("EncryptionConfig")?.reject_unknown_fields(&["AutoLockManagers"])?;
     let defaults = spec.object("TaskDefaults")?.reject_unknown_fields(&[]);
     defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))

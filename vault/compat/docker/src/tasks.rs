@@ -50,6 +50,7 @@ async fn fetch_all(
 ) -> Result<(Vec<v1::Task>, ServiceSummaries), HttpError> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = rpc(calls::services(&backend.calls).tasks(request)).await?.tasks;
+
     let mut services = services::stream_all(backend).await?;
     let mut summaries = ServiceSummaries::new();
     let mut networks = BTreeMap::new();
@@ -69,6 +70,7 @@ async fn fetch_all(
         };
         summaries.insert(id, summary);
     }
+
     if !networks.is_empty() {
         let nodes = nodes::fetch_all(backend).await?.nodes.into_iter();
         let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
@@ -87,6 +89,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
+
     let is_live = |task: &&v1::Task| {
         let is_current_run = !spec.is_job() || !task.is_outdated;
         task.service_id == service.id
@@ -95,6 +98,7 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     };
     let mut used_slots: BTreeSet<u64> =
         tasks.iter().filter(is_live).map(|task| task.slot).collect();
+
     // A slot needs no new task if its latest task has finished and will not be restarted.
     let newest: BTreeMap<u64, &v1::Task> = {
         let mut service_tasks: Vec<_> =
@@ -107,10 +111,12 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
         !task.is_outdated && state.is_some_and(|state| spec.restart.condition.is_final_state(state))
     };
     used_slots.extend(newest.values().filter(is_done).map(|task| task.slot));
+
     let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
     let missing = (1..)
         .filter(|slot| !used_slots.contains(slot))
         .take(desired.saturating_sub(used_slots.len()));
+
     let placeholder = |slot| {
         let tail: String = service.id.chars().rev().skip(SLOT_DIGITS).collect();
         v1::Task {
@@ -200,6 +206,7 @@ impl TaskFormatter {
         if !task.error.is_empty() {
             status["Err"] = task.error.as_str().into();
         }
+
         let mut object = json!({
             "ID": task.id,
             "Version": { "Index": 1 },
@@ -209,6 +216,7 @@ impl TaskFormatter {
             "Spec": self.template(task),
             "ServiceID": task.service_id,
         });
+
         let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
         // Swarm numbers a job's slots from 0 rather than 1, and Docker's client waits for each of
         // those slots.
@@ -219,6 +227,7 @@ impl TaskFormatter {
         if let Some(job) = job.filter(|_| !task.is_outdated) {
             object["JobIteration"] = json!({ "Index": job });
         }
+
         object["NodeID"] = task.node_id.as_str().into();
         object["Status"] = status;
         object["DesiredState"] = state(task.desired_state()).into();
@@ -229,8 +238,10 @@ impl TaskFormatter {
 pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let filters = query.parse_filters(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
+
     let (mut tasks, services) = fetch_all(backend, &filters).await?;
     let v1::ListNodesResponse { self_id, nodes, .. } = nodes::fetch_all(backend).await?;
+
     // Labels are deleted with their service, so the tasks of a removed stack cannot be identified.
     // A client that is waiting for such a stack to stop is therefore sent every stopping task that
     // has no service. Waiting for too many tasks is safer than, for example, starting a second copy
@@ -248,6 +259,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
                 .iter()
                 .any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
     };
+
     let is_match = |task: &v1::Task| {
         let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
         let name = format!("{}.{slot}.{}", task.service_name, task.id);
@@ -272,8 +284,10 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
             && filters.matches("_up-to-date", |flag| (flag == "true") != task.is_outdated)
             && (has_labels(task) || is_stack_gone && is_ending(task))
     };
+
     tasks.retain(is_match);
     tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
+
     // Stream the tasks, because each includes its own copy of a potentially large template.
     let start = (tasks.into_iter(), TaskFormatter::new(backend, services));
     response::list(stream::unfold(start, async |(mut tasks, mut formatter)| {

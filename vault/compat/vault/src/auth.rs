@@ -88,6 +88,7 @@ async fn log_in(request: ApiRequest) -> Result<Response, Failure> {
             ));
         }
     };
+
     let login = v1::SessionLoginRequest { identity, credential: Some(credential) };
     let session = match SessionsClient::new(channel).login(login).await {
         // Unlike other denials, a failed login has status 400 and gives its reason.
@@ -115,6 +116,7 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
     if !matches!(body.take_or_default::<String>("type")?.as_str(), "" | "service") {
         return Err(Failure::unsupported("batch tokens", "leave out \"type\""));
     }
+
     // `lease` is the former name of `ttl`.
     let (ttl, lease): (Duration, Duration) =
         (body.take_or_default("ttl")?, body.take_or_default("lease")?);
@@ -127,6 +129,7 @@ async fn create(request: ApiRequest) -> Result<Response, Failure> {
         display_name: body.take_or_default("display_name")?,
     };
     let meta = body.take_json("meta").filter(|json| json.get() != "{}");
+
     let start = Instant::now();
     let session = SessionsClient::new(channel).create(child).await?.into_inner();
     Ok(Envelope::auth(Auth::of(&session, &session.token))

@@ -52,12 +52,14 @@ async fn capabilities(channel: &Channel, path: &str) -> Result<Vec<&'static str>
             list.extend(*granted);
         }
     }
+
     if let Route::Kv { mount, endpoint: "metadata", key } = route {
         let folder = route::without_slash(&format!("{mount}/{key}")).to_owned();
         let call = v1::KvListRequest { folder, after: String::new(), limit: 1 };
         let reply = KvClient::new(channel.clone()).list(call).await;
         list.extend(reply.map(|_| true).or_else(false_if_refused)?.then_some("list"));
     }
+
     match path.rsplit_once('/').unwrap_or_default() {
         ("auth/token", "lookup-self") => list.push("read"),
         ("auth/token", "create" | "renew-self" | "revoke-self") => list.push("update"),

@@ -62,12 +62,14 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
         ("init", Operation::Write) => return Err(unsupported::sys_endpoint_error(endpoint)),
         _ => return Err(Failure::wrong_method()),
     }
+
     let reply = PublicClient::new(request.channel).health(v1::PublicHealthRequest {}).await;
     let role = reply.as_ref().err().and_then(node_role);
     let initialized = role != Some("none");
     let sealed = matches!(role, Some("none" | "locked"));
     let v1::PublicHealth { cluster_id, has_leader } =
         if sealed { v1::PublicHealth::default() } else { reply?.into_inner() };
+
     let server = Server {
         initialized,
         sealed,
@@ -76,6 +78,7 @@ pub(crate) async fn serve(mut request: ApiRequest, endpoint: &str) -> Result<Res
         cluster_id,
         has_leader,
     };
+
     Ok(match endpoint {
         "health" => json(server.status(&mut request.query)?, &server.health()),
         "seal-status" => json(StatusCode::OK, &server.seal_status()),

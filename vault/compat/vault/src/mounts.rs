@@ -130,6 +130,7 @@ pub(crate) async fn serve(request: ApiRequest, path: &str) -> Result<Response, F
             return Err(Failure::unsupported("mount paths that contain a slash", hint));
         }
     };
+
     MountsClient::new(channel).configure(call).await?;
     Ok(envelope::no_content())
 }
@@ -185,12 +186,14 @@ fn parse_change(
     let engine: String = if create { body.take_or_default("type")? } else { "kv-v2".to_owned() };
     let mut options: Params = body.take_or_default("options")?;
     require_kv_v2(&engine, &options.take_or_default::<String>("version")?)?;
+
     // Terraform would report drift forever if a setting were accepted but not stored.
     if options.warning().is_some() {
         return Err(Failure::unsupported("mount options other than \"version\"", "remove them"));
     }
     body.refuse(&["local", "seal_wrap", "external_entropy_access"], "leave it unset")?;
     let description = body.take("description")?;
+
     let config = if create { &mut body.take_or_default("config")? } else { body };
     config.refuse(
         &[
@@ -203,6 +206,7 @@ fn parse_change(
         "leave it unset",
     )?;
     config.refuse(&["max_lease_ttl"], "secrets have no leases, so leave it unset")?;
+
     // Go's client sends an empty string for a setting that it does not change.
     let refresh = config.take::<String>("default_lease_ttl")?.filter(|text| !text.is_empty());
     Ok(v1::ConfigureMountRequest {

@@ -70,6 +70,7 @@ pub(crate) async fn sign(mut request: ApiRequest, role: &str) -> Result<Response
 /// Generates a key and signs a certificate for it. The key is never stored.
 pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Response, Failure> {
     request.require(Operation::Write)?;
+
     let body = &mut request.body;
     let (kind, bits): (String, u32) =
         (body.take_or_default("key_type")?, body.take_or_default("key_bits")?);
@@ -85,6 +86,7 @@ pub(crate) async fn issue(mut request: ApiRequest, role: &str) -> Result<Respons
             ));
         }
     };
+
     let names = parse_names(body)?;
     let generated = NewKey::generate(kind, &entropy::source());
     let NewKey { key, csr, .. } = generated.map_err(|error| Status::internal(error.to_string()))?;
@@ -99,9 +101,11 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
     body.take::<bool>("exclude_cn_from_sans")?;
     // Keys are always PKCS #8.
     body.take::<String>("private_key_format")?;
+
     let format = Format::parse(&body.take_or_default::<String>("format")?)?;
     let omits_root: bool = body.take_or_default("remove_roots_from_chain")?;
     let ttl_secs = body.take_or_default::<Duration>("ttl")?.as_secs();
+
     let call = v1::SignCertRequest {
         profile: role.to_owned(),
         csr: order.csr.into_bytes(),
@@ -113,6 +117,7 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
     let signed = CertsClient::new(channel).sign(call).await;
     let signed = signed.map_err(|status| refusal(status, role))?.into_inner();
     let cert = signed.cert.unwrap_or_default();
+
     let key = order.key.as_ref().map(|(pem, _)| pem.as_str());
     let certificate = Zeroizing::new(match format {
         Format::Bundle => [key.unwrap_or_default(), signed.chain.trim_end()].concat(),
@@ -124,6 +129,7 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         ca_chain.pop();
     }
     let private_key = key.map(|pem| Zeroizing::new(format.encode(pem)));
+
     let issued = Issued {
         certificate: &certificate,
         issuing_ca: format.encode(first_block(&signed.issuer_path)),
@@ -133,6 +139,7 @@ async fn certify(request: ApiRequest, role: &str, order: Order) -> Result<Respon
         private_key: private_key.as_ref().map(|key| key.as_str()),
         private_key_type: order.key.as_ref().map(|(_, label)| *label),
     };
+
     let has_no_subject = key.is_some()
         && Summary::from_pem(&signed.chain).is_some_and(|summary| summary.subject.is_empty());
     let subject_warning = has_no_subject.then(|| format!("the subject has no common name. To add one: coffer cert profile update --cn first-dns {role}"));

@@ -44,9 +44,11 @@ impl ApiRequest {
     ) -> Result<Self, Failure> {
         let (head, body) = request.into_parts();
         refuse_headers(&head.headers)?;
+
         let mut query = Params::parse_form(head.uri.query().unwrap_or_default().as_bytes())?;
         query.refuse(&["scan"], "list one folder at a time")?;
         query.refuse(&["help"], "see docs/reference/vault-api.md")?;
+
         let operation = match head.method.as_str() {
             "GET" if query.take_or_default("list")? => Operation::List,
             "GET" => Operation::Read,
@@ -61,6 +63,7 @@ impl ApiRequest {
             "DELETE" => Operation::Delete,
             _ => return Err(Failure::wrong_method()),
         };
+
         let body = body::read(body, is_public).await?;
         let body = Params::parse_body(&body, has_type(&head.headers, FORM))?;
         Ok(Self { channel, operation, query, body, token: head.extensions.get().cloned() })

@@ -26,6 +26,7 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
     if id.len().max(service.len()) > NAME_BYTES_MAX {
         return Err(Failure::invalid(format!("ID or Name is longer than {NAME_BYTES_MAX} bytes")));
     }
+
     let mut checks: Vec<Map<String, Value>> = Vec::from_iter(fields.take("Check")?);
     checks.append(&mut fields.take("Checks")?.unwrap_or_default());
     checks.retain(|check| !check.values().all(is_unset));
@@ -35,6 +36,7 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
             if is_numbered { format!("service:{id}:{number}") } else { format!("service:{id}") };
         parse_check(Fields(check), id, &service)
     });
+
     let instance = InstanceSpec {
         checks: checks.collect::<Result<_, _>>()?,
         address: fields.take("Address")?.unwrap_or_default(),
@@ -44,6 +46,7 @@ pub(super) fn parse_service(body: &[u8]) -> Result<InstanceSpec, Failure> {
         id,
         service,
     };
+
     fields.allow("Weights", &json!({ "Passing": 1, "Warning": 1 }));
     fields.refuse_rest().map(|()| instance)
 }
@@ -70,10 +73,12 @@ fn parse_check(mut fields: Fields, id: String, service: &str) -> Result<Instance
         status: fields.take("Status")?.unwrap_or_else(|| "critical".to_owned()),
         ..InstanceCheck::default()
     };
+
     fields.take::<String>("Notes")?;
     fields.allow("Method", &json!("GET"));
     fields.allow("DisableRedirects", &json!(true));
     fields.refuse_rest()?;
+
     let (kind, target, period_ms) = match (targets, ttl_ms, interval_ms) {
         ((None, None), 1.., 0) => ("ttl", String::new(), ttl_ms),
         ((Some(url), None), 0, 1..) => ("http", url, interval_ms),

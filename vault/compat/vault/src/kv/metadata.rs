@@ -91,6 +91,7 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
     let start: String = request.query.take_or_default("after")?;
     let limit = request.query.take("limit")?.filter(|limit| *limit > 0);
     let mut limit = limit.map_or(u32::MAX, clamp);
+
     let mut client = KvClient::new(request.channel);
     let mut keys = Vec::new();
     let mut bytes = 0;
@@ -98,16 +99,19 @@ pub(super) async fn list(mut request: ApiRequest, folder: &str) -> Result<Respon
         let after = keys.last().unwrap_or(&start).clone();
         let call = v1::KvListRequest { folder: folder.to_owned(), after, limit };
         let page = client.list(call).await?.into_inner();
+
         bytes += page.keys.iter().map(String::len).sum::<usize>();
         if bytes > LISTING_BYTES_MAX {
             return Err(Failure::invalid(format!(
                 "the keys in this folder exceed {LISTING_BYTES_MAX} bytes: list it in pages with ?limit=1000&after=KEY"
             )));
         }
+
         let count = u32::try_from(page.keys.len()).unwrap_or(u32::MAX);
         limit = if page.has_more { limit.saturating_sub(count) } else { 0 };
         keys.extend(page.keys);
     }
+
     if keys.is_empty() {
         return Err(Failure::not_found());
     }

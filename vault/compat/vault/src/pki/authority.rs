@@ -41,6 +41,7 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
     request.require(Operation::Write)?;
     request.body.refuse(&["certificate"], "pass serial_number")?;
     let serial = request.body.take_or_default::<String>("serial_number")?.replace([':', '-'], "");
+
     let not_found = || {
         Failure::invalid("certificate with this serial number not found; see: coffer cert ls --all")
     };
@@ -52,6 +53,7 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
         Err(status) if status.code() != Code::NotFound => return Err(status.into()),
         _ => return Err(not_found()),
     }
+
     let outcome = client.revoke(v1::RevokeCertRequest { serial, ..Default::default() }).await;
     let secs = match (outcome, client.inspect(lookup).await?.get_ref().revoked_at) {
         // Revoking twice is not an error in Vault.
@@ -59,6 +61,7 @@ pub(crate) async fn revoke(mut request: ApiRequest) -> Result<Response, Failure>
         (Err(status), _) => return Err(status.into()),
         (Ok(_), secs) => secs.ok_or_else(not_found)?,
     };
+
     let nanos = secs.saturating_mul(1_000_000_000).try_into().unwrap_or(i64::MAX);
     let time =
         RevocationTime { revocation_time: secs, revocation_time_rfc3339: times::timestamp(nanos) };
