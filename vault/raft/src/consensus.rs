@@ -154,6 +154,7 @@ impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
     pub async fn start(options: ConsensusOptions) -> Result<Self, StartError> {
         let local = options.envelope();
+
         let keys = options.keys;
         let dir = options.snapshot_folder;
         let audit = options.audit.clone();
@@ -162,12 +163,15 @@ impl Consensus {
         let mut pulses: Vec<_> = options.audit.pulses();
         let snapshot_dir = Arc::clone(&context.folder);
         let machine = Machine::restore(context)?;
+
         let views = machine.views();
         let events = machine.events();
         let stamps = Arc::clone(&machine.stamps);
         let digests = machine.digests.clone();
+
         let conflict = Conflict::load(Arc::clone(&options.log_location.mark.dir));
         let conflict = Arc::new(conflict.map_err(StartError::Conflict)?);
+
         let entropy = Box::new(entropy::random::<32>);
         let pulse = DiskActivity::default();
         let hooks = WriterHooks { entropy, fault: options.on_fault, pulse };
@@ -180,13 +184,16 @@ impl Consensus {
         if let Some(applied) = &views.borrow().applied {
             log.set_vote_if_missing(applied);
         }
+
         pulses.push(("log", log.pulse()));
         let disk = DiskWatch::start(pulses, options.disk_timeouts, options.on_disk_timeout);
         let disk = disk.map_err(StartError::Watch)?;
+
         let election_timeout = options.election_timeout;
         let mut config = config(&options.cluster, election_timeout).map_err(StartError::Raft)?;
         config.enable_elect = conflict.index().is_none();
         let config = Arc::new(config);
+
         let leader_changes = LeaderChanges::new(Arc::clone(&options.dialer), log.vote());
         let peers = Peers {
             election_timeout,
@@ -199,11 +206,13 @@ impl Consensus {
             views: views.clone(),
             log: log.clone(),
         };
+
         let raft = Raft::new(options.raft_id, config, Network(peers.clone()), log.clone(), machine);
         let raft = raft.await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         let ready = members::wait_for_membership_metrics(&raft).await;
         ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer), Arc::clone(&stamps));
+
         let housekeeping = Housekeeping {
             raft: raft.clone(),
             log: log.clone(),
@@ -214,6 +223,7 @@ impl Consensus {
         };
         tokio::spawn(run_housekeeping(housekeeping));
         coffer_memory::sys::release_free_memory();
+
         let batcher = ProposalBatcher::start(raft.clone());
         let rpc_handler = RpcHandler {
             raft: raft.clone(),
@@ -230,10 +240,12 @@ impl Consensus {
             conflict,
             leader_changes: leader_changes.clone(),
         };
+
         let reads = ReadBatcher::start(raft.clone(), peers.clone());
         tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states(), peers.clone()));
         let leader_since = LastEventTime::new();
         let is_leader = watch_leadership(&raft, leader_since.clone(), leader_changes);
+
         let log = log_keys;
         Ok(Self {
             raft,
@@ -313,6 +325,7 @@ impl Consensus {
         {
             return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
         }
+
         if !self.may_forward(&command) {
             // The command cannot be forwarded, so there is no need to keep a copy for a retry.
             let attempt = timeout_at(call_deadline(), self.propose_once(command)).await;
@@ -323,6 +336,7 @@ impl Consensus {
                 Ok(Err(AttemptError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
             };
         }
+
         let deadline = call_deadline();
         let mut may_be_applied = false;
         loop {
@@ -332,6 +346,7 @@ impl Consensus {
                 Ok(Err(AttemptError::NotAccepted)) => {}
                 Ok(Err(AttemptError::Unknown)) | Err(_) => may_be_applied = true,
             }
+
             if may_be_applied && command.request.is_none() || Instant::now() + RETRY > deadline {
                 break;
             }
@@ -362,6 +377,7 @@ impl Consensus {
             // A command accepted now could be applied long after the caller has given up.
             return Err(AttemptError::NotAccepted);
         }
+
         let retry_command = self.may_forward(&command).then(|| Arc::clone(&command));
         let result = self.batcher.write(Proposal(command)).await;
         let leader = match result.map_err(|_: RaftStopped| AttemptError::Stopped)? {
@@ -372,6 +388,7 @@ impl Consensus {
             Err(ClientWriteError::ForwardToLeader(leader)) => leader,
             Err(_) => return Err(AttemptError::Unknown),
         };
+
         let joining_leader = || members::leader_while_joining(&self.raft, &self.peers.dialer);
         let Some((id, member)) = leader.leader_id.zip(leader.leader_node).or_else(joining_leader)
         else {
@@ -379,6 +396,7 @@ impl Consensus {
             return Err(AttemptError::Unknown);
         };
         let Some(command) = retry_command else { return Err(AttemptError::NotAccepted) };
+
         // Box the RPC future. Otherwise it would add kilobytes to every proposal, even on the
         // leader.
         let call = self.peers.propose(id, &member, &command);
@@ -533,9 +551,11 @@ impl Consensus {
             (true, _) => raft_status.millis_since_quorum.unwrap_or(u64::MAX),
             (false, _) => self.rpc_handler.leader_contact.elapsed_millis(),
         };
+
         // Raft keeps reporting a leader long after it has gone.
         let silent_millis_max = self.election_timeout().scale_ms(LEADER_SILENT_MS);
         raft_status.leader = raft_status.leader.filter(|_| silent_millis < silent_millis_max);
+
         if *self.leads.borrow() {
             // A member that never responded to this leader counts as silent since the election.
             let leading_millis = self.leader_since.elapsed_millis();

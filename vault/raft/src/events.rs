@@ -128,6 +128,7 @@ impl Events {
         if cursor.index < ring.evicted_index {
             return Err(EventsGone { evicted_index: ring.evicted_index });
         }
+
         let position_after = |index| ring.events.partition_point(|event| event.index <= index);
         let start =
             position_after(cursor.index).saturating_add(cursor.delivered).min(ring.events.len());
@@ -136,6 +137,7 @@ impl Events {
         let Some(last) = events.last().map(|event| event.index) else {
             return Ok((events, cursor));
         };
+
         let is_split = ring.events.get(end).is_some_and(|next| next.index == last);
         let next = if is_split {
             let index = last.saturating_sub(1);

@@ -88,9 +88,11 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
     let mut requested_purge = 0;
     // The log may already have been long when this process started.
     let mut is_due = unapplied > SNAPSHOT_EVERY_BYTES;
+
     loop {
         ticks.tick().await;
         log.write_committed().await;
+
         let appended = log.appended_bytes();
         let interval_bytes = snapshot_interval_bytes(views.borrow().state.memory_bytes());
         let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
@@ -104,6 +106,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         is_due |=
             is_long && (!was_long || since_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
         was_long = is_long;
+
         peers.followers.observe(&members::raft_status(&raft));
         if Instant::now() >= next_verification
             && let Some((snapshot, reason)) = peers.followers.take_rejection()
@@ -111,6 +114,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
             is_due |= is_damaged(snapshot, &reason, &peers).await;
             next_verification = Instant::now() + VERIFY_INTERVAL;
         }
+
         if is_due {
             if let Err(fatal) = raft.trigger().snapshot().await {
                 return exit_if_failed(&fatal);
@@ -118,6 +122,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
             bytes_at_snapshot = appended;
             is_due = false;
         }
+
         let (snapshot, purged) = {
             // Keep the borrow short, because it blocks Raft's core.
             let metrics = raft.metrics();
@@ -128,6 +133,7 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
             }
             (metrics.snapshot.map(|id| id.index()), metrics.purged.map(|id| id.index()))
         };
+
         let max_purge = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
         let purge_index = if is_long {
             max_purge

@@ -154,12 +154,14 @@ impl Machine {
             let name = name.to_owned();
             move |source| RestoreError::Io { name, source }
         };
+
         let names = context.folder.names().map_err(io_error("the directory"))?;
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
             context.folder.remove(draft).map_err(io_error(draft))?;
         }
         // Flush the snapshot's directory entry: its writer may have crashed before doing so.
         context.folder.flush().map_err(io_error("the directory"))?;
+
         let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
         let mut snapshot = None;
@@ -170,6 +172,7 @@ impl Machine {
             snapshot =
                 Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, view: None }));
         }
+
         let events = Events::starting_after(view.state.index(), view.state.clock());
         let stamps = Arc::<Stamps>::default();
         view.report_time(&stamps);
@@ -315,6 +318,7 @@ impl View {
             starts.push(id);
             starts.drain(..starts.len().saturating_sub(TERM_STARTS_KEPT));
         }
+
         let last_leader = self.first_commands.last().map(|first| *first.id.committed_leader_id());
         if last_leader != Some(*id.committed_leader_id())
             && let Some(command) = StampedId::of(&entry)
@@ -323,6 +327,7 @@ impl View {
             commands.push(command);
             commands.drain(..commands.len().saturating_sub(TERM_STARTS_KEPT));
         }
+
         match entry.payload {
             EntryPayload::Blank => None,
             EntryPayload::Normal(proposal) => {
@@ -347,6 +352,7 @@ impl View {
         let request = command.request;
         let actor = command.actor.clone();
         let is_purge = command.action.purges_deleted();
+
         let is_requested = actor.is_some()
             || matches!(
                 command.action,
@@ -354,6 +360,7 @@ impl View {
             );
         let mut touched =
             if is_requested || is_purge { command.action.objects() } else { Vec::new() };
+
         if let Action::Access(step) = &command.action {
             touched.extend(self.state.client_secrets_sent_by(step));
         }
@@ -362,14 +369,17 @@ impl View {
             command.action,
             Action::Secret(SecretAction::Activate(..) | SecretAction::Rollback(..))
         );
+
         // Ending a canary has no caller, so the record counts toward the audit quota of the user
         // who started the canary.
         let canary_id = touched.first().filter(|_| actor.is_none());
         let author =
             canary_id.and_then(|id| self.state.canary_author(*id)).map(ToString::to_string);
+
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
+
         // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.attribute == Change::CANARY);
@@ -395,6 +405,7 @@ impl View {
                 }
                 None => attribution,
             };
+
             effects.audited.push(coffer_audit::Record {
                 index,
                 request: request.map(|id| id.0),
@@ -406,6 +417,7 @@ impl View {
                 ..coffer_audit::Record::new(timestamp, actor, attribution)
             });
         }
+
         // Watchers were notified of the removal earlier, and the names may be in use again.
         effects.events.extend(events.into_iter().filter(|_| !is_purge));
         outcome
@@ -443,10 +455,12 @@ impl RaftStateMachine<Types> for Machine {
             }
             responses.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
+
         self.context.audit.record_applied(effects.audited);
         if let Some(last) = last {
             self.events.push(last, effects.events);
         }
+
         for (responder, response) in responses {
             responder.send(response);
         }
@@ -475,12 +489,14 @@ impl RaftStateMachine<Types> for Machine {
         if view.meta() != *meta {
             return Err(io::Error::other("the snapshot does not match its metadata"));
         }
+
         let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
         dir::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
         let dir = Arc::clone(&self.context.folder);
         *self.newest.lock() =
             Some((meta.clone(), SnapshotFile { folder: dir, name, draft: None, view: None }));
+
         let index = view.state.index();
         let timestamp = view.state.clock();
         view.report_time(&self.stamps);
@@ -568,6 +584,7 @@ pub(super) fn push_records(
         membership: Some(codec::encode_membership(view.membership.membership())),
         ..codec::snapshot_start_record(&view.state)
     };
+
     // Reuse one buffer, because allocating for each large value costs more than copying the value.
     let mut encoded = Vec::new();
     let mut push = |record| {
@@ -576,6 +593,7 @@ pub(super) fn push_records(
         record.encode(&mut encoded).expect("encoding into a Vec cannot fail");
         emit(&encoded)
     };
+
     push(Record::Start(start))?;
     let mut count = 0;
     let records = codec::snapshot_records(&view.state);
@@ -589,6 +607,7 @@ pub(super) fn push_records(
         push(record)?;
         count += 1;
     }
+
     push(Record::End(stored::SnapshotEnd { records: count }))
 }
 

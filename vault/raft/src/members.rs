@@ -187,10 +187,12 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
             members.filter(|member| member.silent_millis.is_some_and(|silence| silence <= millis));
         members.map(|member| member.raft_id).chain([local_id]).collect()
     };
+
     let limit = election_timeout(raft.config()).scale_ms(RESPONSIVE_MS);
     let expected = responded_within(limit);
     // If Raft has stopped, there will simply be no responses.
     raft.trigger().heartbeat().await.ok();
+
     loop {
         sleep(CHECK_EVERY).await;
         let elapsed = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -255,6 +257,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     let next = membership.get_joint_config().last().cloned().unwrap_or_default();
     let heartbeats = metrics.heartbeat.clone().unwrap_or_default();
     let matched = metrics.replication.clone().unwrap_or_default();
+
     let members = membership.nodes().map(|(id, member)| MemberStatus {
         raft_id: *id,
         node_id: member.node_id.clone(),
@@ -271,6 +274,7 @@ pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
             .flatten()
             .map(|acked_at| u64::try_from(acked_at.elapsed().as_millis()).unwrap_or(u64::MAX)),
     });
+
     RaftStatus {
         term: metrics.current_term,
         leader: metrics.current_leader,
@@ -303,6 +307,7 @@ pub(super) async fn change(
     if last_membership_log_id.map(|id| id.index()) != Some(index) {
         return Err(MemberChangeError::Busy);
     }
+
     if let MemberChange::SetVoters(voters) = &change
         && let Some(joint) = joint_membership(current.membership(), voters)?
     {
@@ -310,6 +315,7 @@ pub(super) async fn change(
         let result = raft.append_membership(joint, Payload::Blank, preconditions).await;
         last_membership_log_id = Some(result.map_err(change_error)?.log_id);
     }
+
     let change = match change {
         MemberChange::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(voters),
         MemberChange::SetMember(member) => {

@@ -54,6 +54,7 @@ impl Store {
         let Self { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } = self;
         let context = SnapshotContext { folder: snapshot_dir, keys, audit: audit.clone(), cluster };
         let machine = Machine::restore(context)?;
+
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
@@ -62,6 +63,7 @@ impl Store {
         let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
+
         let mut next_index = machine.applied_index().map_or(0, |index| index.saturating_add(1));
         let mut effects = ApplyEffects::default();
         loop {
@@ -74,6 +76,7 @@ impl Store {
             }
         }
         audit.record_applied(effects.into_audit_records());
+
         let vote = log.read_vote().await.map_err(StartError::Salvage)?;
         let view = machine.views().borrow().clone();
         let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
@@ -127,6 +130,7 @@ impl SalvagedState {
             || io::Error::other("this manager's log does not list it as a manager");
         let manager = self.fence_others(id, raft_id, key);
         let membership = sole_voter(manager.ok_or_else(|| StartError::Salvage(unlisted_error()))?);
+
         // Reusing the last log ID for the new membership is safe, because the other managers will
         // never be contacted again and so will never see it.
         let last_id = self
@@ -135,12 +139,14 @@ impl SalvagedState {
             .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
         self.view.applied = Some(last_id);
         self.view.membership = StoredMembership::new(Some(last_id), membership);
+
         let Store { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } =
             target;
         let context = SnapshotContext { folder: snapshot_dir, keys, audit, cluster };
         let view = self.view;
         let written = tokio::task::spawn_blocking(move || write_view(&view, &context)).await;
         written.map_err(io::Error::other).flatten().map_err(StartError::Salvage)?;
+
         let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
@@ -149,6 +155,7 @@ impl SalvagedState {
         let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
+
         // Ensure that the next term is higher than any this manager has taken part in.
         let vote = Vote::new(self.vote_term, raft_id);
         log.save_vote(&vote).await.map_err(StartError::Salvage)

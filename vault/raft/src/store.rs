@@ -106,10 +106,12 @@ impl LogStore {
         if planted::on(Bug::VoteLostAtRestart) {
             cache.vote = None;
         }
+
         for (position, bytes) in recovered.entries {
             let entry = decode_entry(position, &bytes)?;
             cache.push(CachedEntry { entry, bytes: bytes.len(), append: 0 });
         }
+
         let reader = writer.reader();
         let cache = Mutex::new(cache);
         let appended = AtomicU64::new(0);
@@ -198,6 +200,7 @@ impl LogStore {
         if from_disk.is_empty() {
             return Ok(cached);
         }
+
         let reader = self.0.reader.clone();
         let disk_range = from_disk.clone();
         let read_entries = move || {
@@ -208,6 +211,7 @@ impl LogStore {
             records.into_iter().map(decode).collect::<io::Result<Vec<_>>>()
         };
         let mut entries = simulation::blocking(read_entries).await??;
+
         // Append the cached entries only if the read is unlimited and the disk read was complete.
         // Otherwise, the caller requests the rest later.
         if bytes_max == usize::MAX && as_u64(entries.len()) == from_disk.end - from_disk.start {
@@ -306,6 +310,7 @@ impl RaftLogStorage<Types> for LogStore {
             records.push(Record::Committed(position(&committed)));
             cache.committed_unwritten = false;
         }
+
         cache.appends += 1;
         let append = cache.appends;
         for entry in entries {
@@ -317,6 +322,7 @@ impl RaftLogStorage<Types> for LogStore {
         }
         cache.trim(self.0.flushed.load(Ordering::Relaxed));
         drop(cache);
+
         let flushed = Arc::clone(&self.0.flushed);
         let on_flush = Box::new(move |result: io::Result<()>| {
             if result.is_ok() {

@@ -231,6 +231,7 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
             until: Timestamp::from_nanos(invitation.until),
         })
     };
+
     let mut decoded = Identity {
         id: ObjectId::parse(&identity.id)?,
         name: decode_subject(&identity.name)?,
@@ -243,6 +244,7 @@ pub(super) fn decode_identity(identity: stored::Identity) -> Result<Identity, Co
         until: decode_expiry(identity.until),
         is_suspended: identity.is_suspended,
     };
+
     let sessions = identity.sessions.iter().map(|session| decode_session(&decoded, session));
     decoded.sessions = sessions.collect::<Result<_, _>>()?;
     Ok(decoded)
@@ -263,6 +265,7 @@ fn encode_session(identity: &Identity, session: &Session) -> stored::Session {
         is_by_device_flow: session.is_by_device_flow,
         ..stored::Session::default()
     };
+
     let to_index =
         |position: Option<usize>| position.and_then(|position| u32::try_from(position).ok());
     match &session.origin {

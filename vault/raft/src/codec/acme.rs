@@ -134,6 +134,7 @@ pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePa
     let spent_nonces = |id| acme.spent.get(id).map_or(&[][..], |spent| &spent.0);
     let keys =
         acme.keys_after(None).map(move |key| Part::Key(encode_key(key, spent_nonces(&key.id))));
+
     let accounts = acme.accounts().map(|account| {
         Part::Account(stored::AcmeAccount {
             id: account.id.to_string(),
@@ -144,6 +145,7 @@ pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePa
             expiry_secs: account.expiry_secs,
         })
     });
+
     let orders = acme.accounts().flat_map(|account| acme.orders_of(account.id)).map(|order| {
         Part::Order(stored::AcmeOrder {
             account: order.account.to_string(),
@@ -153,6 +155,7 @@ pub(super) fn snapshot_parts(acme: &Acme) -> impl Iterator<Item = stored::AcmePa
             ..encode_contents(order.id, &order.contents)
         })
     });
+
     salt.chain(keys).chain(accounts).chain(orders).map(|part| stored::AcmePart { part: Some(part) })
 }
 

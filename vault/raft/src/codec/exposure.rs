@@ -30,6 +30,7 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
         last_case,
         frozen,
     } = exposure;
+
     let open =
         links.open.iter().map(|(link, span)| Part::OpenLink(encode_link("", link, &[*span])));
     let ledgers = links.ledgers.iter().flat_map(|(team, ledger)| {
@@ -39,10 +40,12 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
             ledger.merged.iter().map(|(link, span)| encode_link(team.as_str(), link, &[*span]));
         exact.map(Part::ExactLink).chain(merged.map(Part::MergedLink))
     });
+
     let sightings = sightings.past.iter().map(|(fingerprint, sightings)| {
         let sightings = sightings.iter().map(|sighting| encode_sighting(sighting)).collect();
         Part::Sightings(stored::Sightings { fingerprint: fingerprint.0, sightings })
     });
+
     let nodes = removed_nodes.iter().map(|(id, node)| {
         let RemovedNode { hostname, at, is_suspect } = node.clone();
         Part::RemovedNode(stored::FormerNode {
@@ -52,12 +55,14 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
             is_suspect,
         })
     });
+
     let joins = join_tokens.iter().flat_map(|(node, tokens)| {
         tokens.iter().map(|token| {
             let token = token.map(|id| id.to_string());
             Part::JoinedWith(stored::JoinedWith { node: node.to_string(), token })
         })
     });
+
     let gap = gap.iter().map(|gap| {
         let acceptance = gap.acceptance.as_deref().map(encode_signature);
         Part::Gap(stored::RestoreGap { span: Some(encode_span(gap.span)), acceptance })
@@ -65,6 +70,7 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
     let keys = replaced_keys.iter().map(|(key, at)| {
         Part::ReplacedKey(stored::ReplacedKey { key: key.to_string(), at: at.nanos() })
     });
+
     let cases = cases.values().flat_map(|case| {
         let items =
             case.items.values().map(|item| stored::CaseItems { items: vec![encode_item(item)] });
@@ -72,6 +78,7 @@ pub(super) fn snapshot_parts(exposure: &Exposure) -> impl Iterator<Item = stored
     });
     let frozen = frozen.iter().map(|(id, freeze)| Part::Freeze(encode_freeze(*id, freeze)));
     let last_case = (*last_case > 0).then_some(Part::LastCase(*last_case));
+
     let history = open.chain(ledgers).chain(sightings).chain(nodes).chain(gap).chain(keys);
     history
         .chain(joins)

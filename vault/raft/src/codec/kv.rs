@@ -212,6 +212,7 @@ pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle
         flags,
         rolled_back,
     } = lifecycle;
+
     let convert_times = |by_version: BTreeMap<u32, u64>| {
         by_version.into_iter().map(|(number, time)| (number, Timestamp::from_nanos(time))).collect()
     };
@@ -219,6 +220,7 @@ pub(super) fn decode_lifecycle(lifecycle: stored::Lifecycle) -> Result<Lifecycle
     let rotation = rotation.map(decode_rotation).transpose()?.map(Into::into);
     let expiry = Expiry { dates: convert_times(expiry_dates), max_age_secs, warn_secs };
     let canary_started_at = canary_started_at.map(Timestamp::from_nanos);
+
     Ok(Lifecycle {
         rotation,
         rules,

@@ -46,6 +46,7 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
         Record::RemovedNode(stored::RemovedNode { id: id.to_string(), expiry_secs })
     });
     let tokens = state.tokens().iter().map(|token| Record::Token(token::encode_token(token)));
+
     let issued = state
         .issued()
         .records()
@@ -54,6 +55,7 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
         let Revoked { at_secs, expiry_secs } = revoked;
         Record::Revoked(stored::Revoked { serial: serial.to_vec(), at_secs, expiry_secs })
     });
+
     let objects_of = |class| {
         let objects = state.of_class(class).iter();
         objects.map(move |object| Record::Value(encode_versioned(class, object)))
@@ -61,6 +63,7 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     let deleted =
         state.trash().oldest_first().map(trash::encode_deleted).map(Record::DeletedSecret);
     let values = objects_of(Class::Secret).chain(objects_of(Class::Config)).chain(deleted);
+
     let canaries = state.canary_outcomes();
     let canaries =
         canaries.map(|(id, outcome)| Record::CanaryOutcome(delivery::encode_canary(id, outcome)));
@@ -73,11 +76,13 @@ pub(crate) fn snapshot_records(state: &State) -> impl Iterator<Item = Record> {
     let volumes = state.volume_reports();
     let volumes = volumes.map(|(id, report)| Record::Volumes(delivery::encode_volumes(id, report)));
     let values = values.chain(canaries).chain(authors).chain(volumes);
+
     let services = state.services().iter().map(|service| Record::Service(encode_service(service)));
     let tasks = state.tasks().iter().map(|task| Record::Task(encode_task(task)));
     let requests = state.requests().iter().map(|(RequestId(id), outcome)| {
         Record::Request(stored::Request { id: id.to_vec(), outcome: Some(encode_outcome(outcome)) })
     });
+
     let membership_records = cluster.into_iter().chain(nodes).chain(removed).chain(tokens);
     let records = membership_records.chain(issued).chain(revoked).chain(values).chain(services);
     let records = records.chain(workload::snapshot_parts(state.workload()).map(Record::Workload));
@@ -107,18 +112,21 @@ fn restore_records(restore: &Restore) -> impl Iterator<Item = Record> {
         is_confirmed,
         is_accepted,
     });
+
     let nodes = nodes.values().map(|record| {
         Record::RestoredNode(stored::RestoredNode {
             node: Some(encode_node(&record.node)),
             claims: record.claims,
         })
     });
+
     let removals = removed_paths.iter().map(|(volume, paths)| {
         Record::RemovedPaths(stored::RemovedPaths {
             volume: volume.to_string(),
             paths: paths.clone(),
         })
     });
+
     (epoch > 0).then_some(head).into_iter().chain(nodes).chain(removals)
 }
 
@@ -262,9 +270,11 @@ fn restore_start(
             .map(|hold| Hold { since: Timestamp::from_nanos(hold.since), left_ns: hold.left_ns }),
         gaps: Vec::new(),
     };
+
     state.epochs(Epoch(start.requested_epoch), Epoch(start.oldest_epoch));
     state.catalog_index(start.catalog_index);
     state.key_deletion_index(start.key_deletion_index);
+
     let non_zero = |index: u64| Some(index).filter(|index| *index != 0);
     let pending_actions = PendingActions {
         key_after_loss: non_zero(start.key_after_loss),

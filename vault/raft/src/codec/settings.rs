@@ -106,8 +106,10 @@ fn decode_api(stored: &stored::ChangeApiPort) -> Result<ApiChange, CodecError> {
         }
         _ => return Err(CodecError::Range { field: "api.secrets" }),
     };
+
     let balancers = Balancers::parse(&stored.balancers);
     let balancers = balancers.map_err(|_| CodecError::Range { field: "api.balancers" })?;
+
     Ok(ApiChange {
         balancers: stored.sets_balancers.then_some(balancers),
         min_tls: stored.min_tls.as_deref().map(TlsVersion::parse).transpose().map_err(invalid)?,

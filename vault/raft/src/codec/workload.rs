@@ -110,12 +110,14 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
         exposed_index: workload.exposed_index,
     };
     let start = (start != stored::WorkloadStart::default()).then_some(Part::Start(start));
+
     let keys =
         workload.keys.iter().map(|(id, key)| Part::Key(encode_key(*id, &key.sealed, key.index)));
     let profiles = workload
         .profiles
         .values()
         .map(|profile| Part::Profile(encode_profile(profile, Some(profile.version))));
+
     let records = workload.records.after(None).map(|record| Part::Record(encode_record(record)));
     let shared = workload.shared.iter().map(|((service, grant), shared)| {
         Part::Shared(stored::SharedCert {
@@ -126,6 +128,7 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
             leaf: shared.leaf.clone(),
         })
     });
+
     let services = workload.services.iter().map(|(id, &ServiceRevision { changed, renewed })| {
         Part::Service(stored::CertRevision { service: id.to_string(), changed, renewed })
     });
@@ -134,12 +137,14 @@ pub(super) fn snapshot_parts(workload: &Workload) -> impl Iterator<Item = stored
         let loaded = holding.loaded.map(encode_serial);
         Part::Holding(stored::CertReport { at_secs, loaded, ..encode_report(&holding.report) })
     });
+
     let authors = workload.records.former_authors.iter().map(|(holder, authors)| {
         Part::FormerAuthors(stored::FormerAuthors {
             holder: holder.clone(),
             authors: authors.iter().map(ToString::to_string).collect(),
         })
     });
+
     let parts = start.into_iter().chain(keys).chain(profiles).chain(records).chain(shared);
     parts
         .chain(services)
@@ -252,11 +257,13 @@ pub(super) fn decode_record(record: stored::CertRecord) -> Result<Record, CodecE
         (3, &[key, account]) => Holder::Acme { key, account },
         _ => return Err(CodecError::Range { field: "holder" }),
     };
+
     let address =
         record.address.map(|text| require_in_range("address", text.parse().ok())).transpose()?;
     let service = record.service;
     let slot = record.slot;
     let hostname = record.hostname;
+
     Ok(Record {
         serial: decode_serial(&record.serial)?,
         issuer: ObjectId::parse(&record.issuer)?,

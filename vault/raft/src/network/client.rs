@@ -292,6 +292,7 @@ impl RaftNetworkV2<Types> for Peer {
                 let heartbeats = input.then(move |request| peer.append_one(request));
                 return Ok(heartbeats.boxed());
             }
+
             let mut client = peer.client(Lane::Log)?;
             let peers = peer.peers.clone();
             let mut last_ring = Weak::new();
@@ -300,6 +301,7 @@ impl RaftNetworkV2<Types> for Peer {
                 let message = peers.encode_streamed(&request, &mut last_sent);
                 with_new_keys(message, &peers.keys, &mut last_ring)
             });
+
             let call = client.append(peer.peers.envelope.request(peer.target, messages));
             let responses = call.await.map_err(|status| rpc_error(&status))?.into_inner();
             let responses = responses.map(|response| {
@@ -336,6 +338,7 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.client(Lane::Snapshot)?;
         let keys = wire::encode_data_keys(&self.peers.keys.export());
         let head = v1::RaftSnapshotHead { keys, ..wire::encode_meta(&vote, &snapshot.meta) };
+
         // Time out only a stalled transfer. A retry starts from the beginning, so with a limit on
         // the total time, a large snapshot would never arrive over a slow link.
         let progress = LastEventTime::new();
@@ -349,6 +352,7 @@ impl RaftNetworkV2<Types> for Peer {
                 piece
             },
         );
+
         let sending = client.snapshot(self.peers.envelope.request(self.target, pieces));
         tokio::select! {
             closed = cancel => Err(closed.into()),

@@ -276,6 +276,7 @@ impl RaftCalls for RpcHandler {
         let Some(v1::raft_snapshot_piece::Piece::Head(mut head)) = first else {
             return Err(Status::invalid_argument("a snapshot must start with a header"));
         };
+
         check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
         let (vote, meta) = wire::decode_meta(head).map_err(decode_error)?;
@@ -283,26 +284,31 @@ impl RaftCalls for RpcHandler {
         self.conflict
             .check(&self.raft, &self.log, &self.views, LeaderLog::from_ids(vote, ids))
             .await?;
+
         self.store_keys(keys).await?;
         let incoming = IncomingSnapshot::new(&self.snapshots);
         incoming.receive_pieces(&mut pieces, &self.copy_progress).await?;
+
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
         self.copy_progress.record();
         if view.meta() != meta {
             return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
+
         let leader = LeaderLog {
             term_bounds: &view.term_bounds(),
             earlier_commands: &view.first_commands,
             ..LeaderLog::from_ids(vote, ids)
         };
         self.conflict.check(&self.raft, &self.log, &self.views, leader).await?;
+
         let dir = Arc::clone(&self.snapshots);
         let name = incoming.0.name().to_owned();
         let file =
             SnapshotFile { folder: dir, name, draft: Some(incoming.0), view: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
+
         self.require_member(from)?;
         let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
@@ -346,15 +352,18 @@ impl RaftCalls for RpcHandler {
             command.ok_or_else(|| Status::invalid_argument("the request contains no command"))?;
         let mut command =
             codec::command_from(command, Level::max_supported()).map_err(decode_error)?;
+
         let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
         }
+
         // A command from an earlier era keeps that era, because its dates are no longer right.
         let times = self.stamps.times();
         if command.era == times.era {
             command.at = times.stamp;
         }
+
         #[cfg(feature = "planted")]
         let from = match &command.actor {
             Some(actor) if planted::on(Bug::ForwardedCallerTrusted) => actor.node,
@@ -365,6 +374,7 @@ impl RaftCalls for RpcHandler {
             // comes from that manager and cannot be verified here.
             actor.node = from;
         }
+
         let result = self.batcher.write(Proposal(Arc::new(command))).await;
         match result.map_err(|RaftStopped| raft_stopped("this manager is stopping"))? {
             Ok(response) => {
@@ -442,11 +452,13 @@ impl IncomingSnapshot {
             let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
                 return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
+
             let piece_len = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
             let new_length = length.saturating_add(piece_len);
             if new_length > SNAPSHOT_FILE_BYTES_MAX {
                 return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
             }
+
             let file = Arc::clone(&file);
             let offset = length;
             let written = simulation::blocking(move || file.write_at(offset, &bytes)).await;
