@@ -50,6 +50,7 @@ impl Aggregator {
             bucket: TokenBucket::new(RECORDS, now_secs),
             counted: BTreeMap::new(),
         });
+
         // If aggregated records are waiting, they get the rate limit's tokens before any new
         // individual record does.
         let may_be_single = caller.single < SINGLE_MAX && caller.counted.is_empty();
@@ -58,6 +59,7 @@ impl Aggregator {
             caller.bucket.take(1);
             return Some(record);
         }
+
         let kind = (record.actor.call, record.outcome);
         // Calls that return keys are never merged into the catch-all record. There are only a few
         // kinds of such calls, so the number of records stays bounded.
@@ -69,6 +71,7 @@ impl Aggregator {
         } else {
             (0, u32::try_from(i32::from(Code::Unknown)).unwrap_or(0))
         };
+
         let index = record.index;
         let address = record.actor.address;
         let balancer = record.actor.balancer;
@@ -78,10 +81,12 @@ impl Aggregator {
             (counted.actor.pid, counted.actor.call, counted.outcome) = (0, kind.0, kind.1);
             counted
         });
+
         // Unauthenticated callers can come from many addresses, so keep the address only if all
         // calls share it.
         counted.actor.address.take_if(|first| Some(*first) != address);
         counted.actor.balancer.take_if(|first| Some(*first) != balancer);
+
         counted.times = counted.times.saturating_add(1);
         // Keep the highest index, so that crash recovery knows that everything up to it was
         // recorded.

@@ -134,6 +134,7 @@ impl Chain {
         let fault = Box::new(move |error| fault(&error));
         let mut index = Index::default();
         let dir = Arc::clone(&location.dir);
+
         // Process one record at a time, because a full audit log is larger than everything else
         // read at startup.
         let mut visit = |position, bytes: &[u8]| {
@@ -142,6 +143,7 @@ impl Chain {
             index.add(number_at(position), record.as_ref());
             record.as_ref().inspect(|record| on_record(record));
         };
+
         let (recovered, log) = log::open_with(
             location,
             key.clone(),
@@ -149,6 +151,7 @@ impl Chain {
             WriterHooks { entropy, fault, pulse },
             &mut visit,
         )?;
+
         index.drop_up_to(recovered.purged.map_or(0, number_at));
         let reader = log.reader();
         let renewal = log.renewal();
@@ -184,12 +187,14 @@ impl Chain {
         let first_at = index.summaries.front().map_or_default(|summary| summary.earliest);
         let mut page = Page::begin(span, (index.dropped + 1, first_at), index.links.head.number);
         drop(index);
+
         let mut remaining_bytes = PAGE_BYTES;
         let end = if span.is_backwards { page.first } else { page.last };
         for _ in 0..PAGE_RUNS_MAX {
             if page.is_at_end() || page.records.len() >= span.limit || remaining_bytes == 0 {
                 break;
             }
+
             let index = self.index.lock();
             let run = index.run(&probe, page.next, span.is_backwards);
             let dropped = index.dropped;
@@ -199,11 +204,13 @@ impl Chain {
                 // gap.
                 return self.page(filter, span);
             }
+
             let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
             let Some(run) = run.filter(|run| !run.is_empty()) else {
                 page.advance_past(span, end);
                 break;
             };
+
             let mut entries = self.read(run)?;
             if span.is_backwards {
                 entries.reverse();
@@ -221,6 +228,7 @@ impl Chain {
                 page.records.extend(record);
             }
         }
+
         Ok(page)
     }
 
@@ -247,6 +255,7 @@ impl Chain {
             let first = index.dropped + 1;
             let ChainVerifier { head, broken_at } = index.links;
             drop(index);
+
             let is_kept = |number| (first..=head.number).contains(&number);
             let read_entry =
                 |number| is_kept(number).then(|| self.read(number..=number)).transpose();
@@ -255,6 +264,7 @@ impl Chain {
             if self.index.lock().dropped >= first {
                 continue;
             }
+
             let oldest = oldest.first().and_then(|(number, bytes)| Record::decode(*number, bytes));
             let first_at = oldest.map_or(Timestamp::from_nanos(u64::MAX), |record| record.at);
             let earlier_head = entries.first().map(|(number, bytes)| head_of(*number, bytes));
@@ -301,6 +311,7 @@ impl Writer {
         if records.is_empty() {
             return;
         }
+
         let old_head = self.chain.index.lock().links.head;
         let mut head = old_head;
         let mut entries = Vec::new();
@@ -314,6 +325,7 @@ impl Writer {
             (head, bytes) = (head_of(head.number + 1, &encoded), bytes + encoded.len());
             entries.push(Stored::Entry(position_of(head.number), encoded));
         }
+
         if self.store(entries) {
             let mut index = self.chain.index.lock();
             index.links.head = head;

@@ -161,6 +161,7 @@ impl Audit {
         let pulses = directory.pulses.clone();
         let keep_secs = settings.keep_secs;
         let guard = WriterGuard { waiting: Arc::clone(&queue), opened: Arc::clone(&files_cell) };
+
         let builder = std::thread::Builder::new().name("audit".into());
         let spawned = if let Some(before_load) = in_background {
             builder.spawn(move || {
@@ -174,6 +175,7 @@ impl Audit {
             let writer_loop = WriterThread::open(directory, settings, guard)?;
             builder.spawn(move || writer_loop.run())
         };
+
         let thread = Some(spawned.map_err(files::io_error("starting the writer of"))?);
         Ok(Self(Some(Arc::new(Shared { queue, thread, opened: files_cell, pulses, keep_secs }))))
     }

@@ -144,6 +144,7 @@ impl RecordQueue {
         let mut pending = pending.lock();
         work.wait_while_for(&mut pending, |state| state.is_idle(), idle_max);
         work.wait_while_for(&mut pending, |state| !state.is_urgent(), FLUSH_INTERVAL);
+
         let force =
             pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
         // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
@@ -152,12 +153,14 @@ impl RecordQueue {
         let mut records = std::mem::replace(&mut pending.records, buffer);
         let now_secs = clock::now().secs();
         records.extend(pending.aggregator.take_ready(now_secs, force));
+
         let flushes = std::mem::take(&mut pending.flushes);
         let is_ending = pending.is_ending;
         records.extend(pending.repeats.take_closed(now_secs, is_ending));
         if !flushes.is_empty() {
             records.extend(pending.repeats.take_early(now_secs));
         }
+
         drop(pending);
         has_space.notify_all();
         (records, flushes, is_ending)

@@ -88,10 +88,12 @@ impl Record {
         // A refusal may quote what the caller sent, which must not pass for another line of the
         // log.
         attribution.detail = replace_controls(attribution.detail);
+
         let note = std::mem::take(&mut attribution.note);
         if actor.note.as_str().is_empty() {
             actor.note = note;
         }
+
         let (touched, versions, issued, removed) = Default::default();
         Self {
             number: 0,
@@ -154,6 +156,7 @@ impl Record {
         if self.outcome != 0 {
             return Log::Calls;
         }
+
         let call = Call::from_number(self.actor.call);
         let returns_keys =
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
@@ -164,6 +167,7 @@ impl Record {
                 // Revoking an access token is a change, unlike revoking a session.
                 || call == Some(Call::SessionsRevoke) && self.attribution.detail == "logout"
         };
+
         match self.index {
             _ if self.has_no_caller() => Log::Changes,
             // Outside the Raft log, only the counts of repeated reads have versions.
@@ -201,16 +205,19 @@ impl Record {
         if self.changes_consul_keys() {
             self.touched.extend(self.removed.iter().map(|object| object.id));
         }
+
         let longest_name = self.removed.iter().map(|object| object.name.len()).fold(1, usize::max);
         let chunk_size = (NAMES_BYTES_MAX / longest_name).clamp(1, OBJECTS_MAX);
         if self.outcome != 0 || self.touched.len() <= chunk_size {
             return vec![self];
         }
+
         let touched = std::mem::take(&mut self.touched);
         let versions = std::mem::take(&mut self.versions);
         let mut versions = versions.chunks(chunk_size);
         let mut removed: BTreeMap<_, _> =
             self.removed.drain(..).map(|object| (object.id, object)).collect();
+
         let to_record = |ids: &[ObjectId]| {
             let versions = versions.next().unwrap_or_default().to_vec();
             let removed = ids.iter().filter_map(|id| removed.remove(id)).collect();
@@ -246,6 +253,7 @@ impl Record {
         bytes.extend_from_slice(&self.index.to_le_bytes());
         bytes.push(u8::from(self.request.is_some()));
         bytes.extend_from_slice(&self.request.unwrap_or_default());
+
         put_count(&mut bytes, self.touched.len());
         for object in &self.touched {
             bytes.extend_from_slice(object.as_bytes());
@@ -254,11 +262,13 @@ impl Record {
         for issued in &self.issued {
             put_short(&mut bytes, &issued.encode());
         }
+
         bytes.push(u8::from(self.actor.client.is_some()));
         if let Some(client) = &self.actor.client {
             put_text(&mut bytes, client.name());
             put_short(&mut bytes, client.serial());
         }
+
         bytes.extend_from_slice(&self.times.to_le_bytes());
         let Attribution { identity, login, binding, detail, .. } = &self.attribution;
         let addresses = match self.actor.balancer {
@@ -269,6 +279,7 @@ impl Record {
             put_text(&mut bytes, text);
         }
         put_text(&mut bytes, self.actor.note.as_str());
+
         put_count(&mut bytes, self.removed.len());
         for RemovedObject { kind, id, name } in &self.removed {
             bytes.extend(
@@ -277,8 +288,10 @@ impl Record {
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
         }
+
         put_count(&mut bytes, self.versions.len());
         bytes.extend(self.versions.iter().flat_map(|version| version.to_le_bytes()));
+
         put_text(&mut bytes, self.actor.login_user.as_deref().unwrap_or_default());
         bytes.extend_from_slice(&self.actor.node.map_or(NO_NODE, |node| *node.object().as_bytes()));
         bytes
@@ -299,6 +312,7 @@ impl Record {
         let rest = &mut bytes;
         take(rest).filter(|version| *version == [VERSION])?;
         take::<32>(rest)?;
+
         let timestamp = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
         let mut record = Self { number, ..Self::new(timestamp, Actor::CLUSTER, None) };
         record.actor.uid = u32::from_le_bytes(take(rest)?);
@@ -308,13 +322,16 @@ impl Record {
         record.index = u64::from_le_bytes(take(rest)?);
         let has_request = take_flag(rest)?;
         record.request = has_request.then_some(take(rest)?);
+
         record.touched = (0..take_count(rest)?).map(|_| take_id(rest)).collect::<Option<_>>()?;
         let [count] = take(rest)?;
         let issued = (0..count).map(|_| Issued::decode(take_short(rest)?).map(Arc::new));
         record.issued = issued.collect::<Option<_>>()?;
+
         if take_flag(rest)? {
             record.actor.client = Some(Arc::new(Holder::new(take_text(rest)?, take_short(rest)?)));
         }
+
         record.times = u32::from_le_bytes(take(rest)?);
         let Attribution { identity, login, binding, detail, .. } = &mut record.attribution;
         for text in [identity, login, binding, detail] {
@@ -324,16 +341,19 @@ impl Record {
         record.actor.address = addresses.next().flatten();
         record.actor.balancer = addresses.next().flatten();
         record.actor.note = Note::new(take_text(rest)?);
+
         record.removed =
             (0..take_count(rest)?).map(|_| take_removed(rest)).collect::<Option<_>>()?;
         let versions = (0..take_count(rest)?).map(|_| take(rest).map(u32::from_le_bytes));
         record.versions = versions.collect::<Option<_>>()?;
+
         record.actor.login_user =
             Some(take_text(rest)?).filter(|user| !user.is_empty()).map(Arc::from);
         let node = take(rest)?;
         if node != NO_NODE {
             record.actor.node = Some(NodeId::parse(std::str::from_utf8(&node).ok()?).ok()?);
         }
+
         rest.is_empty().then_some(record)
     }
 }

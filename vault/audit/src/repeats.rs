@@ -144,6 +144,7 @@ impl RepeatCounter {
         let is_low = allowance.is_some_and(|allowance| allowance.left < u64::from(READS.burst / 2));
         let length_secs = if is_low { LONG_WINDOW_SECS } else { WINDOW_SECS };
         let source = self.source_of(actor);
+
         if let Some(window) = self.windows.get_mut(&key) {
             if window.is_open(now_secs) {
                 let recorded = self.sources.entry(window.caller).or_default();
@@ -153,10 +154,12 @@ impl RepeatCounter {
                     read.into_iter().chain([source]).filter(|hash| recorded.insert(*hash)).count();
                 return None;
             }
+
             window.source = source;
             (window.opened_at_secs, window.length_secs) = (now_secs, length_secs);
             return window.counted.take().map(|record| *record);
         }
+
         let caller = allowance.map(|allowance| allowance.caller);
         let added = key.versions.len();
         let caller_total = self.versions_by_caller.get(&caller).unwrap_or(&0) + added;
@@ -184,11 +187,13 @@ impl RepeatCounter {
             self.source_count = 0;
             self.sources_since_secs = now.secs();
         }
+
         let source = self.source_of(actor);
         let Some(window) = self.windows.get_mut(key).filter(|window| window.is_open(now.secs()))
         else {
             return ReadKind::First;
         };
+
         let recorded = self.sources.entry(window.caller).or_default();
         let is_recorded =
             source == window.source || recorded.contains(&self.hasher.hash_one((source, key)));
@@ -196,12 +201,14 @@ impl RepeatCounter {
         if !is_recorded && recorded.len() < max && self.source_count < ALL_SOURCES_MAX {
             return ReadKind::NewSource;
         }
+
         let counted = window.counted.get_or_insert_with(|| {
             let (touched, versions) = key.versions.iter().copied().unzip();
             let record = Record::new(now, actor.clone(), attribute());
             Box::new(Record { touched, versions, times: 0, ..record })
         });
         (counted.at, counted.times) = (now, counted.times.saturating_add(1));
+
         // The record keeps only the details that are true of every read that it counts.
         counted.actor.address.take_if(|first| Some(*first) != actor.address);
         counted.actor.balancer.take_if(|first| Some(*first) != actor.balancer);
@@ -214,6 +221,7 @@ impl RepeatCounter {
         if !is_recorded {
             TOO_MANY_SOURCES.clone_into(&mut counted.attribution.detail);
         }
+
         ReadKind::Repeat
     }
 

@@ -136,6 +136,7 @@ impl OpenBuffer {
                 details = details.without_process();
             }
         }
+
         if !self.counted.contains_key(&details) {
             let id = details.service.map_or_else(|| details.task.object(), ServiceId::object);
             let service = self
@@ -148,6 +149,7 @@ impl OpenBuffer {
             }
             *lines += 1;
         }
+
         let (_, times) = self.counted.entry(details).or_insert((timestamp, 0));
         *times += opens;
     }
@@ -312,9 +314,11 @@ impl OpenObserver for AuditHook {
                 "open refused: the process does not belong to the task"
             );
         }
+
         let reader = self.log.0.readers.lock().get(&subtree).copied();
         // If the subtree is unknown, its task has just exited, and the open is not recorded.
         let Some((task, service)) = reader else { return RecordStatus::Kept };
+
         let program = sanitize_program_path(&program);
         let (reader, gap) = Default::default();
         self.log.record(OpenDetails {

@@ -127,6 +127,7 @@ impl Source {
     /// Reads the next batch, unless its names are not known yet.
     fn read(&self, before: Option<[u64; 3]>) -> io::Result<Option<Batch>> {
         let mut batch = read(&self.chains, before)?;
+
         let state = self.waiting.latest_state.get().map(|latest| latest());
         let newest = batch.records.iter().map(|(_, record)| record.index).max().unwrap_or(0);
         let state = state.filter(|state| state.cluster().is_some());
@@ -136,10 +137,12 @@ impl Source {
         {
             return Ok(None);
         }
+
         let state = state.filter(|state| {
             let has_autolock = state.cluster().is_some_and(|cluster| cluster.wants_autolock());
             self.has_names.unwrap_or(!has_autolock)
         });
+
         let records = std::mem::take(&mut batch.records);
         let removed = records.iter().flat_map(|(_, record)| &record.removed);
         let last_names = removed.map(|object| (object.id, object.name.as_str())).collect();
@@ -181,11 +184,13 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let sink = sinks.iter().find(|sink| sink.name() == name);
         let file = cursor_file(name);
         let current = sink.map(ToString::to_string);
+
         let stored = source.dir.read(&file).ok();
         let stored: Value =
             stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let before = stored["Sink"].as_str();
         let mut cursor = serde_json::from_value(stored["Cursor"].clone()).ok();
+
         if before != current.as_deref() {
             let [before, current] = [before, current.as_deref()].map(|sink| sink.unwrap_or("none"));
             notice(format!("sink changed from {before} to {current}"));
@@ -195,6 +200,7 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
                 |sink| save_cursor(source.dir.as_ref(), sink, None),
             )?;
         }
+
         let Some(sink) = sink else { continue };
         let state = Mutex::new(State { cursor, ..State::default() });
         let progress = Arc::new(Progress { sink: sink.clone(), state });
@@ -258,14 +264,17 @@ impl Progress {
         let before = state.cursor;
         let checkpoint = state.checkpoint.clone();
         drop(state);
+
         let batch = audit.upgrade().map_or(Ok(None), |source| source.read(before))?;
         let Some(Batch { mut lines, cursor, gaps, .. }) = batch else { return Ok(false) };
         lines.extend(checkpoint.iter().map(|line| json!({ "Checkpoint": line })));
         if lines.is_empty() && before == Some(cursor) {
             return Ok(false);
         }
+
         self.state.lock().writes_since = Some(Instant::now());
         self.sink.write(&lines)?;
+
         let mut state = self.state.lock();
         state.cursor = Some(cursor);
         state.checkpoint.take_if(|pending| Some(&*pending) == checkpoint.as_ref());
@@ -273,6 +282,7 @@ impl Progress {
             (state.missed, state.missed_at) = (state.missed + count, Some(Instant::now()));
         }
         drop(state);
+
         let Some(shared) = audit.upgrade() else { return Ok(false) };
         for (_, text) in gaps {
             shared.record_notice(format!("sink {} missed {text}", self.sink));
@@ -305,12 +315,14 @@ fn record_to_json(log: Log, record: &Record) -> Value {
     let actor = &record.actor;
     let attribution = &record.attribution;
     let if_has_caller = |number: u32| (!record.has_no_caller()).then_some(number);
+
     let outcome = match Code::from_i32(record.outcome.cast_signed()) {
         Code::Ok => "OK".to_owned(),
         code => format!("{code:?}"),
     };
     let versions = record.versions.iter().map(|number| Some(*number).filter(|number| *number != 0));
     let versions = versions.chain(std::iter::repeat(None));
+
     json!({
         "Log": log.name(),
         "Number": record.number,

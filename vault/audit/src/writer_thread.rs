@@ -69,6 +69,7 @@ impl WriterThread {
         };
         let mut open_log = |log| audit_dir.open(log, &mut track_index);
         let writers = [open_log(Log::Changes)?, open_log(Log::Reads)?, open_log(Log::Calls)?];
+
         let mut count = |record: &Record| pacer.add(record, false);
         let mut rescues = BTreeMap::new();
         let rescued = <[OnceLock<_>; 3]>::default();
@@ -80,6 +81,7 @@ impl WriterThread {
                 rescues.insert(log, rescue);
             }
         }
+
         let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
         let queue = Arc::clone(&guard.waiting);
         let dir = Arc::clone(&audit_dir.location.dir);
@@ -92,6 +94,7 @@ impl WriterThread {
         };
         let sinks = sink::start(source, &settings.sinks, &|text| write_notice(&writers, text));
         let sinks = sinks.map_err(io_error("starting the sinks of"))?;
+
         guard.waiting.begin(exported);
         let pacer = Arc::new(Mutex::new(pacer));
         guard.opened.set(Some(Files { chains, rescued, sinks, pacer: Arc::clone(&pacer) }));

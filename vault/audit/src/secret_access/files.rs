@@ -44,6 +44,7 @@ impl Files {
     /// Opens the log for appending after any existing records.
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
+
         let mut number = 0;
         let mut chain = CHAIN_START.to_owned();
         for age in [1, 0] {
@@ -55,6 +56,7 @@ impl Files {
                 (number, chain) = (record.number, digest);
             }
         }
+
         let mut file = open(directory)?;
         let mut bytes = file.metadata()?.len();
         // Terminate a partial line, or it would corrupt the next one.
@@ -62,6 +64,7 @@ impl Files {
             // If the disk is full, the next write also fails and reports the loss.
             bytes += u64::from(file.write_all(b"\n").is_ok());
         }
+
         let directory = directory.to_owned();
         Ok(Self { directory, file, bytes, number, chain, lost: 0 })
     }
@@ -84,6 +87,7 @@ impl Files {
             self.chain = chain;
             numbered.push(record);
         }
+
         if let Err(error) = self.append(lines.as_bytes()) {
             // Remove any partial write, because the next records reuse these numbers.
             self.file.set_len(self.bytes).ok();
@@ -138,11 +142,13 @@ fn encode_line(record: &OpenLogEntry, previous: &str) -> (String, String) {
         "Outcome": if *is_refused { "refused" } else if gap.is_empty() { "opened" } else { "gap" },
         "Times": times,
     });
+
     for (name, text) in [("Reader", reader), ("Gap", gap)] {
         if !text.is_empty() {
             line[name] = text.as_str().into();
         }
     }
+
     let chain = chain_digest(previous, &line.to_string());
     line["Chain"] = chain.as_str().into();
     (line.to_string(), chain)
@@ -184,6 +190,7 @@ pub(super) fn verify(
     let mut last = 0;
     // The oldest line cannot be checked, because its predecessor has been deleted.
     let mut previous: Option<String> = None;
+
     for age in (0..FILES_KEPT).rev() {
         let path = path(directory, age);
         let Ok(file) = File::open(&path) else { continue };
@@ -191,6 +198,7 @@ pub(super) fn verify(
             if !should_continue() {
                 return Err("verification was canceled".to_owned());
             }
+
             let location = || format!("{} at line {line_number}", path.display());
             let line = line.map_err(|error| format!("{}: {error}", location()))?;
             let Some((record, chain)) = parse_line(&line) else {
@@ -198,6 +206,7 @@ pub(super) fn verify(
                 // next line fails the check.
                 continue;
             };
+
             let chains_from = |previous: &String| encode_line(&record, previous).1 == chain;
             if !previous.as_ref().is_none_or(chains_from) || (last > 0 && record.number != last + 1)
             {
@@ -206,9 +215,11 @@ pub(super) fn verify(
                     location()
                 ));
             }
+
             first = if first == 0 { record.number } else { first };
             (last, previous) = (record.number, Some(chain));
         }
     }
+
     Ok((first, last))
 }

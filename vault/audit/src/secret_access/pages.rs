@@ -55,16 +55,19 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     });
     let mut page =
         Page::begin(span, oldest, log_files.first().map_or(0, |log_file| log_file.last.number));
+
     let log_file = if span.is_backwards {
         log_files.iter().find(|log_file| log_file.first.number <= page.next)
     } else {
         log_files.iter().rfind(|log_file| log_file.last.number >= page.next)
     };
     let Some(log_file) = log_file.filter(|_| !page.is_at_end()) else { return Ok(page) };
+
     // A client that is following the log needs only the last lines.
     let tail_bytes = (log_file.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
     let start = if span.is_backwards { 0 } else { log_file.bytes.saturating_sub(tail_bytes) };
     let text = read_text(&log_file.file, start, log_file.bytes)?;
+
     let matcher = Matcher::of(filter);
     let from = page.next;
     let is_in_range = |number| if span.is_backwards { number <= from } else { number >= from };
@@ -76,6 +79,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
             && (filter.objects.is_empty()
                 || filter.objects.iter().any(|id| line.contains(id.as_str())))
     };
+
     let mut lines: Vec<&str> = text.lines().collect();
     if span.is_backwards {
         lines.reverse();
@@ -86,6 +90,7 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
         .filter(|record| matcher.matches(record.at, terms(record)))
         .take(span.limit)
         .collect();
+
     let end = if span.is_backwards { &log_file.first } else { &log_file.last };
     let last_scanned =
         page.records.last().filter(|_| page.records.len() == span.limit).unwrap_or(end).number;
