@@ -301,16 +301,19 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
     if file[..8] != *MAGIC {
         return Err(FileError::OtherMagic { file: NAME }.into());
     }
+
     let version = u16::from_le_bytes(array(file, 8));
     if version != VERSION {
         return Err(
             FileError::OtherVersion { file: NAME, found: version, supported: VERSION }.into()
         );
     }
+
     let (body, digest) = file.split_at(file.len() - DIGEST_BYTES);
     if digest::digest(&digest::SHA256, body).as_ref() != digest {
         return Err(FileError::DoesNotOpen { file: NAME, offset: HEAD_BYTES }.into());
     }
+
     let count = u16::from_le_bytes(array(file, 10));
     let is_complete = body.len() == HEAD_BYTES + usize::from(count) * SLOT_BYTES;
     if !is_complete || !(1..=DISK_KEYS_MAX).contains(&count) {

@@ -142,6 +142,7 @@ fn checked_body<'a>(
     if file.len() < overhead {
         return Err(FileError::TooShort { file: name, length: file.len() });
     }
+
     if file[..8] != *format.magic {
         return Err(FileError::OtherMagic { file: name });
     }
@@ -153,6 +154,7 @@ fn checked_body<'a>(
             supported: format.version,
         });
     }
+
     if file[10..12] != [0, 0] {
         return Err(FileError::Length { file: name, offset: 10 });
     }

@@ -115,6 +115,7 @@ impl SnapshotWriter {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) | Ok(()) => {}
         }
+
         let file = dir.create(&temp_name)?;
         let mut head = [0; HEAD_BYTES];
         head[..8].copy_from_slice(MAGIC);
@@ -122,6 +123,7 @@ impl SnapshotWriter {
         head[12..16].copy_from_slice(&key.epoch.0.to_le_bytes());
         head[16..].copy_from_slice(&salt);
         file.write_at(0, &head)?;
+
         let sealing = SnapshotCipher::new(key, cluster, head);
         let offset = as_u64(HEAD_BYTES);
         let name = name.to_owned();
@@ -190,20 +192,24 @@ pub fn read_records(
     let mut source = Source { bytes: io::BufReader::with_capacity(READ_BYTES, bytes), offset: 0 };
     let io_error =
         |offset| move |source| SnapshotError::Io { file: name.to_owned(), offset, source };
+
     let mut head = Vec::new();
     let is_complete = source.read_into(HEAD_BYTES, &mut head).map_err(io_error(0))?;
     if !is_complete || head[..8] != *MAGIC {
         return Err(SnapshotError::NotASnapshot { file: file() });
     }
     let head: [u8; HEAD_BYTES] = array(&head, 0);
+
     let version = u16::from_le_bytes(array(&head, 8));
     if version != VERSION {
         return Err(SnapshotError::Version { file: file(), found: version });
     }
+
     let epoch = u32::from_le_bytes(array(&head, 12));
     let key = keyring.key(Epoch(epoch));
     let key = key.ok_or_else(|| SnapshotError::Epoch { file: file(), epoch })?;
     let sealing = SnapshotCipher::new(key, cluster, head);
+
     let mut body = Vec::new();
     for piece in 0.. {
         let offset = source.offset;
@@ -216,6 +222,7 @@ pub fn read_records(
             break;
         }
     }
+
     let offset = source.offset;
     let mut rest = Vec::new();
     if source.read_into(1, &mut rest).map_err(io_error(offset))? {
@@ -251,6 +258,7 @@ fn open_piece(
     if !source.read_into(PIECE_HEAD, body)? {
         return Ok(None);
     }
+
     let head: [u8; PIECE_HEAD] = array(body, 0);
     let length = usize::try_from(u32::from_le_bytes(array(&head, 0))).ok();
     let Some(sealed_len) = length.and_then(|length| length.checked_add(TAG)) else {
@@ -259,11 +267,13 @@ fn open_piece(
     if !source.read_into(sealed_len, body)? {
         return Ok(None);
     }
+
     let aad = sealing.associated_data(piece, &head);
     if sealing.key.open_in_place(SnapshotCipher::nonce(piece), aad, body).is_err() {
         return Ok(None);
     }
     body.truncate(sealed_len - TAG);
+
     Ok(match head[4] {
         0 => Some(false),
         1 => Some(true),

@@ -120,12 +120,14 @@ impl DiskWatch {
             checked_at: Instant::now(),
             observed_hang: Duration::ZERO,
         };
+
         let hangs_after = timeouts.hangs_after;
         let interval = hangs_after / CHECKS_PER_TIMEOUT;
         if simulation::simulation().is_some() {
             tokio::spawn(watch_simulated(monitor, interval, stopped));
             return Ok(Self { state, stop: Some(stop), thread: None, writers, hangs_after });
         }
+
         let mut monitor = monitor;
         let run = move || {
             while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
@@ -191,6 +193,7 @@ impl Monitor {
         // After a long gap, the whole process or machine was paused. That is not the disk's fault.
         let gap = now.saturating_duration_since(std::mem::replace(&mut self.checked_at, now));
         self.observed_hang += gap.min(self.timeouts.hangs_after);
+
         let busy =
             self.writers.iter().filter_map(|(name, pulse)| Some((pulse.busy_since()?, *name)));
         let Some((since, name)) = busy.min() else { return self.mark_responsive() };
@@ -198,6 +201,7 @@ impl Monitor {
         if elapsed < self.timeouts.hangs_after {
             return self.mark_responsive();
         }
+
         let state = DiskState::Hangs { since };
         if self.state_sender.send_replace(state) != state {
             self.observed_hang = self.timeouts.hangs_after;
@@ -207,6 +211,7 @@ impl Monitor {
                 elapsed.as_millis()
             );
         }
+
         if self.observed_hang >= self.timeouts.lost_after
             && let Some(on_lost) = self.lost.take()
         {

@@ -119,15 +119,18 @@ pub(super) fn parse_segment(
     if block[..8] != *SEGMENT_MAGIC {
         return Err(FormatError::Absent);
     }
+
     let version = u16::from_le_bytes(array(block, 8));
     if version != VERSION {
         return Err(FormatError::Version(version));
     }
+
     let head = SegmentHead {
         number: u64::from_le_bytes(array(block, 16)),
         size: u64::from_le_bytes(array(block, 24)),
         salt: array(block, 32),
     };
+
     let (header, tag) = block.split_at(SEGMENT_HEAD - TAG);
     let mut generations = key.disk_key.all().into_iter().map(|(generation, _)| generation);
     let opened = generations.find_map(|generation| {
@@ -202,20 +205,24 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Forma
     if u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC || head[48..] != [0; 16] {
         return Err(FormatError::Damaged);
     }
+
     let body_len = u32::from_le_bytes(array(head, 4));
     let body_len = usize::try_from(body_len).map_err(|_| FormatError::Damaged)?;
     let end = BATCH_HEAD.checked_add(body_len).ok_or(FormatError::Damaged)?;
     let body = bytes.get(BATCH_HEAD..end).ok_or(FormatError::Damaged)?;
+
     let counter = u64::from_le_bytes(array(head, 8));
     let tag: [u8; TAG] = array(head, TAG_AT);
     if counter == 0 {
         return Err(FormatError::Damaged);
     }
+
     let mut plaintext = Zeroizing::new(Vec::with_capacity(body_len + TAG));
     plaintext.extend_from_slice(body);
     plaintext.extend_from_slice(&tag);
     key.open(counter, &head[..TAG_AT], &mut plaintext).ok_or(FormatError::Damaged)?;
     plaintext.truncate(body_len);
+
     let length = end.next_multiple_of(BATCH_ALIGN);
     let padding = bytes.get(end..length.min(bytes.len())).unwrap_or_default();
     if padding != &[0; BATCH_ALIGN][..padding.len()] {

@@ -222,8 +222,10 @@ fn read_batch_entries(
     let key = key.derive_segment_key(location.number, &location.salt, location.generation);
     let offset = usize::try_from(location.block).map_err(io::Error::other)? * BATCH_ALIGN;
     let damaged = || io::Error::other(format!("log/{name}: offset {offset}: damaged"));
+
     let batch = Window::open(dir, &name, BATCH_CHUNK_BYTES)?.read_batch(&key, offset)?;
     let batch = batch.map_err(|_| damaged())?;
+
     let mut entries: Vec<(Position, Vec<u8>)> = Vec::new();
     for record in decode(&batch.body).ok_or_else(damaged)? {
         match record {

@@ -71,16 +71,19 @@ impl MarkFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound && newest <= 1 => return Ok(()),
             Err(source) => return Err(io_error("reading", &self.name, source)),
         };
+
         let damaged = |offset| LogError::Mark { file: self.name.clone(), offset };
         if file.len() != 2 * SLOT {
             return Err(damaged(file.len().min(2 * SLOT)));
         }
+
         let slots = [&file[..SLOT], &file[SLOT..]].map(|slot| decode_slot(key, slot));
         for opened in &slots {
             if let Err(FileError::OtherVersion { found, .. }) = opened {
                 return Err(LogError::Version { file: self.name.clone(), found: *found });
             }
         }
+
         let marked = match slots {
             [Ok(even), Ok(odd)] => even.max(odd),
             // A partially written slot is acceptable if there is a segment newer than the one in
@@ -90,6 +93,7 @@ impl MarkFile {
             [Err(_), _] => return Err(damaged(0)),
             [Ok(_), Err(_)] => return Err(damaged(SLOT)),
         };
+
         if marked > newest {
             return Err(LogError::NewestMissing { file: segment_name(marked) });
         }

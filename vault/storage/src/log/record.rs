@@ -102,6 +102,7 @@ pub(super) fn encode(record: &Record, out: &mut Vec<u8>) {
         }
         Record::Seal => SEAL,
     };
+
     let length = u32::try_from(out.len() - start - HEAD_BYTES).expect("a record is below 4 GiB");
     out[start] = kind;
     out[start + 1..start + HEAD_BYTES].copy_from_slice(&length.to_le_bytes());

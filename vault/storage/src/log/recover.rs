@@ -90,11 +90,13 @@ pub(super) fn read(
     let mut numbers: Vec<u64> =
         names.iter().filter_map(|name| parse_segment_number(name)).collect();
     numbers.sort_unstable();
+
     // Ignore the segments before a gap in the numbering. After a power failure, any of the segments
     // that were deleted together may reappear. If entries are really missing, that is detected
     // below.
     let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
     let (released, numbers) = numbers.split_at(gap.map_or(0, |index| index + 1));
+
     let mut replay = Replay::new(keep_bytes, visit);
     for number in numbers {
         if !should_continue() {
@@ -102,10 +104,12 @@ pub(super) fn read(
         }
         replay.replay_segment(dir, key, *number, Some(number) == numbers.last())?;
     }
+
     replay.tail.free = names.into_iter().filter(|name| name.starts_with(SPARE)).collect();
     replay.tail.free.extend(released.iter().map(|number| segment_name(*number)));
     let last_batch = std::mem::take(&mut replay.last_batch);
     let (mut recovered, tail) = replay.finish(released.last().copied())?;
+
     // Read the last entry from disk if a truncation removed all the entries that were kept in
     // memory.
     if let (None, Some(last)) =
@@ -233,12 +237,14 @@ fn open_segment<'a>(
 ) -> Result<Segment<'a>, LogError> {
     let read_error = |source| io_error("reading", name, source);
     let mut window = Window::open(dir, name, SCAN_CHUNK_BYTES).map_err(read_error)?;
+
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
     let parsed = parse_segment(key, window.read_at(0, SEGMENT_HEAD).map_err(read_error)?);
     let (head, segment_key, generation) = parsed.map_err(|error| match error {
         FormatError::Absent | FormatError::Damaged => damaged(0),
         FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
     })?;
+
     if head.number != number {
         return Err(damaged(16));
     }
@@ -246,6 +252,7 @@ fn open_segment<'a>(
     if usize::try_from(head.size).map_or(true, |size| window.length() < size) {
         return Err(damaged(window.length()));
     }
+
     let first = window.read_batch(&segment_key, SEGMENT_HEAD).map_err(read_error)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
     // A segment is renamed into place only after its opening record is flushed, so an invalid first
@@ -346,6 +353,7 @@ impl<'a> Replay<'a> {
         let mut segment = open_segment(dir, key, number, &name)?;
         self.replay_opening(&segment.opening)?;
         self.tail.index.start_segment(number, segment.salt, segment.generation, 0);
+
         let mut highest = 0;
         let mut end = SEGMENT_HEAD;
         let mut last_span = (0, 0);
@@ -355,6 +363,7 @@ impl<'a> Replay<'a> {
                 NextBatch::Batch(batch) => batch,
                 NextBatch::End { is_absent } => break is_absent,
             };
+
             let is_seal = is_seal(&batch);
             // Do not treat a seal record as the last batch. Seals are optional, so no batch links
             // to them.
@@ -362,11 +371,13 @@ impl<'a> Replay<'a> {
                 (self.tail.last_counter, self.tail.last_tag) = (batch.counter, batch.tag);
                 last_span = (end, batch.length);
             }
+
             let damaged = || LogError::Damaged { file: name.clone(), offset: end };
             self.replay_records(&batch, end, &mut highest).ok_or_else(damaged)?;
             previous = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
             end += batch.length;
         };
+
         if let Some(previous) = previous.filter(|_| is_newest) {
             // Any data after a seal record is left over from before the file was reused.
             let is_clean_end = is_absent || previous.is_seal;
@@ -380,6 +391,7 @@ impl<'a> Replay<'a> {
             self.last_batch = LastBatch { offset, bytes };
             self.tail.unused = (last_span.0 == SEGMENT_HEAD).then_some(segment.opening);
         }
+
         self.tail.index.set_final_size(u64::try_from(end).expect("sizes fit in 64 bits"));
         self.tail.last_number = segment.number;
         self.tail.segments.push((segment.number, highest));
@@ -487,6 +499,7 @@ impl<'a> Replay<'a> {
             }
             Some(SegmentEnd::Clean) | None => {}
         }
+
         let purged = self.recovered.purged.map(|position| position.index);
         let first = self.recovered.first;
         // Fail if a removed segment had unpurged entries, or if there is a gap after the purged
@@ -498,6 +511,7 @@ impl<'a> Replay<'a> {
                 LogError::SegmentMissing { number: number + 1 }
             }));
         }
+
         self.tail.vote = self.recovered.vote;
         self.tail.purged = self.recovered.purged;
         self.tail.committed = self.recovered.committed;

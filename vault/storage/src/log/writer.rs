@@ -101,6 +101,7 @@ impl LogWriter {
         let reader = LogReader::new(Arc::clone(&dir), key.clone(), tail.index.clone());
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
+
         let state = OpeningRecord {
             previous: tail.last_number,
             previous_counter: tail.last_counter,
@@ -110,6 +111,7 @@ impl LogWriter {
             committed: tail.committed,
             last: tail.last,
         };
+
         let count = Arc::new(AtomicUsize::new(0));
         let renewal = KeySwitchHandle::default();
         let mut writer = Writer {
@@ -129,14 +131,17 @@ impl LogWriter {
             pulse: pulse.clone(),
             buffer: Vec::new(),
         };
+
         // Always start a new segment: a torn batch from the last run may have used the next nonce.
         let started = writer.remove_spare_files().and_then(|()| writer.start_next_segment());
         let started = started.and_then(|()| writer.free_unused_space());
         started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
+
         if let Some(simulation) = simulation::simulation() {
             let queue = Some(Queue::Simulated(simulated::start(writer, fault, simulation)));
             return Ok(Self { queue, reader, pulse, segments: count, renewal, thread: None });
         }
+
         let (queue, submissions) = mpsc::channel();
         let run = move || {
             let result = writer.run(&submissions);
@@ -148,6 +153,7 @@ impl LogWriter {
                 submission.refuse();
             }
         };
+
         let spawned = std::thread::Builder::new().name("log".into()).spawn(run);
         let thread = spawned.map_err(|source| LogError::Io {
             call: "starting the writer for",
@@ -442,9 +448,11 @@ impl Writer {
             self.state.previous_counter = current.last_counter;
             self.state.previous_tag = current.tag;
         }
+
         let number = self.state.previous + 1;
         let name = segment_name(number);
         let temp_name = self.next_segment_file(number)?;
+
         let salt = (self.entropy)();
         let head = SegmentHead { number, size: self.options.segment_bytes, salt };
         let generation = self.key.disk_key.newest();
@@ -453,19 +461,23 @@ impl Writer {
         encode(&Record::Open(self.state), &mut self.buffer);
         let tag = finish_batch(&key, 1, &self.state.previous_tag, &mut self.buffer);
         bytes.extend_from_slice(&self.buffer);
+
         let file =
             self.dir.open(&temp_name).map_err(|source| fault("opening", &temp_name, source))?;
         file.write_at(0, &bytes).map_err(|source| fault("writing", &temp_name, source))?;
         file.flush().map_err(|source| fault("flushing", &temp_name, source))?;
         let renamed = self.dir.rename(&temp_name, &name).and_then(|()| self.dir.flush());
         renamed.map_err(|source| fault("renaming to", &name, source))?;
+
         // Update the mark file before anything in the new segment is acknowledged.
         let marked = self.mark.set(&self.key, number, (self.entropy)());
         marked.map_err(|source| fault("updating", self.mark.name(), source))?;
+
         let offset = as_u64(SEGMENT_HEAD + self.buffer.len());
         self.index.start_segment(number, salt, generation, self.options.segment_bytes);
         self.segments.push_back((number, 0));
         self.count.store(self.segments.len(), Ordering::Relaxed);
+
         let counter = 1;
         let last_counter = 1;
         let is_sealed = true;
@@ -550,12 +562,14 @@ impl Writer {
             if highest > purged.index {
                 break;
             }
+
             let name = segment_name(number);
             // Do not reuse a segment that uses an older disk key or dates from an earlier run. In
             // the second case, its unused space was freed and would have to be allocated again on
             // each flush.
             let current_kind = (self.key.disk_key.newest(), self.options.segment_bytes);
             let is_usable = self.index.generation_and_size(number) == Some(current_kind);
+
             self.index.release(number);
             let released = if self.free.len() < FREE_MAX && is_usable {
                 let spare_name = format!("{SPARE}{number:016x}");
@@ -568,6 +582,7 @@ impl Writer {
             released.map_err(|source| fault("releasing", &name, source))?;
             self.segments.pop_front();
         }
+
         self.count.store(self.segments.len(), Ordering::Relaxed);
         self.dir.flush().map_err(|source| fault("flushing", "log", source))
     }
