@@ -65,6 +65,7 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut flags = RecvFlags::CMSG_CLOEXEC;
     flags.set(RecvFlags::DONTWAIT, wait == Wait::No);
+
     let received = loop {
         let mut parts = [IoSliceMut::new(&mut buffer)];
         match rustix::net::recvmsg(&socket, &mut parts, &mut control, flags) {
@@ -74,12 +75,14 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
             other => break other?,
         }
     };
+
     let mut descriptors = Vec::new();
     for message in control.drain() {
         if let RecvAncillaryMessage::ScmRights(rights) = message {
             descriptors.extend(rights);
         }
     }
+
     if received.flags.intersects(ReturnFlags::TRUNC | ReturnFlags::CTRUNC) {
         return Err(Errno::MSGSIZE);
     }

@@ -64,12 +64,14 @@ impl Confiner {
         let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
         let pids = ["pid_max", "threads-max"]
             .map(|file| hierarchy::read_number(&Path::new("/proc/sys/kernel").join(file)));
+
         let lowest_limit = |controller, max: u64| {
             hierarchies
                 .iter()
                 .filter_map(|hierarchy| hierarchy.inherited_limit(controller))
                 .fold(max, u64::min)
         };
+
         Self {
             has_seccomp: seccomp::is_available(),
             memory_bytes: memory_bytes
@@ -109,6 +111,7 @@ impl Confiner {
                 "tasks have no seccomp filter: it is not supported on this kernel or architecture"
             );
         }
+
         let missing = Controller::ALL.into_iter().filter(|controller| !self.has(*controller));
         let missing: Vec<_> = missing.map(Controller::kernel_name).collect();
         if !missing.is_empty() {
@@ -118,11 +121,13 @@ impl Confiner {
                 missing.join(", ")
             );
         }
+
         if !self.hierarchies.iter().any(|hierarchy| hierarchy.closes_ports) {
             tracing::warn!(
                 "tasks can reach the node port: blocking it requires root, cgroup v2 and BPF"
             );
         }
+
         if self.has(Controller::Memory) {
             tracing::info!(mib = self.memory_bytes >> 20, "combined memory limit for all tasks");
         }
@@ -155,11 +160,13 @@ impl Confiner {
                 return Err(LimitError(controller.kernel_name()));
             }
         }
+
         // Add one for our init process in the task's PID namespace.
         let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids }.saturating_add(1);
         let task_limits = Limits { pids: pids.min(PIDS_MAX), ..limits };
         let shared_limits =
             Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
+
         let to_group = |hierarchy: &Hierarchy| Group {
             path: hierarchy.base.join(&self.name).join(task),
             is_v2: hierarchy.is_v2,
@@ -172,6 +179,7 @@ impl Confiner {
             closed_ports: hierarchy.blockable_ports(ports),
             reserved_ports: hierarchy.blockable_ports(&self.reserved_ports),
         };
+
         Ok(Confinement {
             has_seccomp: self.has_seccomp,
             groups: self.hierarchies.iter().map(to_group).collect(),

@@ -100,6 +100,7 @@ impl CheckedSpec {
         if let Some(index) = arguments.into_iter().position(|argument| argument.contains('\0')) {
             return Err(SpecError::NulInCommand(index));
         }
+
         if let Some(index) = spec.env.iter().position(|entry| parse_variable(entry).is_none()) {
             return Err(SpecError::BadEnvironment(index));
         }
@@ -107,6 +108,7 @@ impl CheckedSpec {
         {
             return Err(SpecError::BadVariable(index));
         }
+
         // Mounting over the root directory would not hide anything.
         let is_hideable =
             |path: &&PathBuf| is_valid_absolute_path(path) && path.file_name().is_some();
@@ -115,6 +117,7 @@ impl CheckedSpec {
         if let Some(path) = unhideable.or(bad_workdir) {
             return Err(SpecError::BadPath(path.clone()));
         }
+
         parse_user(spec.user)?;
         let size = encode(&spec).len();
         if size > SPEC_BYTES_MAX {
@@ -224,11 +227,13 @@ fn encode(spec: &LaunchSpec) -> Vec<u8> {
         TaskUser::NamespacedRoot { base } => User::NamespacedRoot(base),
         TaskUser::Rootless => User::Rootless(wire::Empty {}),
     };
+
     let path_bytes = |path: &PathBuf| path.as_os_str().as_bytes().to_vec();
     let variable = |variable: &SecretVariable| {
         let SecretVariable { name, secret, file, keeps_newlines } = variable.clone();
         wire::SecretVariable { name, secret, file, keeps_newlines }
     };
+
     message::encode(&wire::LaunchSpec {
         command: spec.command.clone(),
         env: spec.env.clone(),

@@ -122,6 +122,7 @@ impl Supervisor {
                 // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
+
             delay =
                 if started_at.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(delay) };
             self.set_restart_deadline();
@@ -165,9 +166,11 @@ impl Supervisor {
         command.args(&self.args).arg("--held").stdin(Stdio::from(daemon_socket));
         let daemon = Pid::from_child(&command.spawn()?);
         drop(command);
+
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
+
         let mut is_open = true;
         let mut next_check = Instant::now() + STUCK_CHECK_INTERVAL;
         let mut was_stuck = false;
@@ -180,11 +183,13 @@ impl Supervisor {
                     .for_each(|received| self.handle_message(received));
                 return Ok(status);
             }
+
             let restart_timeout = wait_for_deadline(self.deadline);
             // Skip hang detection while no daemon is serving, because the deadline covers that
             // case.
             let pulse = self.pulse.as_ref().filter(|_| self.deadline.is_none());
             let hang_timeout = wait_for_deadline(pulse.map(LivenessProbe::hang_deadline));
+
             tokio::select! {
                 received = next_message(&socket), if is_open => match received {
                     Ok(Some(received)) => self.handle_message(received),

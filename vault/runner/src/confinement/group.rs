@@ -83,6 +83,7 @@ impl Group {
         created
             .unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
             .map_err(group_error(&self.path.to_string_lossy()))?;
+
         for (group, settings) in
             [(self.parent_path(), &self.parent_settings), (&self.path, &self.task_settings)]
         {
@@ -91,6 +92,7 @@ impl Group {
                 .map_err(group_error("chmod"))?;
             settings.iter().try_for_each(|setting| self.set(group, setting))?;
         }
+
         let unbindable = [self.closed_ports.as_slice(), &self.reserved_ports].concat();
         if unbindable.is_empty() {
             return Ok(());

@@ -62,6 +62,7 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
         let (names, group) = line.split_once(':')?.1.split_once(':')?;
         let is_v2 = names.is_empty();
         let controllers = Controller::parse_list(names);
+
         // Later mounts hide earlier ones.
         let (mount, relative) = mounts.lines().rev().find_map(|line| {
             let (mount_info, kind) = line.split_once(" - ")?;
@@ -76,12 +77,14 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
             let relative = Path::new(group).strip_prefix(fields.next()?).ok()?;
             Some((PathBuf::from(fields.next()?), relative))
         })?;
+
         // If this process is already in the daemon's child group, use the parent as the base. This
         // happens when a supervisor that was moved there starts the next daemon.
         let base = mount
             .join(relative.parent().filter(|_| relative.ends_with(DAEMON)).unwrap_or(relative));
         Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
     };
+
     groups.lines().filter_map(parse_line).collect()
 }
 
@@ -90,6 +93,7 @@ impl Hierarchy {
     fn detect_features(mut self, name: &str) -> Option<Self> {
         // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
+
         let parent = self.base.join(name);
         let probe = self.base.join(name).join("probe");
         // Remove groups left by helpers that were killed. The kernel keeps any that are still in
@@ -97,9 +101,11 @@ impl Hierarchy {
         for group in fs::read_dir(&parent).into_iter().flatten().flatten() {
             fs::remove_dir(group.path()).ok();
         }
+
         fs::create_dir_all(&probe).ok()?;
         self.closes_ports = self.is_v2 && block_ports(&probe, &[], &[]).is_ok();
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(parent)).ok();
+
         if self.is_v2 {
             let available = fs::read_to_string(self.base.join("cgroup.controllers"));
             self.controllers = Controller::parse_list(&available.unwrap_or_default());
@@ -107,6 +113,7 @@ impl Hierarchy {
                 self.controllers.clear();
             }
         }
+
         Some(self).filter(|hierarchy| hierarchy.closes_ports || !hierarchy.controllers.is_empty())
     }
 

@@ -101,6 +101,7 @@ async fn run_container(
         // No message is expected yet, so this means that the socket has closed.
         _ = daemon.receive() => return Ok(None),
     };
+
     let mut plan = plan.clone();
     if plan.test.is_empty() {
         plan.test = health_check_command(&check);
@@ -108,10 +109,12 @@ async fn run_container(
     let check = if check.is_null() { String::new() } else { check.to_string() };
     let report = Report::Created { container: container.clone(), warnings, check };
     daemon.send(&report.encode()).await.ok();
+
     let message = daemon.receive().await.ok().flatten();
     if message.is_none_or(|message| Request::decode(&message.bytes) != Ok(Request::Go)) {
         return Ok(None);
     }
+
     let init_pid = tokio::select! {
         started = start(engine, &container, staged) => started?,
         // The daemon is no longer waiting for the container.
@@ -147,22 +150,27 @@ async fn create(
         response => response?,
     };
     drop(registry);
+
     let check = image["Config"]["Healthcheck"].clone();
     let check = if plan.uses_image_test { check } else { Value::Null };
+
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
     let engine_pid = engine.local.server_pid().await?.ok_or(LocalError::Missing("a process"))?;
     let staged =
         StagedMounts::new(engine_pid, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
+
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
     let path = format!("/containers/create?name={}", percent_encode_for_docker(&plan.name));
     let response = engine.local.call(Method::POST, &path, Some(body)).await?;
     let container =
         response["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
+
     if !plan.links.is_empty() {
         let links = links::archive(&plan.links).map_err(HelperError::Mount)?;
         engine.unpack(&container, links).await?;
     }
+
     let warnings = response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut warnings = warnings.collect::<Vec<_>>();
     let is_short = check.to_string().len() <= CHECK_BYTES_MAX;
@@ -199,6 +207,7 @@ async fn watch(
     let mut deadline = None::<Instant>;
     let mut probe_exec = None;
     let mut notify_exec = None;
+
     let code = loop {
         let kill_at = deadline.unwrap_or_else(Instant::now);
         tokio::select! {
@@ -239,6 +248,7 @@ async fn watch(
             }
         }
     };
+
     // Wait for the remaining output.
     timeout(OUTPUT_END_MAX, output).await.ok();
     Ok(Some(TaskEnd::Exited(code)))
@@ -261,6 +271,7 @@ async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalErr
             let code = exit_info["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
             code.ok_or(LocalError::Missing("an exit code"))
         };
+
         match wait_request.await {
             Err(LocalError::Refused { status, text }) => {
                 return Err(LocalError::Refused { status, text });
@@ -326,6 +337,7 @@ async fn start_exec(
             return Err(failure.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
+
     let daemon = Arc::clone(daemon);
     let engine = engine.clone();
     let exec_id = exec.clone();

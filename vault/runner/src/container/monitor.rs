@@ -28,6 +28,7 @@ async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>
         if error.is_none() {
             last_response = Some(Instant::now());
         }
+
         let elapsed = last_response.map(|time| time.elapsed());
         let was_silent = silent_since.borrow().is_some();
         match error {
@@ -50,6 +51,7 @@ async fn ping_loop(engine: Engine, silent_since: watch::Sender<Option<Timestamp>
             }
             None | Some(_) => {}
         }
+
         tokio::select! {
             () = sleep(ENGINE_POLL_INTERVAL) => {}
             () = silent_since.closed() => return,

@@ -90,11 +90,13 @@ impl Engine {
             let is_ours = matching.iter().all(|network| network.is_ours());
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
+
         let mut used_subnets =
             parse_on_link_subnets(&std::fs::read_to_string("/proc/net/route").unwrap_or_default());
         used_subnets.extend(existing.into_iter().flat_map(EngineNetwork::subnets));
         let subnet =
             pool.free_subnet(&used_subnets).ok_or_else(|| BridgeError::NoRoom(name.to_owned()))?;
+
         let body = json!({
             "Name": name,
             "Driver": "bridge",

@@ -117,10 +117,12 @@ fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
             "BindOptions": {"Propagation": "rprivate"},
         })
     };
+
     let mut body = match &spec.settings {
         Value::Object(settings) => settings.clone(),
         _ => Map::new(),
     };
+
     let mut host = body.remove("HostConfig").unwrap_or_else(|| json!({}));
     let mut mounts = vec![bind(&secrets, SECRETS)];
     mounts.extend(has_configs.then(|| bind(&configs, CONFIGS)));
@@ -128,12 +130,14 @@ fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
     host["Mounts"] = mounts.into();
     host["RestartPolicy"] = json!({"Name": "no"});
     body.insert("HostConfig".to_owned(), host);
+
     body.insert("Image".to_owned(), image_name(&spec.image.0, &spec.image.1).into());
     body.insert("Env".to_owned(), json!(spec.env));
     body.insert("Labels".to_owned(), json!(spec.labels));
     body.insert("User".to_owned(), json!(spec.user));
     // Disable the engine's health check. The task's own check, if any, is used instead.
     body.insert("Healthcheck".to_owned(), json!({"Test": ["NONE"]}));
+
     // An empty list would clear the image's default.
     for (key, words) in [("Entrypoint", &spec.entrypoint), ("Cmd", &spec.arguments)] {
         if !words.is_empty() {
@@ -146,6 +150,7 @@ fn build_create_request(spec: &ContainerSpec, has_configs: bool) -> Value {
     if let Some(hostname) = &spec.hostname {
         body.insert("Hostname".to_owned(), json!(hostname));
     }
+
     Value::Object(body)
 }
 

@@ -47,12 +47,14 @@ pub(super) fn run() -> ExitCode {
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     reset_inherited_state()?;
     let Some(Begin { spec, secrets, configs, input }) = receive_spec()? else { return Ok(None) };
+
     spec.confinement().groups.iter().try_for_each(Group::join)?;
     if let Some(name) = spec.hostname() {
         sys::unshare_host_name().at(LaunchStep::HostName, "unshare")?;
         rustix::system::sethostname(name.as_bytes()).at(LaunchStep::HostName, name)?;
     }
     mounts::set_up(spec.hidden_paths(), secrets, configs)?;
+
     if !enter_user_namespace(spec.user())? {
         return Ok(None);
     }
@@ -61,9 +63,11 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
         filters::install_seccomp(&seccomp::program()).at(LaunchStep::Seccomp, "seccomp")?;
     }
     tie_to_helper()?;
+
     let workdir = spec.workdir();
     std::env::set_current_dir(workdir)
         .at(LaunchStep::WorkingDirectory, &workdir.to_string_lossy())?;
+
     // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
     match receive_next(parent_socket(), Wait::Yes)?.as_ref().map(decode_request).transpose()? {

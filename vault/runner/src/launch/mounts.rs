@@ -83,6 +83,7 @@ fn mount_private_devices() -> Result<(), Failure> {
 /// there, the resolver configuration.
 fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure> {
     let resolver = open_resolver_config()?;
+
     let run = empty_run().at(LaunchStep::Run, RUN)?;
     let mode = Mode::from_raw_mode(0o755);
     rustix::fs::mkdirat(&run, "secrets", mode).at(LaunchStep::Run, SECRETS)?;
@@ -90,17 +91,20 @@ fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure
         rustix::fs::mkdirat(&run, "configs", mode).at(LaunchStep::Run, CONFIGS)?;
     }
     attach(run, RUN).at(LaunchStep::Run, RUN)?;
+
     for (mount, path) in [(Some(secrets), SECRETS), (configs, CONFIGS)] {
         let Some(mount) = mount else { continue };
         attach(mount, path).at(LaunchStep::Secrets, path)?;
         seal(path, MountFlags::BIND).at(LaunchStep::Secrets, path)?;
     }
+
     if let Some(Resolver { path, file }) = resolver {
         let subject = path.to_string_lossy().into_owned();
         create_mount_point(&path).at(LaunchStep::Resolver, &subject)?;
         attach(file, &path).at(LaunchStep::Resolver, &subject)?;
         seal(&path, MountFlags::BIND).at(LaunchStep::Resolver, &subject)?;
     }
+
     seal(RUN, MountFlags::empty()).at(LaunchStep::Run, RUN)
 }
 

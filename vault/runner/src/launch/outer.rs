@@ -169,6 +169,7 @@ impl Helper {
             remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
         let remaining = if self.end.is_some() { Some(RELAY_CHECK_INTERVAL) } else { remaining };
         let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
+
         let upstream = parent_socket();
         let no_events = PollFlags::empty();
         let mut poll_fds = vec![PollFd::new(&self.init_process, PollFlags::IN)];
@@ -179,10 +180,12 @@ impl Helper {
         if is_daemon_alive {
             poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
         }
+
         match rustix::event::poll(&mut poll_fds, remaining.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
+
         let is_ready =
             |index: usize| poll_fds.get(index).is_some_and(|fd| !fd.revents().is_empty());
         Ok(Ready {

@@ -47,6 +47,7 @@ impl SupervisorClient {
             let Some(ReceivedMessage { message, files }) = received else {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             };
+
             match message {
                 SupervisorMessage::All => {
                     let connection = Connection { socket, is_closed: AtomicBool::new(false) };
