@@ -100,10 +100,12 @@ pub(crate) fn read(
 
 fn from_json(json: JsonObject<'_>) -> Result<CertificateGrant, RequestJsonError> {
     json.reject_unknown_fields(FIELDS)?;
+
     let default = CertificateGrant::new(&json.text("Target")?);
     let addresses = json.texts("IP")?.into_iter().map(|text| CertificateAddress::parse(&text));
     let mode = json.number("Mode")?.map(u32::try_from).transpose();
     let profile = parse_field(json, "Profile", |text| Some(text.to_ascii_lowercase()))?;
+
     Ok(CertificateGrant {
         profile: profile.unwrap_or(default.profile),
         target: default.target,

@@ -18,6 +18,7 @@ use crate::request_json::{JsonObject, RequestJsonError, invalid_request};
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
     let ContainerOptions { labels, mounts, network, ports, limits, reserved, .. } = options;
     let ContainerOptions { privileges, dns, sysctls, ulimits, is_read_only, .. } = options;
+
     let ulimit = |ulimit: &Ulimit| {
         let Ulimit { name, soft, hard } = ulimit.clone();
         spec::Ulimit { name, soft, hard }
@@ -26,6 +27,7 @@ pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOp
         let Attachment { network, aliases } = attachment.clone();
         spec::Attachment { network, aliases }
     };
+
     let message = spec::ContainerOptions {
         labels: labels.as_map().clone(),
         mounts: mounts.iter().map(mount_message).collect(),
@@ -225,12 +227,14 @@ pub(super) fn read(
 ) -> Result<ContainerOptions, RequestJsonError> {
     let dns = container.object("DNSConfig")?;
     dns.reject_unknown_fields(&["Nameservers", "Search", "Options"])?;
+
     let resources = task.object("Resources")?;
     resources.reject_unknown_fields(&["Limits", "Reservations"])?;
     let limits = resources.object("Limits")?;
     let reserved = resources.object("Reservations")?;
     limits.reject_unknown_fields(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.reject_unknown_fields(&["NanoCPUs", "MemoryBytes"])?;
+
     let amount = |json: JsonObject<'_>, name: &str| {
         Ok::<_, RequestJsonError>(json.number(name)?.unwrap_or(0))
     };
@@ -240,9 +244,11 @@ pub(super) fn read(
         let hard = ulimit.signed_number("Hard")?;
         Ok::<_, RequestJsonError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
     };
+
     let (network, networks) = read_networks(task, service)?;
     let log = task.object("LogDriver")?;
     log.reject_unknown_fields(&["Name", "Options"])?;
+
     Ok(ContainerOptions {
         labels: read_labels(container, "Labels")?,
         mounts: mounts.collect::<Result<_, _>>()?,
@@ -366,6 +372,7 @@ fn read_ports(
         ),
         other => return Err(invalid_request(format!("invalid resolution mode: {other:?}"))),
     }
+
     let port = |port: JsonObject<'_>| {
         port.reject_unknown_fields(&[
             "Name",
@@ -374,17 +381,20 @@ fn read_ports(
             "PublishedPort",
             "PublishMode",
         ])?;
+
         let number = |name: &str| {
             let number = port.number(name)?.unwrap_or(0);
             u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
         };
         let target = number("TargetPort")?;
         let published = number("PublishedPort")?;
+
         let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
             "" | "ingress" => true,
             "host" => false,
             other => return Err(invalid_request(format!("invalid PublishMode: {other:?}"))),
         };
+
         if !port.text("Name")?.is_empty() {
             warnings.push(format!("port {published}: the Name field is ignored"));
         }
@@ -394,6 +404,7 @@ fn read_ports(
                 "port {port_number}: published only on the nodes that run a task, because this cluster has no routing mesh"
             ));
         }
+
         let protocol = match port.text("Protocol")?.as_str() {
             "" => Protocol::Tcp,
             word => Protocol::parse_word(word)
@@ -401,6 +412,7 @@ fn read_ports(
         };
         Ok(Port { protocol, target, published, is_mesh })
     };
+
     endpoint.objects("Ports")?.into_iter().map(port).collect()
 }
 

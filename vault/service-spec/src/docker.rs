@@ -37,6 +37,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
             "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
+
     // As in Swarm, any later change to the service clears the status of the last update, even if
     // the change replaces no task. Otherwise, clients would see the old status and not wait for the
     // new change.
@@ -45,9 +46,11 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
         ended_at.is_some_and(|ended_at| ended_at < service.updated_at)
     };
     let update = service.update.as_ref().filter(|update| !is_stale(update));
+
     let job = service.job.map(|job| {
         json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": format_time(service.updated_at) })
     });
+
     omit_empty(vec![
         ("ID", service.id.as_str().into()),
         ("Version", json!({ "Index": service.version_index })),
@@ -123,9 +126,11 @@ pub fn task(spec: &ServiceSpec) -> Value {
         None if options.has_no_health_check => json!({ "Test": ["NONE"] }),
         None => Value::Null,
     };
+
     let files = |class| -> Value { task.files_of(class).map(grant).collect() };
     let word_if = |is_set: bool, word: &'static str| Value::from(is_set.then_some(word));
     let update = task.follow.update();
+
     let fields = vec![
         // A host command has no image.
         ("Image", image.into()),
@@ -153,6 +158,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("Certificates", task.certificates.iter().map(certificate::to_json).collect()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
+
     let container = omit_empty(fields.into_iter().chain(container::fields(&options)).collect());
     omit_empty(vec![
         ("ContainerSpec", container),
@@ -277,6 +283,7 @@ pub fn read(
         "Networks",
         "EndpointSpec",
     ])?;
+
     let template = json.object("TaskTemplate")?;
     template.reject_unknown_fields(&[
         "ContainerSpec",
@@ -292,10 +299,12 @@ pub fn read(
         let feature = "a service runtime other than container";
         return Err(RequestJsonError::Unsupported(feature.to_owned()));
     }
+
     let mut warnings = Vec::new();
     let container_spec = template.object("ContainerSpec")?;
     let mut task = read_task(container_spec, before.map(|spec| spec.task.as_ref()))?;
     let options = container::read(container_spec, template, json, &mut warnings)?;
+
     let mut start = LaunchSettings {
         image: container_spec.text("Image")?,
         user: container_spec.text("User")?,
@@ -303,6 +312,7 @@ pub fn read(
         ..LaunchSettings::default()
     };
     warnings.extend(start.drop_stream_options().map(str::to_owned));
+
     let entrypoint = container_spec.texts("Command")?;
     let arguments = container_spec.texts("Args")?;
     let entrypoint = if start.image.is_empty() {
@@ -315,6 +325,7 @@ pub fn read(
     };
     task.set_launch_settings(LaunchSettings { entrypoint, ..start }).map_err(invalid_request)?;
     task.forced = template.number("ForceUpdate")?.unwrap_or(0);
+
     let (mode, replicas, max_concurrent) = read_mode(json.object("Mode")?)?;
     let spec = ServiceSpec {
         name: ServiceName::parse(&json.text("Name")?).map_err(invalid_request)?,
@@ -339,6 +350,7 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
         // Matches Swarm's error message.
         return Err(invalid_request("must specify only one service mode"));
     }
+
     if json.has("Global") || json.has("GlobalJob") {
         return Ok((Mode::from_flags(true, json.has("GlobalJob")), 0, 0));
     }
@@ -346,6 +358,7 @@ fn read_mode(json: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError>
         let replicas = json.object("Replicated")?.number("Replicas")?;
         return Ok((Mode::Replicated, replicas.unwrap_or(1), 0));
     }
+
     let job = json.object("ReplicatedJob")?;
     job.reject_unknown_fields(&["MaxConcurrent", "TotalCompletions"])?;
     let max_concurrent = job.number("MaxConcurrent")?.unwrap_or(1);
@@ -393,6 +406,7 @@ fn read_task(
     before: Option<&TaskSpec>,
 ) -> Result<TaskSpec, RequestJsonError> {
     json.reject_unknown_fields(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
+
     let empty = TaskSpec::default();
     let default = Stop::default();
     let before = before.unwrap_or(&empty);
@@ -416,12 +430,14 @@ fn read_task(
         },
         ..TaskSpec::default()
     };
+
     for (class, list) in [(Class::Secret, "Secrets"), (Class::Config, "Configs")] {
         let existing: Vec<_> = before.files_of(class).collect();
         let grants =
             json.objects(list)?.into_iter().map(|grant| read_grant(grant, class, &existing));
         task.set_files(class, grants.collect::<Result<_, _>>()?);
     }
+
     task.set_registry(before.registry().cloned());
     Ok(task)
 }
@@ -475,6 +491,7 @@ fn read_grant(
     let [id, name, version, env, field] =
         ["ID", "Name", "Version", "Env", "Field"].map(|part| format!("{prefix}{part}"));
     json.reject_unknown_fields(&["File", &id, &name, &version, &env, &field])?;
+
     let file = json.object("File")?;
     let version = json.text(&version)?;
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
@@ -490,6 +507,7 @@ fn read_grant(
     };
     let grant = Grant::parse(class, (&json.text(&id)?, &json.text(&name)?), file)
         .map_err(invalid_request)?;
+
     // A client that changes only a file's owner or mode must not widen it to the whole object.
     let file = before
         .iter()
@@ -502,6 +520,7 @@ fn read_grant(
         is_delivery_only: file.is_some_and(|file| file.is_delivery_only),
         ..grant
     };
+
     let is_same = |existing: &Grant| {
         let owner = |id: Option<u32>| Some(id.unwrap_or(0));
         let uid = owner(existing.uid);
@@ -512,6 +531,7 @@ fn read_grant(
         let variable = existing.variable.clone().filter(|_| grant.variable.is_some());
         Grant { uid, gid, version, variable, ..existing } == grant
     };
+
     let existing =
         before.iter().find(|existing| is_same(existing)).map(|existing| (*existing).clone());
     Ok(existing.unwrap_or(grant))
@@ -557,6 +577,7 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
     if !json.has(name) {
         return Ok(default);
     }
+
     let json = json.object(name)?;
     let on_failure = match json.text("FailureAction")?.as_str() {
         "" => default.on_failure,
@@ -569,10 +590,12 @@ fn read_rules(json: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, R
         word => Order::parse_word(word)
             .ok_or_else(|| RequestJsonError::Bad(format!("invalid order: {word}")))?,
     };
+
     let ratio = json.fraction("MaxFailureRatio")?;
     let permille =
         (0..=PERMILLE).find(|share| f64::from(*share) / f64::from(PERMILLE) + 0.000_5 > ratio);
     let permille = permille.filter(|_| ratio >= 0.0);
+
     Ok(UpdateRules {
         parallelism: json.number("Parallelism")?.unwrap_or(default.parallelism),
         delay_ns: json.number("Delay")?.unwrap_or(0),
