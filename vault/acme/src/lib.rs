@@ -59,9 +59,11 @@ async fn route(
     let method = request.method().clone();
     let path = uri.path_and_query().and_then(|path| path.as_str().strip_prefix("/acme/"));
     let path = path.unwrap_or_default();
+
     let is_get = matches!(method, Method::GET | Method::HEAD);
     // The directory and nonces must also be available by POST-as-GET (RFC 8555, section 6.3).
     let is_read = is_get || method == Method::POST;
+
     match path.split_once('/').unwrap_or((path, "")) {
         ("directory", "") if is_read => Ok(resource::directory(base)),
         ("new-nonce", "") if is_read => {

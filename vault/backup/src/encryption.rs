@@ -164,6 +164,7 @@ impl Key {
         let file = BufReader::new(LimitedReader { file, left: Rc::clone(&remaining) });
         let decryptor = Decryptor::new_buffered(file).map_err(|error| unlock_error(&error))?;
         remaining.set(u64::MAX);
+
         let opened = match self {
             Self::Identities(_) if decryptor.is_scrypt() => {
                 return Err(UnlockError::NeedsPassphrase);

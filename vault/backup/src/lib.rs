@@ -35,16 +35,19 @@ pub fn read_header(file: impl Read, key: Key) -> Result<Header, VerifyError> {
 pub fn verify(file: impl Read, key: Key) -> Result<(Header, usize), VerifyError> {
     let (mut reader, header) = Reader::start(key.open(file)?)?;
     let keyring = reader.read_keyring()?;
+
     let mut values = 0;
     loop {
         let offset = reader.offset();
         let invalid = |reason| FormatError::Content { offset, reason };
         let Some(bytes) = reader.read_record()? else { return Ok((header, values)) };
+
         let record = bound::decode_stored::<stored::SnapshotRecord>(bytes.as_slice())
             .ok()
             .and_then(|record| record.record);
         let record =
             record.ok_or_else(|| invalid("invalid record, or one from a newer version"))?;
+
         if let Record::Value(object)
         | Record::DeletedSecret(stored::DeletedSecret { secret: Some(object), .. }) = record
         {

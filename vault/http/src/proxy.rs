@@ -59,6 +59,7 @@ impl Proxy {
         if setting.is_empty() || is_loopback || exceptions.trim() == "*" {
             return Ok(None);
         }
+
         let Ok(target) = format!("https://{}", authority(host, 443)).parse::<Uri>() else {
             return Ok(None);
         };
@@ -73,10 +74,12 @@ impl Proxy {
         {
             return Ok(None);
         }
+
         let parsed = Matcher::builder().https(setting).build_lossy().intercept(&target);
         let parsed = parsed.ok_or(ProxyError::Setting)?;
         let uri = parsed.uri();
         let authorization = parsed.basic_auth().cloned();
+
         // After an unescaped `/` or `@`, a part of the password would be taken for the host.
         let is_unambiguous = setting.matches('@').count() == usize::from(authorization.is_some());
         match uri.host() {
@@ -105,6 +108,7 @@ impl Proxy {
     {
         let unreachable = |cause| ProxyError::Unreachable { proxy: self.to_string(), cause };
         let invalid = || ProxyError::Protocol(self.to_string());
+
         let stream = TokioIo::new(connecting.await.map_err(unreachable)?);
         let target = authority(host, port);
         let mut request = Request::connect(&target).header(HOST, &target);
@@ -112,10 +116,12 @@ impl Proxy {
             request = request.header(PROXY_AUTHORIZATION, authorization);
         }
         let request = request.body(String::new()).map_err(|_| invalid())?;
+
         let handshake = http1::Builder::new().max_buf_size(RESPONSE_BYTES_MAX).handshake(stream);
         let (mut sender, connection) = handshake.await.map_err(|_| invalid())?;
         // The task exits once the tunnel is open, or the sender and the response are dropped.
         drop(tokio::spawn(connection.with_upgrades()));
+
         let response = sender.send_request(request).await.map_err(|_| invalid())?;
         match response.status() {
             status if status.is_success() => {

@@ -114,11 +114,13 @@ impl UnixClient {
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
+
         let response = crate::send(stream, request.body(body)?).await?;
         let status = response.status();
         if status.is_success() {
             return Ok(response.into_body());
         }
+
         let error_body = read(response.into_body()).await?;
         let message = serde_json::from_slice::<Value>(&error_body).ok();
         let message =

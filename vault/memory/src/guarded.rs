@@ -196,12 +196,14 @@ impl Pages {
         if unsafe { libc::mprotect(start, body_len, libc::PROT_READ | libc::PROT_WRITE) } != 0 {
             return Err(io::Error::last_os_error());
         }
+
         for advice in [libc::MADV_DONTDUMP, libc::MADV_WIPEONFORK] {
             // SAFETY: as above. This advice does not change the memory's contents in this process.
             if unsafe { libc::madvise(start, body_len, advice) } != 0 {
                 return Err(io::Error::last_os_error());
             }
         }
+
         self.locked = self.lock();
         if !self.locked {
             // Free the cached pages and retry, because they may be using up the memlock limit.

@@ -32,6 +32,7 @@ pub fn harden() -> Hardening {
         hint: "start the daemon with a core limit of 0",
         source: os_error(return_code),
     };
+
     // SAFETY: the call takes no pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     let dumpable = Shortfall {
@@ -39,12 +40,14 @@ pub fn harden() -> Hardening {
         hint: "run the daemon as a dedicated user",
         source: os_error(dumpable),
     };
+
     let is_locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
     let lock = Shortfall {
         problem: "memory cannot be locked, so keys might be swapped",
         hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
         source: if is_locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
+
     let steps = [core_dumps, dumpable, lock].into_iter();
     let failed = steps.filter(|step| step.source.raw_os_error() != Some(0));
     Hardening { shortfalls: failed.collect() }

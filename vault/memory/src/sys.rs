@@ -51,6 +51,7 @@ pub fn spawn_with_own_fds<const N: usize>(
 ) -> io::Result<()> {
     let raw_fds = keep_fds.each_ref().map(AsRawFd::as_raw_fd);
     let (result_sender, result_receiver) = mpsc::sync_channel(1);
+
     let run = move || {
         let unshared = block_all_signals().and_then(|()| unshare(libc::CLONE_FILES));
         let is_unshared = unshared.is_ok();
@@ -63,8 +64,10 @@ pub fn spawn_with_own_fds<const N: usize>(
             work(keep_fds);
         }
     };
+
     thread::Builder::new().name(name.to_owned()).spawn(run)?;
     result_receiver.recv().map_err(io::Error::other)??;
+
     for fd in raw_fds {
         // SAFETY: the thread owns the copies in its own table, so nothing owns the ones in this
         // table.

@@ -30,6 +30,7 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     let page_size = page_bytes();
     let head = block.align_offset(page_size).min(size);
     let pages = (size - head) / page_size;
+
     // SAFETY: `head` is at most `size`.
     unsafe { libc::explicit_bzero(block.cast(), head) };
     let tail = head + pages * page_size;
@@ -37,6 +38,7 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     let end = unsafe { block.add(tail) };
     // SAFETY: this range is the remainder of the block.
     unsafe { libc::explicit_bzero(end.cast(), size - tail) };
+
     let mut residency = [0_u8; MINCORE_PAGES];
     for first in (0..pages).step_by(MINCORE_PAGES) {
         let count = MINCORE_PAGES.min(pages - first);

@@ -177,9 +177,11 @@ impl CpuShare {
             thread_cpu_time().saturating_sub(cpu_before)
         };
         let is_long = cpu >= LONG_STEP;
+
         let mut account = self.account.lock();
         account.running -= 1;
         account.paid_at += step_cost(elapsed, cpu, Arc::strong_count(&self.account)) / self.threads;
+
         // A single-threaded runtime cannot move its work to another thread.
         if is_long
             && !account.is_slow

@@ -137,6 +137,7 @@ impl ProcessGroup {
         let process = pidfd_open(pid, PidfdFlags::empty()).map_err(io::Error::from)?;
         // Like a pipe, this descriptor can be polled. It becomes readable when the process exits.
         let process = pipe::Receiver::from_owned_fd_unchecked(process)?;
+
         let mut stdin = pipe::Sender::from_owned_fd(piped(child.stdin.take()))?;
         let write = async move {
             // A program that fails early does not read its input, and its exit status says why.
@@ -149,9 +150,11 @@ impl ProcessGroup {
             kill_process_group(pid, Signal::KILL).ok();
             Ok::<_, FilterError>(())
         };
+
         let stdout = read(piped(child.stdout.take()));
         let stderr = read(piped(child.stderr.take()));
         let (stdout, stderr, (), ()) = tokio::try_join!(stdout, stderr, write, exit)?;
+
         let status = child.wait()?;
         self.leader = None;
         Ok(FilterOutput { status, stdout, stderr })

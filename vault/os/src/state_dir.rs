@@ -71,6 +71,7 @@ impl StateDir {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => result.map_err(io_error("create the state directory"))?,
         }
+
         let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
         if !metadata.is_dir() {
             return Err(StateDirError::NotADirectory {
@@ -78,10 +79,12 @@ impl StateDir {
                 flag: "--state-dir",
             });
         }
+
         let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
             return Err(StateDirError::Open { path: path.to_owned(), mode });
         }
+
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
             return Err(StateDirError::StateOwner {
@@ -90,6 +93,7 @@ impl StateDir {
                 user,
             });
         }
+
         Ok(Self { path: path.to_owned(), _lock: lock(path)? })
     }
 
@@ -103,6 +107,7 @@ impl StateDir {
 pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
     let io_error =
         |call| move |source: io::Error| StateDirError::Io { call, path: path.to_owned(), source };
+
     // The path could be a symlink or a FIFO, so do not follow links and do not block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
@@ -111,18 +116,22 @@ pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
         }
         opened => fs::File::from(opened.map_err(|error| io_error("open")(error.into()))?),
     };
+
     let metadata = file.metadata().map_err(io_error("inspect"))?;
     if !metadata.is_file() {
         return Err(StateDirError::NotAFile { path: path.to_owned() });
     }
+
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
         return Err(StateDirError::OpenFile { path: path.to_owned(), mode });
     }
+
     let user = rustix::process::geteuid().as_raw();
     if metadata.uid() != user {
         return Err(StateDirError::Owner { path: path.to_owned(), owner: metadata.uid(), user });
     }
+
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
     io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read"))?;
@@ -135,6 +144,7 @@ fn lock(directory: &Path) -> Result<fs::File, StateDirError> {
         let path = path.clone();
         move |source: rustix::io::Errno| StateDirError::Io { call, path, source: source.into() }
     };
+
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let mode = Mode::RUSR | Mode::WUSR;
     let file = rustix::fs::open(&path, flags, mode).map_err(io_error("open"))?;
@@ -146,6 +156,7 @@ fn lock(directory: &Path) -> Result<fs::File, StateDirError> {
         }
         Err(other) => return Err(io_error("lock")(other)),
     }
+
     let file = fs::File::from(file);
     let pid = format!("{}\n", std::process::id());
     let written = file
@@ -174,10 +185,12 @@ impl RunDir {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             result => result.map_err(io_error("create the run directory"))?,
         }
+
         let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
         if !metadata.is_dir() {
             return Err(StateDirError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
         }
+
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
             return Err(StateDirError::Owner {
@@ -186,6 +199,7 @@ impl RunDir {
                 user,
             });
         }
+
         // The group's ID is not mapped in a user namespace, so it cannot be assigned.
         let groups = fs::read_to_string(GROUPS).unwrap_or_default();
         let group = group_id(&groups).filter(|_| !is_rootless);
@@ -200,6 +214,7 @@ impl RunDir {
         if self.is_rootless {
             return;
         }
+
         loop {
             sleep(GROUP_POLL_INTERVAL).await;
             let Ok(groups) = fs::read_to_string(GROUPS) else { continue };
@@ -207,6 +222,7 @@ impl RunDir {
             if group == self.group {
                 continue;
             }
+
             self.group = group;
             match self.grant_group_access().and_then(|()| self.grant_group_socket_access()) {
                 Ok(()) => tracing::info!(

@@ -40,11 +40,13 @@ impl ApiTls {
             config.alpn_protocols = vec![b"http/1.1".to_vec(), ALPN.to_vec()];
             Arc::new(config)
         };
+
         let mut without_p384 = CryptoProvider::clone(&provider());
         // AES-128 matches the strength of X25519 and P-256, and its suite derives keys with SHA-256,
         // which most processors accelerate. The other configurations prefer AES-256.
         without_p384.cipher_suites.sort_by_key(|suite| suite.suite() != TLS13_AES_128_GCM_SHA256);
         without_p384.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+
         let classical = [Arc::new(without_p384), provider()].map(|provider| {
             [false, true].map(|allows_tls12| config(Arc::clone(&provider), allows_tls12))
         });

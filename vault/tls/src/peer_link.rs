@@ -47,6 +47,7 @@ impl PeerTls {
         let public_key = key.public_key().ok_or_else(|| Error::General("no public key".into()))?;
         let public_key = CertificateDer::from(public_key.to_vec());
         let certified_key = Arc::new(CertifiedKey::new(vec![public_key], key));
+
         let mut server = ServerConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKeyVerifier))
@@ -57,6 +58,7 @@ impl PeerTls {
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = vec![ALPN.to_vec()];
+
         let mut client = ClientConfig::builder_with_provider(post_quantum_provider())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
@@ -66,6 +68,7 @@ impl PeerTls {
             )));
         client.resumption = Resumption::disabled();
         client.alpn_protocols = vec![ALPN.to_vec()];
+
         Ok(Self { server: Arc::new(server), client: Arc::new(client) })
     }
 }
