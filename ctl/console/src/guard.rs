@@ -78,10 +78,12 @@ impl Guard {
                         use the same port on both sides.";
             return Break(refuse("Wrong address", hint));
         }
+
         // `SameSite` does not stop a form on another port of this host.
         if !request.method.is_safe() && !has_exactly(request, ORIGIN, &self.origin) {
             return Break(refuse("Request refused", "The console accepts only its own forms."));
         }
+
         let target = request.uri.path_and_query().map_or("", |target| target.as_str());
         let target = target.strip_prefix('/').unwrap_or_default();
         let (first, rest) = target.split_once('/').unwrap_or((target, ""));
@@ -91,6 +93,7 @@ impl Guard {
         {
             return Continue(uri);
         }
+
         // A prefetch from the address bar must not use up the link.
         let is_visit =
             request.method == Method::GET && !request.headers.contains_key("sec-purpose");

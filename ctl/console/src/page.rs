@@ -98,6 +98,7 @@ pub(crate) async fn frame(
     let Some(mut page) = head.extensions.remove::<Page>() else {
         return Response::from_parts(head, body);
     };
+
     if let Some(error) = head.extensions.remove::<ConsoleError>().filter(|_| method == Method::GET)
     {
         // An `EventSource` cannot read an error response.
@@ -108,6 +109,7 @@ pub(crate) async fn frame(
             page = page.with_feed("live-retry".to_owned());
         }
     }
+
     let is_snapshot = method == Method::GET && !page.feed.starts_with("live-");
     let frame = Frame {
         page,
@@ -115,6 +117,7 @@ pub(crate) async fn frame(
         identity: cluster.monitor.identity().unwrap_or_default(),
         loaded: is_snapshot.then(|| Moment::new(cluster.now(), cluster.now())),
     };
+
     head.headers.remove(CONTENT_LENGTH);
     (head, Html(frame.to_string())).into_response()
 }

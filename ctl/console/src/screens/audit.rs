@@ -129,6 +129,7 @@ impl History {
             let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
             let filters = Filters { object, call, log, ..Filters::default() };
             let mut records = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
+
             // Objects of other kinds may have the same name.
             records.rows.retain_mut(|record| {
                 record
@@ -140,6 +141,7 @@ impl History {
             Ok::<_, ConsoleError>(records)
         });
         let (mut changes, mut records) = futures_util::future::try_join(changes, reads).await?;
+
         records.rows.append(&mut changes.rows);
         records.rows.sort_by_key(|record| Reverse(record.at));
         changes.notices.retain(|notice| !records.notices.contains(notice));

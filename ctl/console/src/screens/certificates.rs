@@ -83,6 +83,7 @@ impl CertificateRow {
         let remaining_secs = entry.expiry_secs.saturating_sub((now / NS_PER_SEC).unsigned_abs());
         let lifetime_secs = entry.expiry_secs.saturating_sub(entry.start_secs).max(1);
         let expiry = i64::try_from(entry.expiry_secs).unwrap_or(0).saturating_mul(NS_PER_SEC);
+
         let (tone, status) = match (entry.needs_attention, entry.is_automatic) {
             _ if remaining_secs == 0 => (Tone::Bad, "Expired"),
             (true, true) => (Tone::Warn, "Check renewal"),
@@ -90,6 +91,7 @@ impl CertificateRow {
             (false, true) => (Tone::Good, "Renews itself"),
             (false, false) => (Tone::Info, "Manual renewal"),
         };
+
         let noun = format!("{} certificate", entry.kind.replace("acme", "ACME"));
         let timestamp = Timestamp::from_nanos(expiry.unsigned_abs()).to_second();
         Self {

@@ -203,6 +203,7 @@ fn render(
         }
         response => (response?, None),
     };
+
     // The folder's name comes from the URL, so show it only if the folder exists.
     let is_empty = listing.values.is_empty() && listing.folders.is_empty();
     let can_create = permissions.may_write_any(kind);
@@ -210,6 +211,7 @@ fn render(
     let path = format!("{kind}s");
     let prefix = if is_empty { String::new() } else { selection.prefix() };
     let mut crumbs = crumbs(kind, &prefix);
+
     let list = ValueList {
         kind,
         title: crumbs.pop().map_or_default(|link| link.text),
@@ -222,6 +224,7 @@ fn render(
         selection,
         error,
     };
+
     let page = Page::new(section, &list.title, &list);
     Ok(match list.error {
         Some(error) => page.with_status(error.status),

@@ -126,12 +126,14 @@ impl Overview {
             };
             ExpiryRow { name: &expiry.name, url, detail, at: expiry.at }
         });
+
         let root = self.summary.status.iter().map(|status| ExpiryRow {
             name: "Root CA",
             url: "certificates".to_owned(),
             detail: "Signs the nodes' certificates",
             at: i64::try_from(status.root_expiry).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC),
         });
+
         let mut rows: Vec<_> = stored.chain(root).collect();
         rows.sort_by_key(|row| row.at);
         rows.truncate(EXPIRIES_MAX);

@@ -122,9 +122,11 @@ impl Panel {
         let target = rollout.target;
         let value = rollout.value.as_ref();
         let is_canary = value.is_some_and(|value| value.current != target);
+
         let rows: Vec<_> = rollout.groups.iter().map(|group| Row::new(group, target)).collect();
         let legend: BTreeSet<_> =
             rows.iter().flat_map(|row| &row.blocks).map(|block| block.look).collect();
+
         let verdict = value.and_then(|value| value.verdict.as_ref());
         let (tone, status) = match verdict.map_or_default(v1::Verdict::state) {
             _ if is_canary => (Tone::Info, "Canary running"),
@@ -136,6 +138,7 @@ impl Panel {
             ChangeState::Done if tally.total == 0 => (Tone::Plain, "No holders"),
             ChangeState::Done => (Tone::Good, "Complete"),
         };
+
         let notices = value.into_iter().flat_map(|value| {
             [
                 canary_notice(value, now).or_else(|| pending_notice(value, target)),
@@ -143,6 +146,7 @@ impl Panel {
                 blind_spot_notice(value),
             ]
         });
+
         Self {
             headline: headline(rollout),
             remainder: remainder(tally, value, is_canary),

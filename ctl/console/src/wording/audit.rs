@@ -33,6 +33,7 @@ pub fn is_remote(record: &AuditRecord) -> bool {
 pub fn notes(record: &AuditRecord) -> Vec<String> {
     let mut notes = Vec::new();
     notes.extend((record.times > 1).then(|| format!("{} times", record.times)));
+
     if let Some(open) = &record.open {
         let has_several_tasks = open.task.bytes().all(|byte| byte == b'0');
         let task = if has_several_tasks {
@@ -47,6 +48,7 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
             open.gap.clone(),
         ]);
     }
+
     let client = format!("{} {}", record.client_serial, record.client);
     // Put caller-controlled text last, so that it cannot spoof another column.
     let labeled_notes = [
@@ -64,6 +66,7 @@ pub fn notes(record: &AuditRecord) -> Vec<String> {
             .filter(|(_, text)| !text.is_empty())
             .map(|(label, text)| format!("{label}{text}")),
     );
+
     notes.retain(|note| !note.is_empty());
     notes
 }

@@ -135,6 +135,7 @@ impl DecisionForm {
         if change == Change::Accept && self.note.trim().is_empty() {
             return Err(ConsoleError::invalid("Enter the reason why these items can stay."));
         }
+
         let request = v1::ChangeCaseRequest {
             change: change.into(),
             subject: subject.to_owned(),
@@ -145,6 +146,7 @@ impl DecisionForm {
         };
         let v1::ChangeCaseResponse { changed, problems, .. } =
             call!(cluster, PolicyClient::change_case(request)).await?;
+
         self.items.retain(|item| !changed.contains(item));
         self.decided = changed;
         if problems.is_empty() {
@@ -165,6 +167,7 @@ impl CasePage {
             Some(number) => format!("case?number={number}"),
             None => show::url("exposure", &[("subject", &subject)]),
         };
+
         let request = v1::ExposureRequest { subject, since: None, with_reads: true };
         let fetch = cluster.call(|channel| async {
             let mut stream = PolicyClient::new(channel).exposure(request).await?.into_inner();
@@ -176,10 +179,12 @@ impl CasePage {
         });
         let (mut report, permissions) =
             try_join(Box::pin(fetch), Permissions::load(cluster)).await?;
+
         let total = report.items.len();
         let open = report.items.iter().filter(|item| item.closed.is_none()).count();
         report.items.sort_by_key(|item| item.closed.is_some());
         report.items = report.items.into_iter().skip(skip).take(ITEMS_PER_PAGE).collect();
+
         let end = skip.saturating_add(ITEMS_PER_PAGE);
         let next = (end < total).then(|| format!("{address}&skip={end}"));
         let first = (skip > 0).then_some(address);

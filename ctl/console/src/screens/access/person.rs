@@ -39,6 +39,7 @@ pub(super) async fn show(
 ) -> Result<Page, ConsoleError> {
     let caller = Permissions::load(&cluster).await?.caller;
     let is_own = !name.is_empty() && caller.identity == name;
+
     let subject = match find(&cluster, &name).await {
         Ok(Some(subject)) => subject,
         // Everyone may see their own roles.
@@ -51,6 +52,7 @@ pub(super) async fn show(
         }
         Err(error) => return Err(error),
     };
+
     let bindings = if is_own {
         caller.bindings
     } else {
@@ -58,6 +60,7 @@ pub(super) async fn show(
         let inherited = try_join_all(groups).await?.into_iter().flatten();
         subject.bindings.iter().cloned().chain(inherited.flat_map(|group| group.bindings)).collect()
     };
+
     Ok(Page::new(Section::Access, &name, &PersonPage { now: cluster.now(), subject, bindings }))
 }
 

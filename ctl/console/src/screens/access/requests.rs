@@ -108,6 +108,7 @@ pub(super) async fn review(
 ) -> Result<Page, ConsoleError> {
     let caller = call!(cluster, AccessClient::who_am_i(v1::WhoAmIRequest {}));
     let (request, caller) = try_join(find(&cluster, &id), caller).await?;
+
     let permission = v1::CanIRequest {
         verb: "write".to_owned(),
         kind: "access".to_owned(),
@@ -115,6 +116,7 @@ pub(super) async fn review(
         subject: String::new(),
     };
     let may_decide = call!(cluster, AccessClient::can_i(permission)).await?.allowed;
+
     let is_requester = caller.identity == request.binding.subject;
     let grant = (caller.is_root || caller.identity.is_empty()).then(|| {
         let v1::Binding { subject, role, names, .. } = &request.binding;
@@ -122,6 +124,7 @@ pub(super) async fn review(
         let names = quoted(names);
         format!("coffer access grant {subject} {role} {names} --for {}", request.duration)
     });
+
     Ok(Page::new(
         Section::Access,
         "Request",

@@ -41,6 +41,7 @@ impl Filters {
         if since.zip(until).is_some_and(|(since, until)| until < since) {
             return Err(ConsoleError::invalid("Until is before Since, so no record can match."));
         }
+
         let refused = !self.refused.is_empty();
         // The console's own calls would fill the first page, so other calls are searched only if a
         // filter may need them.
@@ -49,6 +50,7 @@ impl Filters {
             "" => "changes,reads",
             logs => logs,
         };
+
         Ok(v1::AuditQuery {
             logs: split(logs),
             since,

@@ -12,12 +12,14 @@ pub(super) fn predicate(record: &AuditRecord) -> String {
     let phrase = phrase(record).unwrap_or("make a call between nodes");
     let (verb, rest) = phrase.split_once(' ').unwrap_or((phrase, ""));
     let verb = if record.outcome == 0 { past_tense(verb) } else { format!("tried to {verb}") };
+
     let Some((before, (noun, after))) =
         rest.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)))
     else {
         return format!("{verb} {rest}");
     };
     let (noun, preposition) = noun.split_once('|').unwrap_or((noun, "at"));
+
     let names = record.objects.iter().filter(|object| !object.name.is_empty());
     let opened = record.open.as_ref().map(|open| open.version);
     let describe = |object: &AuditObject| match opened.unwrap_or_else(|| object.version.into()) {
@@ -25,6 +27,7 @@ pub(super) fn predicate(record: &AuditRecord) -> String {
         version => format!("{} {preposition} v{version}", object.name),
     };
     let mut names = names.map(describe).collect::<Vec<_>>();
+
     // A service or volume comes before the secrets that it is granted.
     let holder_kind = noun.strip_prefix("a ").filter(|kind| matches!(*kind, "service" | "volume"));
     if let (Some(kind), Some(name)) = (holder_kind, names.first_mut()) {
@@ -32,6 +35,7 @@ pub(super) fn predicate(record: &AuditRecord) -> String {
     }
     let is_granted = holder_kind.is_some() && names.len() > 1;
     let granted = if is_granted { names.split_off(1) } else { Vec::new() };
+
     let objects =
         if names.is_empty() { noun.to_owned() } else { truncated_list(&names, OBJECTS_SHOWN) };
     let with = if is_granted { ", with " } else { "" };

@@ -188,17 +188,20 @@ impl Batch {
             .collect::<BTreeSet<_>>();
         let holding = self.holders.iter().filter(|(is_volume, _)| *is_volume);
         let mut references = holding.map(|(_, name)| name.clone()).collect::<Vec<_>>();
+
         // A follower that holds no changed value gets it from another folder, but gets new names.
         if self.before.values().any(Option::is_none) {
             references.extend_from_slice(&notices.volumes);
             names.extend(notices.followers.iter().cloned());
         }
+
         let mut volumes = inspect_volumes(cluster, &references).await;
         volumes.sort_by(|left, right| name_of(left).cmp(name_of(right)));
         volumes.dedup_by(|left, right| left.id == right.id);
         for volume in &volumes {
             names.remove(&format!("volume {}", name_of(volume)));
         }
+
         Reach { volumes, others: names.into_iter().collect() }
     }
 }

@@ -270,6 +270,7 @@ async fn page(
     let (secrets, volumes) =
         join(change.look_up(cluster), inspect_volumes(cluster, &change.volumes)).await;
     let secrets = secrets?;
+
     let status = error.as_ref().map_or_default(|error| error.status);
     let conflict = change.conflict(&secrets);
     let numbers = cluster.changes.numbers_in(&change.folders().next().unwrap_or_default());
@@ -284,6 +285,7 @@ async fn page(
         earlier: numbers.iter().copied().find(|other| *other < number).map(address),
         later: numbers.iter().copied().rfind(|other| *other > number).map(address),
     };
+
     let page = Page::new(Section::Secrets, body.title(), &body).with_status(status);
     // The programs of a replaced change report on the later one.
     let is_current = body.conflict.is_none();
@@ -299,13 +301,16 @@ pub(super) async fn feed(
         let fragment = Progress { change: &change, volumes: Vec::new() }.to_string();
         return Ok(live::respond(&cluster, stream::iter([Ok(fragment)]).chain(stream::pending())));
     }
+
     let calls = change.volumes.iter().map(|id| {
         let request = v1::InspectVolumeRequest { reference: id.clone() };
         call!(cluster, VolumesClient::watch_volume(request))
     });
+
     // A stream that ends must end the feed, or its volume would look current.
     let ended = || stream::iter([Err(Status::unavailable("The manager stopped sending updates."))]);
     let streams = try_join_all(calls).await?.into_iter().map(|volumes| volumes.chain(ended()));
+
     let mut latest = BTreeMap::new();
     let fragments = stream::select_all(streams).ready_chunks(BACKLOG_MAX).map(move |updates| {
         for volume in updates {
@@ -334,11 +339,13 @@ async fn restore(cluster: &Cluster, change: &Change, redo: bool) -> Result<(), C
     if let Some(conflict) = change.conflict(&secrets) {
         return Err(Status::aborted(conflict).into());
     }
+
     let mut batch = Batch::new(&change.folder);
     if let Some([old, new]) = change.rename() {
         let [source, target] = if redo { [old, new] } else { [new, old] };
         secrets.get(source).inspect(|secret| batch.rename(source, secret, target));
     }
+
     for step in change.steps.iter().filter(|_| !change.is_rename) {
         let secret = secrets.get(&step.name);
         let desired = if redo { step.after } else { step.before };
@@ -349,6 +356,7 @@ async fn restore(cluster: &Cluster, change: &Change, redo: bool) -> Result<(), C
             (None, None) => {}
         }
     }
+
     if !batch.is_empty() {
         batch.mark_as_undo();
         batch.send(cluster, false).await?;

@@ -107,6 +107,7 @@ impl Comparison {
         if inputs.len() > FOLDERS_MAX {
             return Err(ConsoleError::invalid(format!("Choose at most {FOLDERS_MAX} folders.")));
         }
+
         let mut folders = Vec::new();
         for input in inputs {
             let folder = parse_folder(input)?.to_string();
@@ -115,12 +116,14 @@ impl Comparison {
         if folders.len() < 2 {
             return Ok(Self { folders, ..Self::default() });
         }
+
         let listings = try_join_all(folders.iter().map(|folder| {
             let filters = vec![v1::Filter { key: "name".into(), value: folder.clone() }];
             let request = v1::ListSecretsRequest { filters, is_brief: true, ..Default::default() };
             list_secrets(cluster, folder, request)
         }));
         let (sides, permissions) = try_join(listings, Permissions::load(cluster)).await?;
+
         let is_shared =
             |name: &String| sides.iter().filter(|side| side.contains_key(name)).count() > 1;
         let compared = sides.iter().flatten().filter(|(name, secret)| {
@@ -130,10 +133,12 @@ impl Comparison {
         let can_read = compared.iter().all(|name| permissions.on(Kind::Secret, name).read);
         let values =
             if depth == Depth::Names { BTreeMap::new() } else { read(cluster, compared).await? };
+
         let table = Table { folders: &folders, sides: &sides, values, permissions, depth };
         let names = sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>();
         let mut rows = names.into_iter().map(|name| table.row(name)).collect::<Vec<_>>();
         rows.sort_by_key(|row| (!row.is_incomplete, !row.is_different));
+
         let empty = folders.iter().zip(&sides).filter(|(_, side)| side.is_empty());
         let empty_folders = empty.map(|(folder, _)| folder.clone()).collect();
         Ok(Self { folders, empty_folders, rows, can_read })
@@ -163,6 +168,7 @@ impl Table<'_> {
             self.values.get(&format!("{folder}{name}")).map(|plain| plain.value.as_slice())
         };
         let columns = || self.folders.iter().zip(self.sides);
+
         // One folder for each distinct value, or every folder if the values are not known.
         let mut sources: Vec<&String> = Vec::new();
         for (folder, side) in columns() {
@@ -174,6 +180,7 @@ impl Table<'_> {
         }
         let is_different = self.depth != Depth::Names && sources.len() > 1;
         let present_count = self.sides.iter().filter(|side| side.contains_key(name)).count();
+
         let allowed = |folder: &str| self.permissions.on(Kind::Secret, &format!("{folder}{name}"));
         let is_visible =
             |folder: &str| self.permissions.may_see(Kind::Secret, &format!("{folder}{name}"));
@@ -191,6 +198,7 @@ impl Table<'_> {
                 (_, Some(_)) if present_count > 1 => Tone::Good.badge("Same"),
                 _ => Tone::Plain.badge("Set"),
             };
+
             let can_replace = (secret.is_none() || is_different) && allowed(folder).write;
             let copies = sources.iter().enumerate().filter(|(position, source)| {
                 can_replace && Some(*position) != group && allowed(source).read
@@ -205,6 +213,7 @@ impl Table<'_> {
                 copies: copies.collect(),
             }
         });
+
         let is_incomplete =
             columns().any(|(folder, side)| !side.contains_key(name) && is_visible(folder));
         Row { name: name.to_owned(), is_incomplete, is_different, cells: cells.collect() }
@@ -221,6 +230,7 @@ async fn suggest(cluster: &Cluster, chosen: Option<&String>) -> Vec<Link> {
         let response = call!(cluster, SecretsClient::list(request));
         async { response.await.unwrap_or_default() }
     };
+
     let chosen = chosen.map_or("", String::as_str);
     let mut folders = list("", SUGGESTIONS_MAX).await.folders;
     if let Some((_, path)) = chosen.split_once('/').filter(|(_, path)| !path.is_empty()) {
@@ -232,6 +242,7 @@ async fn suggest(cluster: &Cluster, chosen: Option<&String>) -> Vec<Link> {
         let parent = chosen.trim_end_matches('/').trim_end_matches(|c| c != '/');
         folders.extend(list(parent, SUGGESTIONS_MAX).await.folders);
     }
+
     folders.retain(|folder| folder != chosen);
     folders.into_iter().map(|text| Link { href: address([chosen, &text]), text }).collect()
 }

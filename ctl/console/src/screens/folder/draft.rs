@@ -38,6 +38,7 @@ impl Draft {
         let rows = form.iter().filter_map(|(key, value)| Some((key.split_once(':')?, value)));
         let seen = rows.clone().filter(|((action, _), _)| *action == "seen");
         let seen = seen.map(|((_, name), index)| (name.to_owned(), index.parse().unwrap_or(0)));
+
         let mut draft = Self {
             folder: parse_folder(field("folder"))?,
             seen: seen.collect(),
@@ -45,6 +46,7 @@ impl Draft {
             problems: Vec::new(),
             warnings: Vec::new(),
         };
+
         let mut new_rows = 0;
         for ((action, name), value) in rows {
             new_rows += usize::from(action == "add");
@@ -62,6 +64,7 @@ impl Draft {
                 draft.problems.push(format!("In new row {new_rows}, {reason}."));
             }
         }
+
         draft.add_file(field("paste"))?;
         if draft.edits.len() > SECRETS_MAX {
             let text = format!("One change can have at most {SECRETS_MAX} secrets. Split it up.");

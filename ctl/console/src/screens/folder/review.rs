@@ -75,12 +75,14 @@ impl Review {
         let edits = std::mem::take(&mut draft.edits);
         let folder = draft.folder.to_string();
         let shows_values = values_of(form, "show").next().is_some();
+
         let secrets = look_up(cluster, &folder, edits.keys()).await?;
         let compared = edits.iter().filter(|(_, edit)| edit.value.is_some() || shows_values);
         let existing = compared.filter_map(|(name, _)| secrets.get(name));
         let readable = existing.filter(|secret| !secret.is_unreadable && secret.current > 0);
         let values = read(cluster, readable.map(|secret| secret.spec().name.clone()).collect());
         let values = values.await?;
+
         let mut review = Self {
             status: if draft.problems.is_empty() {
                 StatusCode::OK
@@ -94,6 +96,7 @@ impl Review {
             fingerprint: String::new(),
             shows_values,
         };
+
         let mut steps = digest::Context::new(&digest::SHA256);
         for (name, edit) in edits {
             let secret = secrets.get(&name);
@@ -102,6 +105,7 @@ impl Review {
             let current = values.get(&format!("{folder}{name}"));
             review.add(name, edit, secret, current);
         }
+
         review.draft.warnings.extend_from_slice(&review.batch.warnings);
         review.fingerprint = HEXLOWER.encode(steps.finish().as_ref());
         review.rows.sort_by_key(|row| (row.is_unchanged, row.line));
@@ -119,14 +123,17 @@ impl Review {
         let warning = value.as_ref().and_then(|value| typing_warning(&name, value));
         let new = value.map(String::into_bytes);
         let is_unchanged = if new.is_some() { new.as_deref() == old } else { secret.is_none() };
+
         if !is_unchanged && let Some(conflict) = self.conflict(&name, secret) {
             self.draft.problems.push(conflict);
             self.status = StatusCode::CONFLICT;
             return;
         }
+
         self.draft.warnings.extend(warning.filter(|_| !is_unchanged));
         let values = [old, new.as_deref()]
             .map(|value| value.filter(|_| self.shows_values).map_or_default(preview));
+
         let action = match (new, secret) {
             (Some(value), Some(secret)) if !is_unchanged => {
                 self.batch.set(&name, secret, value, current.is_some_and(|plain| plain.is_object));
@@ -142,6 +149,7 @@ impl Review {
             }
             (Some(_), Some(_)) | (None, None) => Tone::Plain.badge("Unchanged"),
         };
+
         self.rows.push(Row { name, line, action, is_unchanged, values });
     }
 

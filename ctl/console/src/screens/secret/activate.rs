@@ -84,6 +84,7 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
             let text = format!("Version {current} became current after you opened this form.");
             return Err(Status::aborted(text).into());
         }
+
         if form.version == rollback_target && rollback_target < current {
             let request = v1::RollbackSecretsRequest {
                 force: false,
@@ -93,6 +94,7 @@ async fn activate(cluster: &Cluster, form: &VersionForm) -> Result<(), ConsoleEr
             return call_for!(cluster, form.target.kind, rollback(request)).map(drop);
         }
     }
+
     let reference = form.target.name.clone();
     let version = form.version.to_string();
     let request = v1::ActivateSecretsRequest {
@@ -144,6 +146,7 @@ async fn page(
     let canary = running_canary(&value);
     let not_found = || Status::not_found(format!("{} has no version {number}.", target.name));
     let version = find_version(&value, number).ok_or_else(not_found)?;
+
     let (intent, title) = if has_label(version, DELETED) {
         (Intent::Undelete, format!("Undelete version {number}"))
     } else if requested == Intent::View || number == value.current && canary.is_none() {
@@ -155,6 +158,7 @@ async fn page(
     } else {
         (Intent::Activate, format!("Activate version {number}"))
     };
+
     let failed_canary =
         value.canary.as_ref().filter(|canary| canary.version == number && canary.state == "failed");
     let body = VersionPage {

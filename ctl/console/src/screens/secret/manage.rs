@@ -207,6 +207,7 @@ pub(super) async fn set_expiry(
 ) -> Outcome {
     let secret = form.inspect(&cluster).await?;
     let page = expiry_page(&secret, form.expires.clone());
+
     // A duration counts from the cluster's time, not from this machine's clock.
     let now = Timestamp::from_nanos(Permissions::load(&cluster).await?.caller.now.unsigned_abs());
     let date = match form.expires.trim() {
@@ -217,6 +218,7 @@ pub(super) async fn set_expiry(
         let text = "Enter an expiry such as 2030-01-31 or 90d, or leave it empty.";
         return Ok(page.respond(Some(ConsoleError::invalid(text))));
     }
+
     let request = v1::UpdateSecretRequest {
         reference: secret.id,
         expected: form.expected,
@@ -280,6 +282,7 @@ async fn copy_page(cluster: &Cluster, form: &Fields) -> Result<ManagePage, Conso
     let source = form.inspect(cluster).await?;
     let target = &form.target;
     let existing = folder::find(cluster, target).await?;
+
     let (explanation, effects) = match &existing {
         Some(existing) => {
             let users = users(existing)
@@ -293,6 +296,7 @@ async fn copy_page(cluster: &Cluster, form: &Fields) -> Result<ManagePage, Conso
             (text, plan_effects(&form.plan(cluster, false).await?))
         }
     };
+
     let expected = existing.map_or(0, |existing| existing.version_index).to_string();
     Ok(ManagePage {
         hidden: vec![("target", target.clone()), ("expected", expected)],

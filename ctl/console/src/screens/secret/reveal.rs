@@ -96,6 +96,7 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
     if !form.version.is_empty() && form.version != value.current.to_string() {
         return Err(ConsoleError::invalid("Only the current version of a config can be read."));
     }
+
     // The cluster leaves the data out instead of refusing the call.
     if value.data.is_empty() {
         let is_key = name.starts_with(coffer_core::name::CONSUL_FOLDER);
@@ -104,6 +105,7 @@ async fn read_config(cluster: &Cluster, form: &RevealForm) -> Result<v1::PlainVa
             format!("{subject} need the 'read' permission on config {name} to see its value.");
         return Err(Status::permission_denied(text).into());
     }
+
     Ok(v1::PlainValue {
         name,
         number: value.current,

@@ -119,6 +119,7 @@ async fn rotate(
     if has_fields(value) && !form.is_object() {
         return Err(ConsoleError::invalid("This value has fields. Name the field to change."));
     }
+
     let version = v1::NewVersion {
         reference: value.id.clone(),
         value: form.bytes(cluster)?,
@@ -126,6 +127,7 @@ async fn rotate(
         is_object: form.is_object(),
         expires: form.expiry(cluster)?,
     };
+
     // After a double click, the value is already current. The request ID handles that case.
     let is_form_current = version.expected == value.version_index;
     let request = v1::RotateSecretsRequest {
@@ -139,6 +141,7 @@ async fn rotate(
         only_changed: is_form_current && form.delivery != Delivery::Pending,
         merge: has_fields(value),
     };
+
     if call_for!(cluster, form.kind, rotate(request))?.numbers.contains(&0) {
         let text = format!("The {} already has this value, so nothing was changed.", form.kind);
         return Err(Status::already_exists(text).into());
