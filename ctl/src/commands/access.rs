@@ -98,12 +98,15 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         Some(binding) => format!("{name} is {}.", display::format_binding(binding)),
         None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
+
     if let Some(binding) = binding.as_ref().filter(|_| needs_confirmation) {
         confirm_all_names(host, binding)?;
     }
+
     let client = Client::connect(host).await?;
     let (line, expires_at) =
         client.invite(&name, binding.clone(), addr.unwrap_or_default()).await?;
+
     if format.is_json() {
         let expiry = human::rfc3339(expires_at);
         let fields = [("URL", line.as_str()), ("ExpiresAt", expiry.as_str())];
@@ -112,6 +115,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(line)?);
     }
+
     out::line(format_args!(
         "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{rights}",
         human::rfc3339_seconds(expires_at)
@@ -121,6 +125,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
             "This address is reachable only from this machine. To accept remote logins:\n    coffer cluster update --api-addr 0.0.0.0:2376",
         )?;
     }
+
     let Some(binding) = binding else { return Ok(()) };
     Ok(out::line(match_summary(&client.grant(&binding, true).await?))?)
 }
@@ -143,6 +148,7 @@ async fn grant(
     let reach = client.grant(binding, true).await?;
     let people = count(reach.identities, "identity", "identities");
     out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
+
     let subject = &binding.subject;
     let description = display::format_binding(binding);
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
@@ -154,6 +160,7 @@ async fn grant(
         };
         out::progress(format_args!("This shortens {subject}'s existing binding, which {before}."))?;
     }
+
     if dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
@@ -162,6 +169,7 @@ async fn grant(
         // Reconnect, since the connection may have closed during the prompt.
         client = Client::connect(host).await?;
     }
+
     client.grant(binding, false).await?;
     Ok(out::line(format_args!("{subject} is now {description}."))?)
 }

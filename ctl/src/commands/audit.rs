@@ -81,6 +81,7 @@ async fn show_reads(
         "Volumes/CreateVolume",
         "Volumes/UpdateVolume",
     ];
+
     args.object.push(name);
     if args.call.is_empty() {
         args.call = READ_CALLS.map(str::to_owned).into();
@@ -89,6 +90,7 @@ async fn show_reads(
     if args.lines.is_none() && !args.follow {
         query.since.get_or_insert(0);
     }
+
     if records || args.lines.is_some() || args.follow || args.cursor_file.is_some() {
         let format = LineFormat::parse(args.format.as_deref())?;
         let limit = args.lines.filter(|_| !args.follow);
@@ -101,6 +103,7 @@ async fn show_reads(
         ))
         .await;
     }
+
     readers::summarize(host, query, args.format.as_deref()).await
 }
 
@@ -113,6 +116,7 @@ fn build_query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
     }
+
     Ok(AuditQuery {
         logs: if args.log.is_empty() {
             logs.iter().map(|log| (*log).to_owned()).collect()
@@ -147,10 +151,12 @@ async fn show(
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
     let has_default_limit =
         !query.follow && query.limit == 0 && query.since.is_none() && query.after.is_none();
+
     let mut stream = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {
         record::append_header(Page::for_stdout()).print()?;
     }
+
     let mut outcome = Ok(());
     let mut count = 0;
     while let Some(message) = stream.next().await? {
@@ -174,6 +180,7 @@ async fn show(
             None => {}
         }
     }
+
     if warn_at == Some(count) {
         out::error_line(format_args!(
             "only {count} records are shown, and there may be more; omit -n to see them all"
@@ -186,6 +193,7 @@ async fn show(
             "Showing the last {count} records. Use --since or -n to see more."
         ));
     }
+
     if is_endless { Err(AuditError::Ended.into()) } else { outcome }
 }
 

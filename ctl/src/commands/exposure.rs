@@ -50,6 +50,7 @@ pub(crate) async fn run(host: &Host, args: ExposureArgs) -> Result<(), Failure> 
         let is_finished = report.items.iter().all(|item| item.closed.is_some());
         return if is_finished { Ok(()) } else { Err(Failure::silent(UNFINISHED)) };
     };
+
     match command {
         ExposureCommand::Open { subject, since, reason, yes } => {
             let since = since.map(|since| since.resolve(clock::now_ns()));
@@ -112,6 +113,7 @@ fn request(change: Change, subject: &str) -> ChangeCaseRequest {
 async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), Failure> {
     let before =
         Client::connect(host).await?.exposure(&request.subject, request.since, false).await?;
+
     let mut page = Page::for_stdout();
     if !before.cut.is_empty() {
         page.entry(Tone::Plain, "", &format!("This {}.", before.cut));
@@ -123,6 +125,7 @@ async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), 
             "These keep running, but get no new versions until someone adopts them:",
         ),
     ];
+
     for (prefixes, effect) in effects {
         let active = before.items.iter().filter(|item| item.state == "active");
         let affected =
@@ -134,11 +137,13 @@ async fn open(host: &Host, request: ChangeCaseRequest, yes: bool) -> Result<(), 
             page.entry(Tone::Plain, &format!("  {}  ", item.name), &item.reason);
         }
     }
+
     if !page.as_str().is_empty() {
         page.line(Tone::Plain, "");
         page.print()?;
         confirm::proceed(host, yes, "opening this case takes access away")?;
     }
+
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
     let case = client.change_case(request).await?.case;

@@ -66,10 +66,12 @@ pub(crate) async fn login(selection: &HostSelection, mut args: LoginArgs) -> Res
         let root = RootDigest::of(&context.root);
         return create_session(context, root, &args, "").await.map(drop);
     };
+
     let line = read_line(&argument)?;
     let name = args.name.as_deref().or_else(|| selection.context_flag());
     let code = line.code.as_ref().map_or_default(code_text);
     let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
+
     context::set_current(Some(&name))?;
     match HostSelection::overriding_variable() {
         Some(variable) => out::error_line(format_args!(
@@ -103,15 +105,18 @@ fn context_for(line: &LoginLine, explicit_name: Option<&str>) -> Result<Context,
         context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
     let same_root = contexts.iter().find(|context| RootDigest::of(&context.root) == line.root);
     let find_by_addr = || contexts.iter().find(|context| context.addrs.contains(&line.addr));
+
     let name = match (explicit_name, same_root.or_else(find_by_addr)) {
         (Some(name), _) => ContextName::parse(name)?,
         (None, Some(existing)) => existing.name.clone(),
         (None, None) => default_name(&line.addr)?,
     };
+
     let existing = contexts.iter().find(|existing| existing.name == name);
     if explicit_name.is_none() && same_root.is_none() && existing.is_some() {
         return Err(LoginError::Taken(name.as_str().to_owned()).into());
     }
+
     Ok(Context {
         name,
         addrs: vec![line.addr.clone()],
@@ -142,9 +147,11 @@ async fn create_session(
         LoginMethod::Ssh => ssh_key(&context, args.key.as_deref())?,
         LoginMethod::Oidc(_) | LoginMethod::Program(_) => PathBuf::new(),
     };
+
     // Create the directories first, so that a failure does not waste a one-time invitation.
     session::create_dir(&context.name)?;
     context::create_contexts_dir()?;
+
     let (session, ManagerResponse { body: response, addr, root }) = match method {
         LoginMethod::Ssh => Box::pin(log_in_with_ssh(&context, root, code)).await?,
         LoginMethod::Oidc(name) => {
@@ -155,6 +162,7 @@ async fn create_session(
             Box::pin(log_in_as_program(&context, root, &credential, args)).await?
         }
     };
+
     let context = Context {
         addrs: order_addrs(addr, &context.addrs, response.other_addrs),
         root,
@@ -164,6 +172,7 @@ async fn create_session(
     };
     context.store()?;
     session.store(&context.name, &response.docker_ca)?;
+
     out::line(format_args!(
         "Logged in to {} as {}, until {}.",
         context.name.as_str(),

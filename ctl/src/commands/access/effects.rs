@@ -13,6 +13,7 @@ pub(super) fn format_effect(effect: &Effect) -> String {
     let subjects = effect.subjects.clone().unwrap_or_default();
     let verb = if effect.is_gain { "gain" } else { "lose" };
     let suffix = if subjects.count == 1 { "s" } else { "" };
+
     let from = match effect.from {
         None => String::new(),
         Some(0) => " once a broader binding expires".to_owned(),
@@ -24,6 +25,7 @@ pub(super) fn format_effect(effect: &Effect) -> String {
         }
         _ => String::new(),
     };
+
     format!(
         "{} {verb}{suffix} {}{from}{until}{}",
         format_sample(&subjects),

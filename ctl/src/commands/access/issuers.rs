@@ -80,6 +80,7 @@ fn parse_issuer(args: AddIssuerArgs) -> Result<Issuer, Failure> {
     }
     issuer.ca = args.ca.as_deref().map(read_ca).transpose()?;
     issuer.is_private = args.private;
+
     let mut settings = vec![
         ("audience", args.audience),
         ("id-claim", args.id_claim),
@@ -95,12 +96,14 @@ fn parse_issuer(args: AddIssuerArgs) -> Result<Issuer, Failure> {
             ("redirect", vec![args.redirect]),
         ]);
     }
+
     for (name, values) in settings {
         values.into_iter().try_for_each(|value| issuer.set(name, value))?;
     }
     if let Some(client) = &mut issuer.client {
         client.allows_device_flow = args.device_flow;
     }
+
     issuer.validate()?;
     Ok(issuer)
 }
@@ -130,9 +133,11 @@ fn row(listed: &ListedIssuer) -> Result<Row, Failure> {
         (0, error) => format!("none: {error}"),
         (count, error) => format!("{count} kept: {error}"),
     };
+
     let issuer = Issuer::parse(&listed.issuer)?;
     let client = issuer.client.as_ref();
     let required = issuer.required_claims.iter().map(|(name, value)| format!("{name}={value}"));
+
     let cells = vec![
         issuer.name.to_string(),
         issuer.kind.to_string(),

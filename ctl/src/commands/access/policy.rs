@@ -140,12 +140,14 @@ async fn apply(
     if plan.changes.is_empty() {
         return Ok(());
     }
+
     if index.is_some_and(|index| index != plan.index) {
         return Err(stale_plan_error());
     }
     if !plan.refusal.is_empty() {
         return Err(Failure::new("nothing was changed: you are not allowed to apply this plan"));
     }
+
     if !yes && plan.changes.iter().any(|change| change.reduces_access) {
         if !io::stdin().is_terminal() {
             return Err(Failure::new(
@@ -156,6 +158,7 @@ async fn apply(
             return Err(AccessError::Cancelled.into());
         }
     }
+
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
     match client.apply_policy(&source.text, plan.index).await {

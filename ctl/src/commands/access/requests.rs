@@ -48,6 +48,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     if quiet {
         return Ok(out::line(request.id)?);
     }
+
     let next_step = if approvers.is_empty() {
         let subject = request.binding.clone().unwrap_or_default().subject;
         format!(
@@ -62,6 +63,7 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
             request.id
         )
     };
+
     Ok(out::line(format_args!("{}\n{next_step}", format_request(&request)))?)
 }
 
@@ -117,6 +119,7 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
             return Err(AccessError::Cancelled.into());
         }
     }
+
     let request = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
     let binding = request.binding.unwrap_or_default();
     Ok(out::line(format_args!(

@@ -117,12 +117,14 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let until = super::resolve_expiry(host, args.end).await?.unwrap_or(0);
     let (added, rights) =
         add(host, &args.program, until, NewLoginMethod::Jwt(login.to_string())).await?;
+
     let ProgramArgs { name, names, role, .. } = &args.program;
     let secret = names
         .as_ref()
         .map(Names::as_str)
         .filter(|pattern| !pattern.ends_with('*'))
         .unwrap_or("NAME");
+
     let listed = Client::connect(host).await?.issuers().await?;
     let mut issuers = listed
         .iter()
@@ -130,6 +132,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let (issuer, has_static_keys) = issuers
         .find(|(issuer, _)| issuer.name == *login.issuer())
         .ok_or_else(|| Failure::new("the login was added, but its issuer has just been removed"))?;
+
     // Say how the issuer is verified, because another admin may have added it under a well-known
     // name but with custom keys or a custom CA.
     let trust_note = match issuer.ca {
@@ -137,6 +140,7 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         Some(_) => ", with a CA supplied by an admin",
         None => "",
     };
+
     let command = match role {
         Some(role) if !role.allows(Verb::Read, Kind::Secret) => "coffer service ls".to_owned(),
         Some(_) | None => {
@@ -162,6 +166,7 @@ fn job_instructions(
     let login = format!("coffer login {line} --as {name}");
     let environment = jwt.claim("environment").map(|name| format!("environment: {name}\n    "));
     let environment = environment.unwrap_or_default();
+
     match kind {
         IssuerKind::GitHub => format!(
             "Add this to the job, which needs coffer installed. None of it is secret:\n\n    \
@@ -239,8 +244,10 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
     let from = args.from.iter().map(ToString::to_string).collect();
     let method = NewLoginMethod::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, method).await?;
+
     let secret = Zeroizing::new(added.token_secret);
     let token = added.token.unwrap_or_default();
+
     if args.format.is_json() {
         return Ok(out::json(&BTreeMap::from([
             ("ID", token.id.as_str()),
@@ -252,6 +259,7 @@ async fn issue_token(host: &Host, args: &CreateAccessTokenArgs) -> Result<(), Fa
     if args.quiet {
         return Ok(out::line(secret.as_str())?);
     }
+
     let usage = match added.line.as_str() {
         "" => "The API port is off, so use it with Consul's API, as CONSUL_HTTP_TOKEN.".to_owned(),
         line => format!("The program logs in with:\n\n    coffer login {line} --token-file FILE"),
@@ -302,6 +310,7 @@ async fn remove_tokens(host: &Host, ids: &[String], keep_acme_keys: bool) -> Res
             });
             continue;
         };
+
         let remove_token = id.clone();
         client
             .update_identity(IdentityChange {
@@ -314,5 +323,6 @@ async fn remove_tokens(host: &Host, ids: &[String], keep_acme_keys: bool) -> Res
         out::progress(id)?;
         exposure::summarize(&client, &format!("token:{id}")).await?;
     }
+
     exit::combine_errors(missing)
 }

@@ -35,10 +35,12 @@ fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
         name if caller.is_suspended => format!("{name} (suspended)"),
         name => name.to_owned(),
     };
+
     let with_expiry = |text: &str, until: i64| match until {
         0 => text.to_owned(),
         until => format!("{text}, until {}", display::expiry_cell(until)),
     };
+
     let groups =
         if caller.groups.is_empty() { "none".to_owned() } else { caller.groups.join(", ") };
     let limits = caller.limits.iter().map(|limit| {
@@ -48,6 +50,7 @@ fn format_caller(caller: &WhoAmIResponse, context: &str) -> String {
         )
     });
     let limits = if caller.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
+
     format!(
         "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}\nLimits:    {}",
         with_expiry(&identity, caller.identity_until),
@@ -95,12 +98,14 @@ fn caller_to_json(caller: &WhoAmIResponse, context: &str) -> Value {
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let response = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
+
     let subject = match &args.subject {
         Some(subject) => subject.to_string(),
         None if response.allowed || !args.explain => String::new(),
         None => client.who_am_i().await?.identity,
     };
     let reason = args.explain.then(|| explanation(&response, args.right.parts(), &subject));
+
     // Use `out::progress`, which ignores a closed pipe, so that the exit code always reflects the
     // result.
     if args.format.is_json() {
@@ -115,6 +120,7 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
             out::progress(format_args!("A new value would reach these services: {services}."))?;
         }
     }
+
     if response.allowed { Ok(()) } else { Err(Failure::silent(CODE_DENIED)) }
 }
 
@@ -130,11 +136,13 @@ fn explanation(
         (None, true) => return "Root on a manager always has full access.".to_owned(),
         (_, false) => {}
     }
+
     let Some(smallest_role) = response.roles.first() else {
         return format!(
             "No role has the '{verb}' permission on {kind}; see 'coffer access roles'."
         );
     };
+
     let (scope, names) = match (kind.has_names(), verb) {
         (true, _) => (name, name),
         (false, Verb::See) => ("any names", "PREFIX-*"),

@@ -46,6 +46,7 @@ pub(super) async fn summarize(
     let format = Format::parse(format, false)?;
     let references = query.objects.clone();
     let mut stream = Client::connect(host).await?.audit(query).await?;
+
     let mut summary = Summary::default();
     let mut outcome = Ok(());
     while let Some(message) = stream.next().await? {
@@ -59,6 +60,7 @@ pub(super) async fn summarize(
             Some(Part::Cursor(_)) | None => {}
         }
     }
+
     summary.listing(clock::now_ns()).print(&format)?;
     for gap in &summary.gaps {
         out::error_line(format_args!("incomplete: {}", out::printable(gap)));
@@ -100,6 +102,7 @@ impl Summary {
             }
             return;
         }
+
         let access = match record.call.rsplit('/').next() {
             _ if record.outcome != 0 => "refused",
             Some("CreateService" | "UpdateService") => "granted",
@@ -112,6 +115,7 @@ impl Summary {
                 if service.name.is_empty() { &service.id } else { &service.name }
             );
         }
+
         if self.lines.len() >= LINES_MAX
             && !self.lines.contains_key(&(reader.clone(), node.clone(), version, access))
         {

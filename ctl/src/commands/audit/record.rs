@@ -27,10 +27,12 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
         page.line(Tone::Plain, &format_plain(record));
         return page;
     };
+
     let time = human::rfc3339_seconds(record.at).replace('T', " ").replace('Z', "");
     let caller = who(record);
     let call = record.call.rsplit('.').next().unwrap_or_default();
     let line = narrow_columns(&time, &caller, call) + &objects(record, ",");
+
     let has_failed = record.outcome != 0;
     let tone = if has_failed { Tone::Bad } else { Tone::Plain };
     let lines = wrap(&line, width);
@@ -38,6 +40,7 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
     if lines.len() > 1 {
         page.entry(tone, INDENT, &lines[1..].join(" "));
     }
+
     let mut details = Vec::from_iter(has_failed.then(|| outcome(record)));
     if caller == "-" && !has_no_caller(record) && !is_remote(record) && record.uid != u32::MAX {
         details.push(format!("uid {}", record.uid));
@@ -46,6 +49,7 @@ pub(super) fn append_row(mut page: Page, record: &AuditRecord) -> Page {
     if !details.is_empty() {
         page.entry(if has_failed { Tone::Bad } else { Tone::Faint }, INDENT, &details.join("; "));
     }
+
     page
 }
 
@@ -86,6 +90,7 @@ pub(super) fn fields(record: &AuditRecord) -> Value {
     let open = record.open.as_ref();
     let service = service(record);
     let object = record.objects.first();
+
     json!({
         "Source": record.source,
         "Log": record.log,

@@ -23,10 +23,12 @@ pub(super) async fn verify(
     if checkpoints.is_empty() && !since.is_empty() {
         return Err(Failure::new("--since is empty; pass the output of 'coffer audit checkpoint'"));
     }
+
     let response = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
     if response.logs.is_empty() && response.problems.is_empty() {
         return Err(Failure::new("cofferd returned no result, so nothing was verified"));
     }
+
     for log in &response.logs {
         let fields = json!({
             "Node": log.node,
@@ -40,6 +42,7 @@ pub(super) async fn verify(
         });
         out::line(format.render(&fields, || out::printable(&format_summary(log)))?)?;
     }
+
     for text in &response.past {
         out::error_line(format_args!("earlier: {}", out::printable(text)));
     }

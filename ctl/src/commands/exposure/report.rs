@@ -104,6 +104,7 @@ pub(super) fn print_formatted(report: &Report, format: &Format) -> Result<(), Fa
         })?);
     }
     report.notes.iter().for_each(|note| out::notice("note: ", note));
+
     let rows = report.items.iter().map(|item| {
         plain_row(vec![
             item.name.clone(),
@@ -141,6 +142,7 @@ pub(super) fn page(report: &Report) -> Page {
         "Covers:  ",
         "values that Coffer has, but not purged ones or logins to hosts",
     );
+
     if report.since != 0 {
         page.entry(Tone::Plain, "Since:   ", &human::rfc3339_seconds(report.since));
     }
@@ -162,6 +164,7 @@ pub(super) fn page(report: &Report) -> Page {
         }
     }
     report.notes.iter().for_each(|note| page.entry(Tone::Warning, "Note:    ", note));
+
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for item in &report.items {
         let group = match item.kind.as_str() {
@@ -173,6 +176,7 @@ pub(super) fn page(report: &Report) -> Page {
         };
         groups.entry(group).or_default().push(item);
     }
+
     for ((_, heading, reason), items) in groups {
         page.line(Tone::Plain, "");
         page.entry(Tone::Plain, heading, reason);
@@ -180,6 +184,7 @@ pub(super) fn page(report: &Report) -> Page {
             append_item(&mut page, item);
         }
     }
+
     page.line(Tone::Plain, "");
     append_next_steps(&mut page, report);
     page
@@ -193,6 +198,7 @@ fn append_item(page: &mut Page, item: &Item) {
         page.span(Tone::Bad, &format!("  (read {})", versions(&item.read_versions)));
     }
     page.line(Tone::Plain, "");
+
     let remedy = match item.kind.as_str() {
         _ if !is_open => "",
         "creation" => "to remove it: ",
@@ -205,6 +211,7 @@ fn append_item(page: &mut Page, item: &Item) {
         }
         _ => "",
     };
+
     let details = [
         ("", if item.kind == "creation" { item.reason.as_str() } else { "" }),
         ("held by ", &holders(item)),
@@ -252,11 +259,13 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             &format!("Every item is closed: {}.", counts.join(", ")),
         );
     }
+
     page.line(Tone::Heading, &format!("Open items: {} of {}", open.len(), report.items.len()));
     let mut step = |text: &str, command: &str| {
         page.entry(Tone::Plain, "  ", text);
         page.line(Tone::Plain, &format!("      coffer {command}"));
     };
+
     let Some(case) = report.case.as_ref().filter(|case| case.closed_at.is_none()) else {
         let since = (report.since != 0)
             .then(|| format!(" --since {}", human::rfc3339_seconds(report.since)));
@@ -264,6 +273,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             format!("exposure open {}{}", quoted(&report.subject), since.unwrap_or_default());
         return step("To work through them, open a case before you rotate anything:", &command);
     };
+
     let case = format!("case:{}", case.number);
     let has_kind = |kind| open.iter().any(|item| item.kind == kind);
     let needs = |command| open.iter().any(|item| item.remedy.starts_with(command));
@@ -285,6 +295,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             &format!("exposure confirm {case} ITEM"),
         );
     }
+
     if has_kind("certificates") || needs("coffer exposure rotate case:") {
         step(
             "Replace the scheduled secrets and the certificates:",
@@ -297,6 +308,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             &format!("exposure rotate --force {case}"),
         );
     }
+
     if needs("coffer secret rotate") {
         step(
             "Get a new value from the issuer of each exposed secret, and store it:",
@@ -309,6 +321,7 @@ fn append_next_steps(page: &mut Page, report: &Report) {
             "secret versions NAME",
         );
     }
+
     if ["coffer secret rotate", "coffer secret versions", "coffer exposure confirm"]
         .into_iter()
         .any(needs)

@@ -40,6 +40,7 @@ pub(super) async fn run(host: &Host, args: RotateArgs) -> Result<(), Failure> {
         );
         confirm::proceed(host, args.yes, "frozen services and volumes may break")?;
     }
+
     let client = Client::connect(host).await?;
     let change = if args.force { Change::Force } else { Change::Rotate };
     let items = args.items.clone();
@@ -49,6 +50,7 @@ pub(super) async fn run(host: &Host, args: RotateArgs) -> Result<(), Failure> {
         ChangeCaseRequest { items, ..request(change, &args.case) },
     )
     .await?;
+
     if !args.detach {
         follow(host, client, &case, &args).await?;
     }
@@ -66,6 +68,7 @@ async fn follow(
     let mut progress = ProgressLine::on_stdout();
     // When each round began to wait or fail, until that has been reported.
     let mut problems = BTreeMap::new();
+
     loop {
         let report = client.exposure(case, None, false).await?;
         let rotating = report.items.iter().filter(|item| {
@@ -76,13 +79,16 @@ async fn follow(
             drop(progress);
             return Ok(report::print_progress(&report)?);
         }
+
         if started.elapsed() > Duration::from_nanos(args.timeout) {
             return Err(Failure::new(format_args!(
                 "the rounds have not finished, and go on in the background. See: coffer exposure {case}"
             )));
         }
+
         let names: Vec<_> = rotating.iter().map(|item| item.name.clone()).collect();
         progress.show(&format!("Waiting for the rounds of {}", truncated_list(&names, 3)))?;
+
         problems.retain(|name, _| {
             rotating.iter().any(|item| item.name == *name && !item.round_problem.is_empty())
         });
@@ -93,6 +99,7 @@ async fn follow(
             if seen.take_if(|seen| !item.is_waiting || seen.elapsed() >= PATIENCE).is_none() {
                 continue;
             }
+
             out::notice(&format!("{}: ", item.name), &item.round_problem);
             let question = "Go on without waiting? Programs with the old version may break.";
             let ask = || io::stdin().is_terminal() && confirm::is_confirmed(host, question);
@@ -101,6 +108,7 @@ async fn follow(
             let is_forced = item.is_waiting && ask();
             progress = ProgressLine::on_stdout();
             client = Client::connect(host).await?;
+
             if is_forced {
                 let items = vec![item.name.clone()];
                 change_items(
@@ -111,9 +119,11 @@ async fn follow(
                 .await?
                 .1?;
             }
+
             // The other rounds may have moved on during the question.
             break;
         }
+
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -80,8 +80,10 @@ pub(super) async fn log_in(
         provider: client.context.provider.clone(),
         device_challenge: matches!(flow, Flow::Device).then(|| pkce_challenge.clone()),
     };
+
     let start = retry_while_unavailable(|| client.challenge(request.clone())).await?.body;
     let provider = start.provider.ok_or(BrowserError::NoProvider)?;
+
     let redeem = async |code: &str, port: u16| {
         let request = LoginRequest {
             code: invitation.to_owned(),
@@ -95,6 +97,7 @@ pub(super) async fn log_in(
         };
         retry_while_unavailable(|| client.log_in(None, request.clone())).await
     };
+
     let response = match flow {
         Flow::Browser(session, port) => {
             let (code, port) = authorize(&provider, &session, &pkce_challenge, port).await?;
@@ -158,6 +161,7 @@ async fn authorize(
     let redirect = Redirect::parse(&provider.redirect).ok_or(BrowserError::NoProvider)?;
     let listen_error = |error: io::Error| BrowserError::Listen(os_error(&error));
     let (listeners, port) = listen(redirect, port).await.map_err(listen_error)?;
+
     let state = random::hex::<16>();
     let params = encode_form(&[
         ("client_id", &provider.client_id),
@@ -170,10 +174,12 @@ async fn authorize(
         ("code_challenge_method", "S256"),
     ]);
     let url = web::with_query(url.as_str(), &params);
+
     out::error_line(format_args!(
         "Log in with a browser on this machine:\n\n    {url}\n\nIf this machine has none, press Ctrl-C and add --device, if your admin allows it."
     ));
     browser::open(&url);
+
     let query = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listeners, &state)).await;
     let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(listen_error)?;
     Ok((parse_authorization_code(&query, &provider.issuer_url, provider.sends_issuer)?, port))
