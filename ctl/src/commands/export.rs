@@ -94,6 +94,7 @@ async fn seal(
 ) -> Result<(), Failure> {
     let recipients = recipients.iter().map(|recipient| -> &dyn Recipient { recipient });
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
+
     let mut exported = BTreeSet::new();
     let mut has_objects = false;
     while let Some(rest) = names.get(exported.len()..).filter(|rest| !rest.is_empty()) {
@@ -105,8 +106,10 @@ async fn seal(
             append(&mut archive, &secret)?;
         }
     }
+
     archive.write_all(&[0; 2 * BLOCK_BYTES])?;
     archive.finish()?;
+
     for name in &exported {
         let folder = Folded::of(&format!("{name}/"));
         if exported.range(&folder..).next().is_some_and(|next| next.starts_with(&folder)) {

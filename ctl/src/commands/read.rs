@@ -83,6 +83,7 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     if is_terminal && !args.show {
         return Err(DeliveryError::Terminal.into());
     }
+
     let client = Client::connect(host).await?;
     let content = match Folder::parse(&args.secret) {
         Ok(folder) if args.field.is_none() => {
@@ -95,6 +96,7 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
         }
         _ => return Err(DeliveryError::Format.into()),
     };
+
     let value = content.expose();
     match &args.output {
         Some(file) => Ok(private_file::replace(file, value)?),
@@ -139,6 +141,7 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
     let entries = args.overrides.resolve()?;
     let overrides: BTreeMap<_, _> =
         entries.iter().filter_map(|entry| entry.split_once('=')).collect();
+
     let (program, arguments) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);
     if args.systemd {
@@ -159,6 +162,7 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
             command.env(name.as_str(), OsStr::from_bytes(value.expose()));
         }
     }
+
     let error = command.envs(overrides).args(arguments).exec();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let failure =
@@ -176,10 +180,12 @@ async fn fetch_variables(
     if let Some(duplicate) = names.iter().find(|name| is_duplicate(*name)) {
         return Err(DeliveryError::Twice(duplicate.as_str().to_owned()).into());
     }
+
     let (secrets, fields): (Vec<_>, Vec<_>) =
         secrets.iter().map(|selection| parse_selection(selection)).collect::<Result<_, _>>()?;
     let has_flags = !args.prefixes.is_empty() || !names.is_empty();
     let prefixes = if has_flags { args.prefixes.clone() } else { project::approved_folders(host)? };
+
     let client = Client::connect(host).await?;
     let mut env = BTreeMap::new();
     for pattern in &prefixes {
@@ -187,6 +193,7 @@ async fn fetch_variables(
         env.extend(variables.into_iter().map(|variable| (variable.name.clone(), variable)));
     }
     env.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
+
     // Anyone who can write to a folder chooses its names.
     let unapproved = env.values().filter(|Variable { name, value, .. }| {
         (is_dangerous(name) || has_dangerous_value(name, value.expose()))
@@ -196,6 +203,7 @@ async fn fetch_variables(
     if !unapproved.is_empty() {
         return Err(DeliveryError::Dangerous(unapproved.join(",")).into());
     }
+
     let mut variables = env.into_values().collect::<Vec<_>>();
     let values = client.read_all(&secrets).await?;
     for ((name, mut secret), field) in names.into_iter().zip(values).zip(&fields) {

@@ -48,11 +48,13 @@ pub(super) async fn import(
         let reason = os_error(&error);
         DirError::Unreadable { dir, reason }
     };
+
     let dir = File::open(path).map_err(unreadable)?;
     let names = list_entry_names(path, is_recursive).map_err(unreadable)?;
     if names.len() > IMPORT_MAX {
         return Err(DirError::TooMany(dir_name).into());
     }
+
     let mut target = Target::open(host, args, &[Class::Secret]).await?;
     for name in names {
         let source = name.to_string_lossy().into_owned();
@@ -67,6 +69,7 @@ pub(super) async fn import(
                 continue;
             }
         };
+
         let value = Plaintext::read(Class::Secret, &source, || Ok(file));
         let looks_like_echo = value.as_ref().is_ok_and(Plaintext::looks_like_echo);
         let note = if looks_like_echo { "it ends with a newline, which was kept" } else { "" };
@@ -75,6 +78,7 @@ pub(super) async fn import(
         let name = source.clone();
         target.import_value(SourceValue { class, source, name, labels, value, note }).await;
     }
+
     target.finish(&dir_name)
 }
 

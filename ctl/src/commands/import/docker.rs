@@ -35,9 +35,11 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     if !args.import.dry_run && !rustix::process::geteuid().is_root() {
         return Err(DockerError::NotRoot.into());
     }
+
     let mut secrets = engine.list(Class::Secret).await?;
     let mut configs = if args.configs { engine.list(Class::Config).await? } else { Vec::new() };
     let mut target = Target::open(host, &args.import, &[Class::Secret, Class::Config]).await?;
+
     if !args.names.is_empty() {
         let is_named = |object: &SwarmValue, name: &String| object.name.eq_ignore_ascii_case(name);
         for name in &args.names {
@@ -48,11 +50,13 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         secrets.retain(|object| args.names.iter().any(|name| is_named(object, name)));
         configs.retain(|object| args.names.iter().any(|name| is_named(object, name)));
     }
+
     for mut config in configs {
         let data = std::mem::take(&mut config.data);
         let value = Plaintext::from_bytes(Class::Config, &config.name, data);
         import_object(&mut target, Class::Config, &config, value).await;
     }
+
     let needs_value = |secret: &SwarmValue| {
         secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
     };
@@ -63,6 +67,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     if !to_read.is_empty() {
         read_all(&engine, &args.image, &to_read, &mut target).await?;
     }
+
     target.finish("the old swarm")
 }
 
@@ -96,6 +101,7 @@ async fn read_all(
     if io::stderr().is_terminal() {
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");
     }
+
     for batch in secrets.chunks(MOUNTED_MAX) {
         let service = OneTimeService::new(engine, batch);
         let result = match service.create(image, &node_id).await {
@@ -105,6 +111,7 @@ async fn read_all(
             },
             Err(error) => Some(Err(error)),
         };
+
         if let Err(error) = service.remove().await {
             let name = service.name();
             let hint = format!(
@@ -112,6 +119,7 @@ async fn read_all(
             );
             target.fail(format!("service {name}"), hint);
         }
+
         let import = import_batch(target, batch, result.ok_or(DockerError::Interrupted)?);
         tokio::select! {
             () = import => {}

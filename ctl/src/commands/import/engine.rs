@@ -67,9 +67,11 @@ impl Engine {
             .header(CONTENT_TYPE, "application/json")
             .body(body.map_or_else(String::new, Value::to_string))
             .expect("paths are percent-encoded");
+
         let http_error = |reason| EngineError::Http { socket: self.0.clone(), reason };
         let response =
             http::send(UnixStream::connect(&self.0), request).await.map_err(http_error)?;
+
         let parsed = match response.text() {
             "" => Ok(Value::Null),
             text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::InvalidResponse),
@@ -77,6 +79,7 @@ impl Engine {
         if response.status.is_success() {
             return parsed;
         }
+
         let parsed = parsed.unwrap_or_default();
         let text = parsed["message"].as_str().unwrap_or(response.status.as_str()).to_owned();
         Err(EngineError::Refused { status: response.status, text })

@@ -66,6 +66,7 @@ pub(super) async fn import(
     if variables.is_empty() {
         return Err(Failure::new(format_args!("there is nothing to import in {}", path.display())));
     }
+
     let client = Client::connect(host).await?;
     let listed = folder::list_prefix(&client, &args.prefix).await?;
     let mut existing: BTreeMap<_, _> = listed.into_keys().map(|name| (name, None)).collect();
@@ -76,9 +77,11 @@ pub(super) async fn import(
     {
         existing.insert(secret.name.folded(), Some(secret));
     }
+
     let (batch, report) = plan(args, &variables, &existing)?;
     let notices =
         if batch.is_empty() { None } else { Some(batch.send(&client, args.dry_run).await?) };
+
     report.print(&format)?;
     notices.iter().for_each(print_notices);
     print_warnings(&args.prefix, &variables);
@@ -86,6 +89,7 @@ pub(super) async fn import(
     {
         out::notice("warning: ", COMPOSE_HINT);
     }
+
     match Folder::parse(&args.prefix) {
         _ if format != Format::Table => {}
         _ if args.dry_run => out::line("This was a dry run: nothing was changed.")?,
@@ -93,6 +97,7 @@ pub(super) async fn import(
         Ok(folder) if existing.is_empty() => out::line(next_steps(&folder, &variables))?,
         _ => out::line(batch.undo_text())?,
     }
+
     match notices {
         Some(notices) if !args.dry_run => batch.wait(&client, &notices, wait).await,
         _ => Ok(()),
@@ -106,6 +111,7 @@ fn print_warnings(prefix: &str, variables: &[Variable]) {
             &format!("{prefix} is not a folder, because it does not end with '/'"),
         );
     }
+
     let with_references: Vec<_> = variables
         .iter()
         .filter(|variable| variable.value.as_ref().is_some_and(|content| content.has_variable))
@@ -130,11 +136,13 @@ fn plan(
 ) -> Result<(Batch, Report), Failure> {
     let defined = variables.iter().filter(|variable| variable.value.is_some());
     let last: BTreeMap<_, _> = defined.map(|variable| (&variable.name, variable)).collect();
+
     let mut batch = Batch::new(&args.prefix);
     batch.labels = args.labels.iter().cloned().collect();
     let mut report = Report::default();
     let mut errors = Vec::new();
     let mut sources = BTreeMap::new();
+
     for variable @ Variable { name, line, value } in variables {
         let path = format!("{}{name}", args.prefix);
         let (outcome, detail) = match value {
@@ -158,6 +166,7 @@ fn plan(
                 add(&mut batch, args, name, content, existing.get(&Folded::of(&path)))
             }
         };
+
         let name = if outcome == Outcome::Skipped { String::new() } else { path };
         report.add(Line {
             class: Class::Secret,
@@ -167,6 +176,7 @@ fn plan(
             detail,
         });
     }
+
     if errors.is_empty() {
         Ok((batch, report))
     } else {
@@ -184,6 +194,7 @@ fn add(
     if let Some(None) = existing {
         return (Outcome::Exists, "not changed: pass --rotate to update it".to_owned());
     }
+
     let is_changed = batch.set(name, content.text.as_bytes(), existing.and_then(Option::as_ref));
     let outcome = match (existing.is_some(), args.dry_run) {
         _ if !is_changed => Outcome::Same,
@@ -192,6 +203,7 @@ fn add(
         (false, true) => Outcome::New,
         (false, false) => Outcome::Created,
     };
+
     let remark = match variable_for(name) {
         None => Some("not a valid variable name".to_owned()),
         Some(variable) if is_dangerous(&variable) => {
@@ -201,6 +213,7 @@ fn add(
             (variable.as_str() != name).then(|| format!("becomes the variable {variable}"))
         }
     };
+
     let notes = content.has_variable.then(|| VARIABLE.to_owned()).into_iter().chain(remark);
     (outcome, notes.collect::<Vec<_>>().join("; "))
 }

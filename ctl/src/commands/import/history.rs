@@ -35,8 +35,10 @@ impl SecretImport<'_> {
         let client = &target.client;
         let existing =
             if exists { client.inspect_history(self.name).await? } else { KvMetadata::default() };
+
         let labels = [&existing.labels, &self.metadata.labels, &target.labels];
         self.metadata.labels = labels.into_iter().flat_map(Clone::clone).collect();
+
         let can_continue = self.can_append_to(&existing);
         let has_metadata = (&existing.labels, existing.settings)
             == (&self.metadata.labels, self.metadata.settings);
@@ -48,6 +50,7 @@ impl SecretImport<'_> {
         {
             return Ok((Outcome::Same, String::new()));
         }
+
         if exists && (target.is_dry_run || !target.rotates) {
             let detail = "its versions or metadata differ from the source: --rotate updates it";
             return Ok((Outcome::Exists, detail.to_owned()));
@@ -55,12 +58,14 @@ impl SecretImport<'_> {
         if target.is_dry_run {
             return Ok((Outcome::New, self.describe_omissions(0)));
         }
+
         if !can_continue {
             return self.rotate(target).await;
         }
         if !has_metadata {
             client.import_metadata(self.name, &self.metadata).await?;
         }
+
         // Each version is current for a moment, so programs would receive outdated values.
         let has_holders =
             exists && !client.inspect_secret(Class::Secret, self.name).await?.holders.is_empty();
@@ -68,6 +73,7 @@ impl SecretImport<'_> {
         for version in deletions {
             client.import_deletion(self.name, version).await?;
         }
+
         Ok((
             if exists { Outcome::Rotated } else { Outcome::Created },
             self.describe_omissions(existing.current),

@@ -35,6 +35,7 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
     let mut depth = 0_usize;
     let mut in_string = false;
     let mut is_escaped = false;
+
     let mut chars = json.char_indices();
     let end = chars.find(|(_, c)| {
         if in_string {
@@ -51,6 +52,7 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
         }
         false
     });
+
     let is_complete = depth == 0 && !in_string;
     let (value, after) = json.split_at_checked(end.map_or(json.len(), |(offset, _)| offset))?;
     let value = value.trim_end_matches(BLANKS);

@@ -57,6 +57,7 @@ impl Settings {
 pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1::KvMetadata> {
     let Envelope::<Metadata> { data } = serde_json::from_str(response).ok()?;
     let secret = Settings::parse(response)?;
+
     let convert = |(number, version): (u32, Version)| {
         let created_at = parse_time_ns(&version.created_time)?;
         let deleted_at = parse_time_ns(&version.deletion_time)?;
@@ -69,6 +70,7 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
             is_readable,
         })
     };
+
     // The limit must be high enough for every version, even if it was lowered or the mount's is
     // unknown.
     let limit = secret.max_versions.max(mount.max_versions);
@@ -80,6 +82,7 @@ pub(super) fn parse(response: &str, mount: &Settings, now_ns: i64) -> Option<v1:
         cas_required: Some(secret.cas_required || mount.cas_required),
         delete_after_secs: Some(lifetimes.into_iter().filter(|secs| *secs > 0).min().unwrap_or(0)),
     };
+
     Some(v1::KvMetadata {
         versions: data.versions.into_iter().map(convert).collect::<Option<_>>()?,
         current: data.current_version,

@@ -75,8 +75,10 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
         let reason = error.to_string();
         VaultError::Server { address, reason }
     })?;
+
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
     target.has_objects = true;
+
     // A stack of paths to visit. A trailing slash marks a directory, and the empty path is the
     // root.
     let mut pending = first_paths(&args.path);
@@ -89,6 +91,7 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
             target.fail(path, reason);
             break;
         }
+
         if path.is_empty() || path.ends_with('/') {
             match list(&source.server, &source.mount, &path).await {
                 Ok(names) => pending.extend(names.iter().rev().map(|name| format!("{path}{name}"))),
@@ -100,6 +103,7 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
             target.fail(path, error.to_string());
         }
     }
+
     let requested = args.path.trim_matches('/');
     target.finish(&format!("{path}/{requested} (the path is relative to the mount)"))
 }
@@ -142,6 +146,7 @@ impl Source {
         let Some(endpoint) = self.mount.v2_path(&format!("metadata/{path}")) else {
             return self.import_current(target, path, name, "").await;
         };
+
         let response = self.server.get(&endpoint).await?;
         let metadata = match response.status {
             StatusCode::OK => metadata::parse(response.text(), &self.settings, clock::now_ns())
@@ -153,9 +158,11 @@ impl Source {
             }
             status => return Err(response_error(status, response.text())),
         };
+
         let name = format!("{}{name}", target.prefix);
         let history = SecretImport { source: self, path, name: &name, metadata };
         let (outcome, detail) = Box::pin(history.import(target)).await?;
+
         let class = Class::Secret;
         let source = path.to_owned();
         target.report.add(Line { class, source, name, outcome, detail });

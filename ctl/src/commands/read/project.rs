@@ -40,22 +40,26 @@ pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
     let path = dir.ancestors().map(|dir| dir.join(FILE)).find(|path| path.is_file()).ok_or_else(|| {
         Failure::new(format_args!("pass --folder or --secret, or name this project's folders: echo 'folders: [dev/shop/]' >{FILE}"))
     })?;
+
     let shown = out::printable(&path.to_string_lossy());
     // The file may be a link to a private one, so errors do not quote it.
     let bytes = plaintext::read_file(&path, FILE_BYTES_MAX).ok();
     let folders = bytes.and_then(|bytes| parse(&bytes)).ok_or_else(|| {
         Failure::new(format_args!("{shown} must contain only a list of 1 to {FOLDERS_MAX} folders, such as: folders: [dev/shop/]"))
     })?;
+
     let names: Vec<_> = folders.iter().map(|folder| quoted(folder.prefix())).collect();
     let request = format!("{shown} asks for the secrets in {} from {host}", names.join(" and "));
     // A context's name can be reused for another cluster.
     let approval = format!("{request}\n{}", host.context().map_or("", |context| &context.root));
+
     let approvals = context::create_contexts_dir()?.with_file_name("projects");
     let record = approvals
         .join(HEXLOWER.encode(digest(&SHA256, path.as_os_str().as_encoded_bytes()).as_ref()));
     if fs::read_to_string(&record).is_ok_and(|stored| stored == approval) {
         return Ok(folders);
     }
+
     if !io::stdin().is_terminal() {
         return Err(Failure::new(format_args!(
             "{request}. Approve that once in a terminal, or pass --folder {}",
@@ -64,6 +68,7 @@ pub(super) fn approved_folders(host: &Host) -> Result<Vec<Names>, Failure> {
     }
     out::error_line(format_args!("{request}."));
     confirm::proceed(host, false, "")?;
+
     private_file::create_dir(&approvals)?;
     context::write(&record, &approval)?;
     Ok(folders)

@@ -89,6 +89,7 @@ pub(super) async fn roll_back(
         }
         result => result?,
     };
+
     let steps = || references.iter().map(String::as_str).zip(&steps);
     let line = |(name, RollbackStep { from, to, was_canary }): (_, &_)| {
         if from == to {
@@ -97,6 +98,7 @@ pub(super) async fn roll_back(
         format!("{name}: v{from} -> v{to}{}", if *was_canary { " (canary aborted)" } else { "" })
     };
     print(&steps().map(line).collect::<Vec<_>>())?;
+
     let timeout = Duration::from_nanos(timeout_ns);
     let versions: Vec<_> = steps().map(|(name, step)| (name, step.to)).collect();
     let goal = Goal { canary: false, holders: wait };
@@ -163,6 +165,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     if !class.is_secret() && (args.rotate_off || !args.schedule.is_empty()) {
         return Err(SecretError::ScheduledConfig.into());
     }
+
     let client = Client::connect(host).await?;
     let labels = if labels_add.is_empty() && labels_rm.is_empty() {
         None
@@ -173,16 +176,19 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
             apply_label_changes(class, secret.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, secret.version_index))
     };
+
     let expiry = expiry::change(&client, args.expiry).await?;
     if labels.is_some() || version_limit.is_some() || expiry.is_some() {
         let change = MetadataChange { labels, expiry, version_limit };
         client.update_secret(class, &reference, change).await?;
     }
+
     if args.rotate_off {
         client.unschedule_secret(&reference).await?;
     } else if !args.schedule.is_empty() {
         client.schedule_secret(schedule::request(&reference, &args.schedule)).await?;
     }
+
     Ok(out::line(reference)?)
 }
 

@@ -59,23 +59,27 @@ async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure>
         Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
     }
+
     let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;
     let is_object =
         config.versions.iter().any(|version| version.number == config.current && version.is_object);
     if is_object {
         config.data = [fields::pretty(&config.data)?.expose(), b"\n"].concat();
     }
+
     // Validate the name to prevent path traversal, since it becomes a file name.
     let name = SecretName::parse(&config.spec().name)?;
     let memory_dir = PathBuf::from(MEMORY);
     let parent = if memory_dir.is_dir() { memory_dir } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.last_segment(), &config.data)?;
+
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
     if text == config.data {
         edited?;
         return Ok(out::text(rotate::format_result(name.as_str(), 0))?);
     }
+
     let stored = async {
         edited?;
         let value = Plaintext::from_bytes(class, "the editor", Zeroizing::new(text))?;
@@ -169,6 +173,7 @@ impl Draft {
             is_kept: false,
             is_in_editor: Arc::clone(&is_in_editor),
         };
+
         // The main thread blocks while it asks a question.
         Signals::on_own_thread(move || {
             if !is_in_editor.load(Ordering::SeqCst) {
@@ -177,6 +182,7 @@ impl Draft {
             }
         })
         .map_err(Failure::startup)?;
+
         draft.write(text).map_err(|error| EditError::Write {
             file: draft.file.clone(),
             reason: os_error(&error),

@@ -72,6 +72,7 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let folders = [&args.first, &args.second];
     let sides = [list(&client, folders[0]).await?, list(&client, folders[1]).await?];
+
     let is_shared = |name: &String| sides.iter().all(|side| side.contains_key(name));
     let compared =
         sides.iter().flatten().filter(|(name, _)| args.show || !args.names && is_shared(name));
@@ -82,6 +83,7 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
     })?;
     let values: BTreeMap<_, _> =
         secrets.iter().map(|secret| (secret.name.as_str(), secret.value.expose())).collect();
+
     let mut rows = Vec::new();
     for name in sides.iter().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
         let pair = folders.map(|folder| values.get(format!("{folder}{name}").as_str()).copied());
@@ -101,6 +103,7 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
             mark: "",
         });
     }
+
     if rows.is_empty() && format == Format::Table {
         return Ok(out::line(if args.names {
             "The names are the same."
@@ -108,6 +111,7 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
             "The folders are the same."
         })?);
     }
+
     let should_fail = args.exit_code && !rows.is_empty();
     Listing { columns: DIFF_COLUMNS, rows }.print(&format)?;
     if should_fail { Err(Failure::silent(1)) } else { Ok(()) }
@@ -136,6 +140,7 @@ pub(super) async fn remove(
         confirm::proceed(host, yes, "this removes a whole folder")?;
         return batch.apply(&client, None).await.map(|()| true);
     }
+
     let mut batch = Batch::new("").forced_if(force);
     let mut is_followed = false;
     let mut first_error = None;
@@ -151,9 +156,11 @@ pub(super) async fn remove(
     if !is_followed {
         return Ok(false);
     }
+
     first_error.map_or(Ok(()), Err)?;
     print_notices(&batch.send(&client, true).await?);
     confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
+
     if !purge {
         batch.send(&client, false).await?;
         references.iter().try_for_each(out::line)?;

@@ -106,6 +106,7 @@ pub(super) fn json_versions(secret: &v1::Secret) -> Vec<Value> {
             }
             fields
         });
+
         let mut object = json!({
             "Number": version.number,
             "Labels": version.labels,
@@ -116,6 +117,7 @@ pub(super) fn json_versions(secret: &v1::Secret) -> Vec<Value> {
         }
         object
     };
+
     secret.versions.iter().map(version).collect()
 }
 
@@ -134,10 +136,12 @@ pub(super) fn pretty_versions(secret: &v1::Secret) -> String {
         format!(" - {}{labels}{form}{held_by}\n", version.number)
     };
     let lines = secret.versions.iter().map(line).collect::<String>();
+
     let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {
         empty if empty.is_empty() => empty,
         lines => format!("{heading}:\n - {lines}\n"),
     };
+
     [
         if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
         section("Canary", secret.canary.iter().map(canary_text).collect()),

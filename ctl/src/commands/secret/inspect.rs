@@ -60,6 +60,7 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let heading = if secret.spec().labels.is_empty() { "" } else { "Labels:\n" };
     let labels =
         secret.spec().labels.iter().map(label).fold(heading.to_owned(), |text, line| text + &line);
+
     let id = &secret.id;
     let name = &secret.spec().name;
     let versions = holders::pretty_versions(secret);
@@ -67,12 +68,14 @@ fn pretty_text(class: Class, secret: &v1::Secret) -> String {
     let created = human::pretty_time(secret.created_at);
     let updated = human::pretty_time(secret.updated_at);
     let expiry = expiry::pretty_lines(secret.expiry);
+
     let certificate = match secret.certificate_expires_at {
         0 => String::new(),
         expires_at => {
             format!("Certificate:       expires {}\n", human::rfc3339_seconds(expires_at))
         }
     };
+
     match class {
         Class::Secret => format!(
             "ID:                {id}\nName:              {name}\n{labels}\

@@ -30,6 +30,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     if args.if_version.is_some() && sources.len() > 1 {
         return Err(SecretError::IfVersionWithSeveral(class).into());
     }
+
     let mut values = Vec::new();
     for (name, file) in &sources {
         let value = match args.content.generate {
@@ -39,16 +40,19 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         };
         values.push(((*name).to_owned(), value));
     }
+
     if !has_no_files && !args.content.json {
         newline::trim_or_warn(&mut values, args.content.trim_newline)?;
     }
     fields::wrap(&mut values, args.content.field.as_ref())?;
+
     let client = Client::connect(host).await?;
     if args.content.generate.is_some()
         && Box::pin(round::start_if_scheduled(&client, &args)).await?
     {
         return Ok(());
     }
+
     // Create a pending or labeled version even if the value is unchanged, because a later
     // `activate` command or a service that follows the label expects that version to exist.
     let is_named = !args.activate || !args.label.is_empty();
@@ -62,11 +66,13 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         only_changed: !args.force && !is_named,
         force: args.force,
     };
+
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
     out::text(
         rotated.iter().map(|(name, number)| format_result(name, *number)).collect::<String>(),
     )?;
+
     let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
     Ok(Box::pin(wait::until(&client, class, &rotated, goal, Duration::from_nanos(args.timeout)))
         .await?)

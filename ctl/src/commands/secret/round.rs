@@ -55,6 +55,7 @@ pub(super) async fn start_if_scheduled(
         if let Some(flag) = conflict(args, before) {
             return Err(RoundError::Conflict(name.clone(), flag).into());
         }
+
         client.start_round(&secret.id, args.force).await?;
         let at_risk = holders::lagging_lines(&secret.lagging);
         if args.force && !at_risk.is_empty() {
@@ -63,6 +64,7 @@ pub(super) async fn start_if_scheduled(
                 at_risk.join("\n  ")
             ));
         }
+
         if args.wait.is_some() {
             let start = Instant::now();
             let timeout = Duration::from_nanos(args.timeout);

@@ -39,6 +39,7 @@ impl NewSchedule {
         if content.field.as_ref().is_some_and(|field| field.as_str() != PASSWORD_FIELD) {
             return Err(SecretError::ScheduledField.into());
         }
+
         let defaults = Schedule::every(flags.every.ok_or(SecretError::NoInterval)?);
         let [job, users] =
             [&flags.job, &flags.users].map(|text| text.as_deref().filter(|text| !text.is_empty()));
@@ -50,6 +51,7 @@ impl NewSchedule {
             ..defaults
         };
         let Schedule { users, length, .. } = schedule.checked()?;
+
         let request = v1::ScheduleSecretRequest {
             length: u32::try_from(length).ok(),
             ..request(args.name.as_deref().unwrap_or_default(), flags)
@@ -150,6 +152,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         if timestamp == 0 { fallback.to_owned() } else { human::rfc3339_seconds(timestamp) }
     };
     let count = |count: u32| if count == 0 { String::new() } else { count.to_string() };
+
     let timeout =
         if status.job.is_empty() { String::new() } else { format_duration(status.timeout_secs) };
     let next_rotation = match status {
@@ -159,6 +162,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
         }
         _ => time(status.next_at, ""),
     };
+
     let rows = [
         ("Every:", format_duration(status.every_secs)),
         ("Job:", status.job.clone()),
@@ -180,6 +184,7 @@ pub(super) fn pretty(status: &RotationStatus) -> String {
                 .unwrap_or_default(),
         ),
     ];
+
     let rows = rows.iter().filter(|(_, text)| !text.is_empty());
     let lines = rows.map(|(label, text)| format!(" {label:<18}{}\n", out::printable(text)));
     lines.fold("Rotation:\n".to_owned(), |text, line| text + &line)

@@ -26,10 +26,12 @@ pub(crate) async fn run(
     if args.source.ends_with('/') {
         return transfer_folder(host, &client, transfer, &args).await;
     }
+
     let TransferArgs { yes, dry_run, source, mut target } = args;
     if target.ends_with('/') {
         target.extend(source.rsplit('/').next());
     }
+
     let plan = client.plan_transfer(transfer, source, target.clone()).await?;
     let changes_access = show_effects(std::slice::from_ref(&plan))?;
     if !plan.followers.is_empty() {
@@ -37,9 +39,11 @@ pub(crate) async fn run(
         batch.transfer_to(transfer, plan.id.clone(), &target);
         print_notices(&batch.send(&client, true).await?);
     }
+
     if dry_run {
         return Ok(());
     }
+
     confirm::proceed(host, yes || !changes_access, EFFECT)?;
     client.transfer_secret(transfer, plan.id, target.clone()).await?;
     Ok(out::line(target)?)
@@ -56,6 +60,7 @@ async fn transfer_folder(
     if source.overlaps(&target) {
         return Err(Failure::new("one of these folders contains the other"));
     }
+
     // Otherwise moving the folder back would not undo this.
     if transfer == Transfer::Move && !folder::list_prefix(client, target.as_str()).await?.is_empty()
     {
@@ -63,12 +68,14 @@ async fn transfer_folder(
             "{target} already has secrets; to merge folders, use 'cp' and then 'rm'"
         )));
     }
+
     let mut batch = Batch::new(target.as_str());
     let mut plans = Vec::new();
     for (name, secret) in folder::list(client, &source).await? {
         plans.push(client.plan_transfer(transfer, secret.id, format!("{target}{name}")).await?);
         batch.transfer(transfer, source.as_str(), &name);
     }
+
     if transfer == Transfer::Move && plans.iter().any(|plan| !plan.followers.is_empty()) {
         refuse_to_empty_volumes(client, &source, &target).await?;
     }
@@ -77,6 +84,7 @@ async fn transfer_folder(
     if args.dry_run {
         return Ok(());
     }
+
     confirm::proceed(host, args.yes || !changes_access, EFFECT)?;
     batch.apply(client, None).await
 }

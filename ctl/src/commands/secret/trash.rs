@@ -104,6 +104,7 @@ pub(crate) async fn undelete(
         }
         return Ok(());
     }
+
     if let Some(prefix) = prefix {
         return undelete_prefix(&client, &prefix).await;
     }
@@ -112,6 +113,7 @@ pub(crate) async fn undelete(
     {
         return undelete_prefix(&client, folder).await;
     }
+
     for_each::run_and_print(references, async |reference| {
         client.undelete_secrets(vec![reference.to_owned()]).await
     })
@@ -126,6 +128,7 @@ async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
             "no deleted secret starts with {prefix}; see: coffer secret ls --deleted"
         )));
     }
+
     let by_name = secrets.chunk_by(|a, b| Folded::of(&a.name) == Folded::of(&b.name));
     let (conflicting, restorable): (Vec<_>, Vec<_>) =
         by_name.filter_map(<[_]>::last).partition(|secret| secret.is_name_taken);
@@ -133,6 +136,7 @@ async fn undelete_prefix(client: &Client, prefix: &str) -> Result<(), Failure> {
         client.undelete_secrets(batch.iter().map(|secret| secret.id.clone()).collect()).await?;
         batch.iter().try_for_each(|secret| out::progress(&secret.name))?;
     }
+
     if conflicting.is_empty() {
         return Ok(());
     }

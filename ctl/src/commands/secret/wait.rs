@@ -158,17 +158,20 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
     if goal.holders.is_none() {
         return format!("{canary}v{version} is current");
     }
+
     let count = |state: &str| secret.holder_states.get(state).copied().unwrap_or(0);
     let [opened, stale] = ["opened", "stale"].map(count);
     let mut parts = vec![match opened + stale + count("delivered") {
         0 => format!("{canary}v{version} is current, and no running program has it"),
         delivered => format!("{canary}v{version} delivered to {delivered}, opened by {opened}"),
     }];
+
     for (state, remark) in
         [("unobserved", "cannot be observed"), ("pinned", "pinned to a version or label")]
     {
         parts.extend((count(state) > 0).then(|| format!("{} {remark}", count(state))));
     }
+
     if stale > 0 {
         let old = match secret.lagging.first().map(|holder| holder.version) {
             Some(old @ 1..)
@@ -180,6 +183,7 @@ fn done_text(secret: &v1::Secret, goal: Goal) -> String {
         };
         parts.push(format!("{stale} still {} {old}", if stale == 1 { "uses" } else { "use" }));
     }
+
     parts.join("; ")
 }
 

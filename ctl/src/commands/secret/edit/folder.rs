@@ -26,6 +26,7 @@ pub(crate) async fn edit(
 ) -> Result<(), Failure> {
     let memory_dir = secret::memory_dir()?;
     let mut secrets = folder::read(&Client::connect(host).await?, folder).await?;
+
     let mut text = Zeroizing::new(format!(
         "# {folder} (delete a line to remove its secret; comments are not saved)\n"
     ));
@@ -39,6 +40,7 @@ pub(crate) async fn edit(
         }
         value.is_some()
     });
+
     let draft = Draft::create(&memory_dir, ".env", text.as_bytes())?;
     let is_interactive = io::stdin().is_terminal();
     let (client, batch) = loop {
@@ -51,6 +53,7 @@ pub(crate) async fn edit(
             },
             Err(reason) => Failure::new(format_args!("{reason}; nothing was changed")),
         };
+
         if !is_interactive {
             return Err(failure);
         }
@@ -60,6 +63,7 @@ pub(crate) async fn edit(
             return Err(failure);
         }
     };
+
     drop(draft);
     confirm::proceed(host, yes || !is_interactive && !batch.removes(), "this removes secrets")?;
     batch.apply(&client, Some(wait)).await
@@ -96,11 +100,13 @@ fn compare(
         }
         after.insert(name, content.text);
     }
+
     if after.is_empty() && !before.is_empty() {
         return Err(
             "the file is empty (to remove a whole folder, use 'coffer secret rm')".to_owned()
         );
     }
+
     let mut batch = Batch::new(folder.as_str());
     for (name, value) in &after {
         batch.set(name, value.as_bytes(), before.get(name));

@@ -28,19 +28,23 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
         result => result?,
     };
     drop(client);
+
     if before.is_object {
         before.value = fields::pretty(before.value.expose())?.into();
     }
+
     let name = before.name.as_str();
     let draft = Draft::create(&memory_dir, before.name.last_segment(), before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::read_or_prompt(Class::Secret, name, Some(&draft.file))?;
     drop(draft);
+
     // Editors add a trailing newline, which would change a password. Remove it unless the original
     // value had one.
     if !before.value.expose().ends_with(b"\n") {
         value.trim_newline();
     }
+
     let number = if value.expose() == before.value.expose() {
         0
     } else {
