@@ -65,6 +65,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
             ca => Ok(out::line(ca)?),
         };
     }
+
     let (cert, key) = port.secrets.as_ref().map(|secrets| (&*secrets.chain, &*secrets.key)).unzip();
     if format.is_json() {
         let managers = port.managers.iter().map(|manager| ManagerRow::of(manager, &port)).collect();
@@ -80,6 +81,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
             managers,
         })?);
     }
+
     let [names, balancers] = [&port.names, &port.balancers]
         .map(|list| if list.is_empty() { "none".to_owned() } else { list.join(", ") });
     let min_tls = &port.min_tls;
@@ -88,6 +90,7 @@ pub(crate) async fn show(host: &Host, only_ca: bool, format: JsonArgs) -> Result
         None => "issued by the cluster".to_owned(),
     };
     let discovery = format!("Consul API:   {}\nDNS:          {}", port.consul_addr, port.dns_addr);
+
     let addr = &port.addr;
     let managers = manager_table(&port);
     Ok(out::line(format_args!(

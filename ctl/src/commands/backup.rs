@@ -82,12 +82,14 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let (recipients, passphrase) = key::encryption_key(&args)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&passphrase);
+
     let (header, mut bytes) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
     while let Some(chunk) = bytes.next().await? {
         length += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
         target.write(&chunk)?;
     }
+
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     let text = if args.format.is_json() {
@@ -95,6 +97,7 @@ async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     } else {
         format!("{}Written     {length} bytes to {name}", header_text(&header))
     };
+
     if is_stdout {
         out::error_line(text);
         return Ok(());
@@ -142,9 +145,11 @@ async fn restore(
     let file = open(path)?;
     let client = Client::connect(host).await?;
     print_derivation_notice(&key.passphrase);
+
     let result = client.restore_backup(key, options, file).await;
     let restored = result.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
+
     if let Some(key) = &restored.unlock_key {
         lock::print_and_activate(
             &client,
@@ -155,6 +160,7 @@ async fn restore(
         .await?;
         lock::wait_for_disks(&client, false).await?;
     }
+
     if client
         .subjects()
         .await
@@ -164,6 +170,7 @@ async fn restore(
             "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
     }
+
     finish::print_remaining_steps(&client).await
 }
 

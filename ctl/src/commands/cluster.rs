@@ -151,16 +151,19 @@ pub(crate) async fn force_new_cluster(
         lock::read_key_and_unlock(&client).await?;
         status = client.status().await?;
     }
+
     out::progress("Contacting the other managers...")?;
     // This fails if the other managers are still operating as a cluster without this one.
     let state = client.preview_force_new_cluster().await?;
     out::progress(recovery_summary(&status, &state, clock::now_ns()))?;
+
     if !is_confirmed {
         if !std::io::stdin().is_terminal() {
             return Err(ClusterError::ConfirmationRequired.into());
         }
         confirm::ask(host, "Continue?")?;
     }
+
     let response = client.force_new_cluster().await?;
     Ok(out::line(init_text(dialect, &response))?)
 }
@@ -313,11 +316,13 @@ pub(crate) async fn join_token(
     let client = Client::connect(host).await?;
     let tokens =
         if rotate { client.rotate_token(role).await? } else { client.join_tokens().await? };
+
     let token = match role {
         NodeRole::Worker => &tokens.worker,
         NodeRole::Manager if tokens.manager_withheld.is_empty() => &tokens.manager,
         NodeRole::Manager => return Err(ClusterError::Withheld(tokens.manager_withheld).into()),
     };
+
     if format.is_json() {
         let fields = json!({ "Role": role.word(), "Token": token, "Addr": tokens.advertise_addr });
         return Ok(out::line(fields)?);
@@ -325,6 +330,7 @@ pub(crate) async fn join_token(
     if quiet {
         return Ok(out::line(token)?);
     }
+
     if rotate {
         out::line(format_args!("Successfully rotated {} join token.\n", role.word()))?;
     }
@@ -349,6 +355,7 @@ pub(crate) async fn update(
     if !is_update && !args.has_backup_settings() && !is_external {
         return Err(ClusterError::NoChange.into());
     }
+
     let client = Client::connect(host).await?;
     // The update takes up to three calls. Do a dry run of all but the first, so that a rejected
     // call cannot leave the update partly applied.
@@ -358,6 +365,7 @@ pub(crate) async fn update(
     if is_update && (is_external || args.has_backup_settings()) {
         client.update_cluster(&args, true).await?;
     }
+
     if is_external {
         root::set_external_cas(&client, &args.external_ca).await?;
     }
@@ -365,6 +373,7 @@ pub(crate) async fn update(
         client.schedule_backups(&args, false).await?;
     }
     let key = if is_update { client.update_cluster(&args, false).await? } else { None };
+
     out::progress(format_args!("{} updated.", dialect.capitalized_noun()))?;
     if args.autolock.is_some() {
         lock::finish_update(&client, dialect, key).await?;

@@ -62,10 +62,12 @@ pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> 
         Ok(_) | Err(CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {}
         Err(error) => return Err(error.into()),
     }
+
     let mut signals = Signals::listen().map_err(Failure::startup)?;
     let console = Console::bind(host, args.port.unwrap_or(0)).await?;
     out::error_line("Open the console with this link. It works once, within 60 seconds.\n");
     out::line(console.link())?;
+
     if !platform::has_desktop() {
         let port = console.0.port();
         let forward = format!(
@@ -75,6 +77,7 @@ pub(crate) async fn run(host: &Host, args: &ConsoleArgs) -> Result<(), Failure> 
     } else if !args.no_browser && !geteuid().is_root() {
         browser::open(&console.0.link(Delivery::CommandLine));
     }
+
     out::error_line("\nPress Enter for a new link, or Ctrl-C to stop.");
     tokio::select! {
         served = console.serve() => served,

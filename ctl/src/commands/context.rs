@@ -84,6 +84,7 @@ fn remove(names: &[String]) -> Result<(), Failure> {
 async fn env(selection: &HostSelection) -> Result<(), Failure> {
     // These take precedence in `bao`, which could then send the token to another server.
     const UNSET_BAO: &str = "unset BAO_ADDR BAO_CACERT BAO_TOKEN";
+
     let host = selection.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());
@@ -91,6 +92,7 @@ async fn env(selection: &HostSelection) -> Result<(), Failure> {
             "export DOCKER_HOST={socket}\nunset DOCKER_TLS_VERIFY DOCKER_CERT_PATH\n{UNSET_BAO}\nexport VAULT_ADDR={socket}\nunset VAULT_CACERT VAULT_TOKEN"
         ))?);
     };
+
     let addr = context.addrs.first().map_or("", String::as_str);
     let [docker, vault] = ["tcp", "https"].map(|scheme| quoted(&format!("{scheme}://{addr}")));
     let dir = session::directory(&context.name)?;
@@ -98,6 +100,7 @@ async fn env(selection: &HostSelection) -> Result<(), Failure> {
     out::line(format_args!(
         "export DOCKER_HOST={docker}\nexport DOCKER_TLS_VERIFY=1\nexport DOCKER_CERT_PATH={dir}\n{UNSET_BAO}"
     ))?;
+
     let token = async { Client::connect(&host).await?.create_session_token().await };
     match token.await {
         Ok(token) => out::line(format_args!(

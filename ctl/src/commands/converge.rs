@@ -39,6 +39,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     let mut converged_at: Option<Instant> = None;
     let mut changes = client.watch_service(service_id).await?;
     let (mut service, mut tasks) = changes.changed().await?;
+
     loop {
         for line in progress.observe(&service, &tasks).into_iter().filter(|_| !quiet) {
             // On a terminal, progress lines overwrite each other. Errors and scheduling problems
@@ -46,6 +47,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             let is_transient = line.starts_with("overall progress:") || line.starts_with("verify:");
             if is_transient { display.show(&line) } else { out::line(line) }?;
         }
+
         if let Some(paused) = paused_error(&service) {
             return Err(paused.into());
         }
@@ -53,6 +55,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             outcome?;
             return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
         }
+
         converged_at = progress.is_complete.then(|| converged_at.unwrap_or_else(Instant::now));
         let stable_at = converged_at
             .and_then(|converged_at| converged_at.checked_add(monitor_period(&service)));
@@ -70,6 +73,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             },
         };
     }
+
     if quiet {
         Ok(())
     } else {
@@ -119,6 +123,7 @@ impl Progress {
     /// Records the current tasks and returns any new progress lines.
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
+
         let rollback = service.update.as_ref().filter(|update| {
             let is_rollback = (update.cause, update.progress) == (Cause::Rollback, Stage::Running);
             is_rollback && update.message != self.rollback
@@ -127,11 +132,13 @@ impl Progress {
             self.rollback.clone_from(&update.message);
             lines.push(format!("rollback: {}", update.message));
         }
+
         let desired = service.desired_tasks;
         for (slot, error) in latest_errors(tasks) {
             let is_new = self.errors.insert(slot.clone(), error.clone()).as_ref() != Some(&error);
             lines.extend(is_new.then(|| format!("{slot}/{desired}: {error}")));
         }
+
         // A task that completed successfully counts as running, unless the service's policy is to
         // always restart its tasks.
         let can_complete = service.spec.restart.condition != RestartCondition::Always;
@@ -145,12 +152,14 @@ impl Progress {
         let ready = u64::try_from(ready.len()).unwrap_or(u64::MAX).min(desired);
         let ready = service.job.map_or(ready, |job| job.completed);
         self.is_complete = ready == desired && service.job.is_none();
+
         // Tell the user if tasks are waiting for a suitable node.
         let blocker = if self.is_complete { "" } else { &service.blocker };
         if self.blocker != *blocker {
             blocker.clone_into(&mut self.blocker);
             lines.extend(Some(self.blocker.clone()).filter(|message| !message.is_empty()));
         }
+
         if self.counted.replace((ready, desired)) == Some((ready, desired)) {
             return lines;
         }

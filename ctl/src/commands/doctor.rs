@@ -83,11 +83,13 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
     if args.time_flushes {
         return Ok(flushes::time_flushes(&args.state_dir)?);
     }
+
     let is_json = match args.format.as_deref() {
         None | Some("" | "table") => false,
         Some("json") => true,
         Some(other) => return Err(DoctorError::Format(other.to_owned()).into()),
     };
+
     let findings = if args.production {
         production::check(host, &args.ignore).await?
     } else {
@@ -98,11 +100,13 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
         ]
         .concat()
     };
+
     if is_json {
         out::text(findings_to_json(&findings))?;
     } else {
         render_findings(Page::for_stdout(), &findings).print()?;
     }
+
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     if is_bad { Err(Failure::silent(1)) } else { Ok(()) }
 }
@@ -131,12 +135,14 @@ fn run_checks(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
 async fn check_runtime(host: &Host) -> Option<Finding> {
     const CHECK: &str = "docker runtime";
     const HINT: &str = "run as root: coffer volume setup-docker";
+
     if !host.path().with_file_name(SOCKET).exists() {
         host.path().metadata().ok()?;
         setup::registered_program().await.ok()??;
         let problem = "set up, but cofferd does not serve volumes to Docker";
         return Some(Finding::poor(CHECK, problem, setup::DRIVER_HINT));
     }
+
     Some(match setup::registered_program().await {
         Ok(Some(program)) if program.is_file() => {
             Finding::fine(CHECK, "containers can get variables")

@@ -38,11 +38,13 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     let filter = EventFilter::parse(&args.filters)?;
     let span = Span::of(args, clock::now_ns());
     let format = LineFormat::parse(args.format.as_deref())?;
+
     let client = Client::connect(host).await?;
     let newest = if args.no_follow { Some(client.index().await?) } else { None };
     if newest.is_some_and(|newest| span.after >= Some(newest)) {
         return Ok(());
     }
+
     let response = client
         .events(span.after, args.no_follow, span.until)
         .await
@@ -50,6 +52,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     if let Some(text) = span.discarded_events_warning(response.forgotten_until) {
         out::error_line(text);
     }
+
     let mut events = response.stream;
     // Track the index to resume from if the stream closes. Index 0 means "from the oldest event",
     // so it is not a real position.
@@ -70,9 +73,11 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
             }
             (None, None) | (_, Some(_)) => return Ok(()),
         };
+
         if span.is_over(event.at) {
             return Ok(());
         }
+
         // If the stream closes now, the user must resume from the previous index, because several
         // events can share an index and some of them may not have arrived yet.
         last = Some(event.index.saturating_sub(1));

@@ -106,6 +106,7 @@ pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Resul
             );
         }
     }
+
     if !unenrolled.is_empty() {
         out::error_line(format_args!(
             "These managers would stay locked after a restart, because their unlock command has \
@@ -113,6 +114,7 @@ pub(crate) async fn wait_for_disks(client: &Client, is_first_key: bool) -> Resul
             unenrolled.join(", ")
         ));
     }
+
     if !unconfirmed.is_empty() {
         out::error_line(format_args!(
             "These managers have not confirmed the change: {}. Their disks stay as they were until \
@@ -135,6 +137,7 @@ pub(crate) async fn unlock_key(
     let client = Client::connect(host).await?;
     let UnlockKeys { active, pending } =
         if rotate { client.unlock_keys(true).await? } else { fetch_keys(host, &client).await? };
+
     let print = |preface: &str, key: &str| {
         if format.is_json() {
             out::json(&BTreeMap::from([("UnlockKey", key)]))
@@ -144,9 +147,11 @@ pub(crate) async fn unlock_key(
             out::line(format_args!("{preface}{}", unlock_text(dialect, key)))
         }
     };
+
     let Some(pending) = pending else {
         return Ok(print("", &active.ok_or(LockError::NoKey)?)?);
     };
+
     let previous = active.as_ref().filter(|active| !rotate && **active != pending.text);
     if quiet && let Some(active) = previous {
         // With `--quiet`, the caller is probably a script that pipes the key into `cluster unlock`.
@@ -155,6 +160,7 @@ pub(crate) async fn unlock_key(
         out::error_line(STILL_PENDING);
         return Ok(());
     }
+
     let preface = if rotate { "Successfully rotated manager unlock key.\n\n" } else { "" };
     let printed = print(preface, &pending.text).and_then(|()| {
         // Print the previous key now, because the cluster discards it on activation.
@@ -163,6 +169,7 @@ pub(crate) async fn unlock_key(
         out::line(format_args!("\n{text} {}", previous.as_str()))
     });
     activate_if_printed(&client, &pending, printed).await?;
+
     if !rotate {
         out::error_line(WAS_PENDING);
     }

@@ -22,6 +22,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
         with_ids: !args.no_task_ids,
         timestamps: args.timestamps,
     };
+
     let since = args.since.map_or(0, |moment| moment.resolve(clock::now_ns()));
     let mut logs = client.logs(&service.id, args.follow, args.tail.0, since).await?;
     while let Some(line) = logs.next().await? {

@@ -162,6 +162,7 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
     let availability = args.availability.map(availability).transpose()?.map(Into::into);
     let role = |word: String| NodeRole::from_word(&word).ok_or(NodeError::Role(word));
     let role = args.role.map(role).transpose()?.map(Into::into);
+
     let mut label_add = Labels::new();
     for label in args.label_add {
         let (key, value) = label.split_once('=').unwrap_or((&label, ""));
@@ -170,6 +171,7 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
         }
         label_add.insert(key.to_owned(), value.to_owned());
     }
+
     let UpdateNodeArgs { label_rm, reference, force, .. } = args;
     let change = UpdateNodeRequest {
         role,
@@ -179,6 +181,7 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
         force,
         ..UpdateNodeRequest::default()
     };
+
     let client = Client::connect(host).await?;
     role_progress::show(host, &reference, client.update_node(&reference, change)).await?;
     Ok(out::line(reference)?)

@@ -58,11 +58,13 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
     if args.rotate {
         return rotate(host, args).await;
     }
+
     let client = Client::connect(host).await?;
     if args.abort {
         client.abort_root().await?;
         return follow(&client, args.detach, args.quiet).await;
     }
+
     if args.status {
         let status = client.root_status().await?;
         if args.format.is_json() {
@@ -76,6 +78,7 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
         let rotation = status.rotation.ok_or(RootError::NoRotation)?;
         return progress::show(&rotation);
     }
+
     // Print the exact bytes whose digest appears in the join tokens.
     print_pem("Certificate", &client.root().await?, args.format)
 }
@@ -91,6 +94,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         (None, Some(_)) => return Err(RootError::NoCertificate.into()),
         (Some(certificate), Some(key)) => (read_certificate(certificate)?, Some(read(key)?)),
     };
+
     let options = RootRotationOptions {
         certificate,
         key,
@@ -99,6 +103,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         is_compromised: args.compromised,
         external: external_cas,
     };
+
     let client = Client::connect(host).await?;
     for name in client.rotate_root(options).await? {
         out::error_line(format_args!(
@@ -220,6 +225,7 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
             "Manager {node} is down: its disk may still contain the old root key until it reconnects."
         ));
     }
+
     let backups = match Some(status.backup_at).filter(|backup_at| *backup_at > 0) {
         Some(backup_at) => format!(
             "Backups taken up to at least {} also contain the old root key. Take new backups and destroy the old ones.",
@@ -228,6 +234,7 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
         None => "Earlier backups also contain the old root key.".to_owned(),
     };
     lines.push(backups);
+
     if was_compromised {
         lines.push(
             "Other keys may have leaked too. Consider running `coffer cluster rotate-keys` and `coffer cluster unlock-key --rotate`."

@@ -66,6 +66,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
             id: String::new(),
         }]
     };
+
     if status.locked {
         let locked = urgent(
             "this manager is locked",
@@ -73,6 +74,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
         );
         return [locked, status.warnings.clone()].concat();
     }
+
     if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
         let disconnected = urgent(
             "this node cannot reach any manager; cofferd will keep retrying",
@@ -80,6 +82,7 @@ pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
         );
         return [disconnected, status.warnings.clone()].concat();
     }
+
     status.warnings.clone()
 }
 
@@ -171,6 +174,7 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
         page.line(Tone::Good, "Healthy.");
         page.line(Tone::Plain, "");
     }
+
     let warnings = warnings.iter().map(|warning| {
         if warning.urgent { ("!! ", Tone::Bad, warning) } else { ("!  ", Tone::Warning, warning) }
     });
@@ -181,11 +185,13 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
         page.entry(Tone::Plain, "   ", &entry.hint);
         page.line(Tone::Plain, "");
     }
+
     for (label, text) in
         summary(status, now).iter().filter(|(label, _)| is_verbose || *label != "Raft")
     {
         page.entry(Tone::Plain, &format!("{label:<10}"), text);
     }
+
     if !status.locked && status.worker.is_none() {
         let header = ["MANAGER", "ADDRESS", "ROLE", "INDEX", "LAG", "SEEN", "CLOCK", "CERT"];
         let mut rows = vec![header.map(str::to_owned).to_vec()];
@@ -197,6 +203,7 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
         page.line(Tone::Plain, "");
         table::append(&mut page, &rows);
     }
+
     page
 }
 
@@ -208,6 +215,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             format!("cofferd {} is waiting for the unlock key", status.version),
         )];
     }
+
     let certificate = expiry("node certificate", status.certificate_expiry, now);
     if let Some(worker) = &status.worker {
         let manager = if worker.manager_addr.is_empty() { "none" } else { &worker.manager_addr };
@@ -218,6 +226,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             ("TLS", certificate),
         ];
     }
+
     let StatusResponse { cluster_id, level, term, applied, last, snapshot, .. } = status;
     let contents = match status.nodes {
         // Every cluster has at least one node, so a count of 0 means that this manager has not
@@ -227,6 +236,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             object_counts([status.secrets, status.configs, status.volumes, status.services, nodes])
         }
     };
+
     let [used, budget, free] =
         [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes >> 20);
     let mut lines = vec![
@@ -240,6 +250,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             format!("term {term}, {applied} of {last} entries applied, snapshot at {snapshot}"),
         ),
     ];
+
     if let Some(settings) = &status.settings {
         let expiry = format_approximate_duration(settings.cert_expiry_secs());
         let history = settings.task_history_limit();
@@ -251,6 +262,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+
     if status.unlocks_itself {
         lines.push(("Autolock", "on: this manager unlocks itself after a restart".to_owned()));
     } else if status.autolock {
@@ -268,6 +280,7 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
         );
         return page;
     }
+
     let header = ["CONTROLLER", "SUCCEEDED", "FAILURES", "NEXT", "FAILED", "ERROR"];
     let mut rows = vec![header.map(str::to_owned).to_vec()];
     let secs = |nanos: i64| u64::try_from(nanos / 1_000_000_000).unwrap_or_default();
@@ -275,6 +288,7 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
         0 => "-".to_owned(),
         then => format!("{} ago", format_approximate_duration(now.saturating_sub(then))),
     };
+
     rows.extend(controllers.iter().map(|controller| {
         let next = match secs(controller.next_at) {
             0 => "on next change".to_owned(),
@@ -292,6 +306,7 @@ fn controllers_page(mut page: Page, controllers: &[ControllerState], now: u64) -
             reason,
         ]
     }));
+
     table::append(&mut page, &rows);
     page
 }

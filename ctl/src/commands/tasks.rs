@@ -64,14 +64,17 @@ pub(crate) async fn list(
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     // Report an unknown filter before connecting.
     parse_filters(&filter.filters, FILTERS)?;
+
     let client = Client::connect(host).await?;
     let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
+
     let mut rows = Vec::new();
     let mut errors = Vec::new();
     let now = clock::now_ns();
     // Indent replaced tasks only in the default table. Other formats get the plain task name.
     let indent = matches!(format, Format::Table);
     let (TaskScope::Services(references) | TaskScope::Nodes(references)) = scope;
+
     for reference in references {
         let tasks = match scope {
             // When listing only IDs, leave out unscheduled tasks, because they have no ID yet.
@@ -89,6 +92,7 @@ pub(crate) async fn list(
             Err(error) => errors.push(error),
         }
     }
+
     if !rows.is_empty() || errors.is_empty() {
         Listing { columns: COLUMNS, rows }.print(&format)?;
     }
@@ -131,6 +135,7 @@ fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
     if service.blocker.is_empty() || spec.is_global() {
         return Vec::new();
     }
+
     let mut seen = BTreeSet::new();
     let mut occupied = BTreeSet::new();
     for task in tasks {
@@ -141,6 +146,7 @@ fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
             occupied.insert(task.slot);
         }
     }
+
     let task = |slot| Task {
         id: "-".to_owned(),
         service_name: spec.name.to_string(),
@@ -185,6 +191,7 @@ fn task_rows(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
         natural_order::compare(&a.service_name, &b.service_name)
             .then_with(|| order(a).cmp(&order(b)))
     });
+
     let mut last = None;
     let rows = tasks.into_iter().map(|task| {
         let name = format!("{}.{}", task.service_name, task.slot_or_node());
@@ -198,12 +205,14 @@ fn task_rows(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
 fn row(task: &Task, name: String, style: &RowStyle) -> Row {
     let truncate =
         |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
+
     // Never truncate a pending task's reason, since it tells the user what to fix.
     let is_waiting = task.current() == TaskState::Pending;
     let is_wide = matches!(task.current(), TaskState::Rejected | TaskState::Running);
     let max_width = if is_wide { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
     let error = if is_waiting { error.to_owned() } else { truncate(error, max_width) };
+
     let state = match task.status_at {
         // The time of the last state change is unknown.
         0 => task.current().display_name().to_owned(),
@@ -213,14 +222,17 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
             human::age(style.now, status_at).to_lowercase()
         ),
     };
+
     let command = match task.command.as_str() {
         "" => UNKNOWN_COMMAND.to_owned(),
         command => quoted(&truncate(command, SHORT_COMMAND)),
     };
+
     let container = task.container.clone().and_then(|container| decode_container(container).ok());
     let ports = container.iter().flat_map(|container| &container.ports);
     let ports =
         ports.map(|port| format!("*:{}->{}/{}", port.published, port.target, port.protocol.word()));
+
     let cells = vec![
         if style.no_trunc { task.id.clone() } else { short_id(&task.id) },
         name,

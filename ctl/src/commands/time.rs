@@ -26,6 +26,7 @@ enum SetBackError {
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut time = client.time(None).await?;
+
     if args.set_back && time.is_ahead {
         out::progress(format_args!("{}\n{}", summary(&time), effects(&time)))?;
         if !args.yes {
@@ -37,12 +38,14 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
                 return Err(SetBackError::Canceled.into());
             }
         }
+
         time = client.time(Some(Change::SetBack(time.clocks))).await?;
         return Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?);
     }
     if args.set_back {
         return Ok(out::line("The cluster's time is not ahead of the managers' clocks.")?);
     }
+
     if args.end_hold && time.hold_since.is_none() {
         return Ok(out::line("There is no hold.")?);
     }
@@ -50,6 +53,7 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
         client.time(Some(Change::EndHold(true))).await?;
         return Ok(out::line("The hold has ended. Whatever has expired can now be deleted.")?);
     }
+
     if args.format.is_json() {
         return Ok(out::line(time_to_json(&time))?);
     }

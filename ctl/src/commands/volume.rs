@@ -230,15 +230,18 @@ pub(super) async fn wait_for_nodes(
     let summary = |volume: &Volume| {
         format!("Volume {name} is ready on {} of {} nodes.", volume.ready_nodes, volume.total_nodes)
     };
+
     let mut changes = client.watch_volume(name).await?;
     let mut volume = changes.changed().await?;
     let mut deadline = Instant::now() + STALL_TIMEOUT;
     let mut max_ready = 0;
     let mut progress = ProgressLine::on_stdout();
+
     while !wait.detach && is_pending(&volume) {
         if !wait.quiet && progress.is_on_terminal() {
             progress.show(&summary(&volume))?;
         }
+
         let Ok(next) = timeout_at(deadline, changes.changed()).await else { break };
         volume = next?;
         if volume.ready_nodes > max_ready {
@@ -247,6 +250,7 @@ pub(super) async fn wait_for_nodes(
         }
     }
     drop(progress);
+
     for warning in &volume.warnings {
         out::notice("warning: ", warning);
     }
@@ -291,10 +295,12 @@ pub(super) async fn wait_for_holders(
             }
             Err(error) => return Err(error.into()),
         };
+
         let text = format!("waiting for {}", out::printable(&awaited));
         if Instant::now() >= deadline {
             return Err(Failure::new(format_args!("the change was saved, but is still {text}")));
         }
+
         progress.show(&text).ok();
         sleep(HOLDER_CHECK_INTERVAL).await;
     }

@@ -42,9 +42,11 @@ async fn set(host: &Host, args: SetWebhookArgs) -> Result<(), Failure> {
             ));
         }
     };
+
     let client = Client::connect(host).await?;
     let response = client.set_webhook(SetWebhookRequest { url, key, ca }).await?;
     out::line("The webhook is set. To try it, run: coffer webhook test")?;
+
     if let Some(key) = response.generated_key.map(Zeroizing::new) {
         out::line(format_args!(
             "\nA receiver that verifies signatures needs this key. It is shown only once:\n\n    {}",

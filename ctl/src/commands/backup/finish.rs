@@ -17,12 +17,14 @@ pub(super) async fn print_remaining_steps(client: &Client) -> Result<(), Failure
         out::progress("")?;
         print_nodes(&nodes)?;
     }
+
     out::progress(
         "\nRevocations and suspensions made after the backup are undone. Repeat them: check\n\
          'coffer access ls', 'coffer access token ls' and 'coffer cert ls'.\n\
          Cases opened since then are lost, and 'coffer exposure' counts every value as\n\
          exposed until an admin runs 'coffer exposure accept-gap'.",
     )?;
+
     out::progress("\nLeft to do ('coffer status' repeats each item until it is done):")?;
     for warning in client.status().await?.warnings {
         out::progress(format_args!(

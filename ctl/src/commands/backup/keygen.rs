@@ -16,14 +16,17 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     if path == Path::new("-") && io::stdout().is_terminal() {
         return Err(BackupError::KeyOnTerminal.into());
     }
+
     coffer_memory::harden();
     let mut target = Target::create(path)?;
     #[expect(deprecated, reason = "the `age` of LTS distributions has only X25519 keys")]
     let identity = age::x25519::Identity::generate();
     let recipient = identity.to_public();
+
     target.write(format!("# public key: {recipient}\n").as_bytes())?;
     target.write(identity.to_string().expose_secret().as_bytes())?;
     target.write(b"\n")?;
+
     let is_stdout = target.is_stdout();
     let name = target.finish()?;
     if is_stdout {

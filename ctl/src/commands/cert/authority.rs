@@ -78,12 +78,14 @@ async fn rotate(host: &Host, client: &Client, args: &RotateAuthorityArgs) -> Res
     ];
     let step = steps.into_iter().find_map(|(is_set, step)| is_set.then_some(step));
     let step = step.unwrap_or(CertRotation::Signer);
+
     if (args.compromised || args.finish) && !args.yes {
         out::error_line(
             "The old root's certificates will no longer be trusted, even those still in use.",
         );
         confirm::ask(host, "Continue?")?;
     }
+
     let status = client.rotate_cert_authority(step).await?;
     Ok(match step {
         CertRotation::Signer => out::progress("Replaced the signing CA. The root is unchanged."),
@@ -167,6 +169,7 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
     if status.cas.is_empty() {
         return Ok(out::line("There is no CA for workloads yet. It is created on first use.")?);
     }
+
     let mut rows = vec![["KIND", "STATUS", "EXPIRES", "SUBJECT"].map(String::from).to_vec()];
     rows.extend(status.cas.iter().map(|ca| {
         vec![
@@ -176,6 +179,7 @@ fn print(status: &CertAuthorityStatus) -> Result<(), Failure> {
             ca.subject.clone(),
         ]
     }));
+
     let mut page = Page::for_stdout();
     table::append(&mut page, &rows);
     if let Some((heading, _)) = phase_texts(status.phase()) {

@@ -20,16 +20,19 @@ pub(super) async fn issue(host: &Host, args: IssueArgs) -> Result<(), Failure> {
     let destination = Destination::prepare(&args.output, args.force)?;
     let generated = NewKey::generate(args.key, &random::source())?;
     let (cert, response) = request(host, generated.csr.into_bytes(), args.request).await?;
+
     if Summary::from_pem(&response.chain).is_none_or(|leaf| leaf.key != generated.public.digest()) {
         return Err(CallError::InvalidResponse("the certificate's key differs".to_owned()).into());
     }
     destination.write(&response.chain, &generated.key.expose_pem(), &response.roots)?;
+
     if args.quiet {
         return Ok(out::line(cert.serial)?);
     }
     if args.format.is_json() {
         return print_json(cert, response);
     }
+
     let expires =
         format!("{} ({})", timestamp(cert.expires_at), format_relative_time(cert.expires_at));
     let files = args.output.join("{cert,key,both,ca}.pem");

@@ -52,13 +52,16 @@ pub(super) async fn list(host: &Host, list: &ListArgs, service: &str) -> Result<
             "{omitted} more certificates are not shown; pending certificates are omitted last."
         ));
     }
+
     certs.retain(|cert| format != Format::Ids || !cert.serial.is_empty());
     certs.sort_by(|a, b| natural_order::compare(&a.task, &b.task));
+
     let explained = certs
         .iter()
         .filter(|cert| format == Format::Table && !cert.reason.is_empty() && cert.error.is_empty());
     let reasons: BTreeSet<_> = explained.map(|cert| cert.reason.clone()).collect();
     Listing { columns: COLUMNS, rows: certs.into_iter().map(row).collect() }.print(&format)?;
+
     let mut page = Page::for_stdout();
     for reason in reasons.iter().take(REASONS_SHOWN) {
         page.entry(Tone::Plain, "- ", reason);
@@ -72,6 +75,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
         client.renew_certs(service).await?;
         return Ok(out::progress(service)?);
     }
+
     let (grants, is_volume) = match client.inspect_service(service).await {
         Ok(service) => (service.spec.task.certificates.clone(), false),
         // The grants matter only for their signals and commands, which a volume does not have.
@@ -79,9 +83,11 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
             client.inspect_volume(service).await.map(|_| (Vec::new(), true)).or(Err(error))?
         }
     };
+
     let before = client.task_certs(service).await?.certs;
     client.renew_certs(service).await?;
     let TaskCertsResponse { certs, omitted } = wait(&client, service, &grants, &before).await?;
+
     let running: BTreeSet<_> = certs.iter().map(|cert| &cert.task_id).collect();
     if let Some(stopped) = before.iter().find(|old| omitted == 0 && !running.contains(&old.task_id))
     {
@@ -90,12 +96,14 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
             stopped.task
         )));
     }
+
     let total = certs.len().saturating_add(omitted.try_into().unwrap_or(usize::MAX));
     let (switched, failed): (Vec<_>, _) =
         certs.into_iter().partition(|cert| has_switched(cert, &grants));
     // The daemon omits the tasks that are furthest along, so they are done if the listed ones are.
     let renewed = if failed.is_empty() { total } else { switched.len() };
     out::progress(format_args!("{service}: {renewed} of {total} certificates renewed"))?;
+
     if is_volume {
         out::progress(format_args!(
             "To see which holders have reloaded, run 'coffer volume ps {service}'."
@@ -105,6 +113,7 @@ pub(super) async fn renew(host: &Host, detach: bool, service: &str) -> Result<()
             "{service} has no signal= or exec=. Restart it to load the certificate."
         ))?;
     }
+
     exit::combine_errors(failed.into_iter().map(NotSwitched).collect()).map_err(|failure| {
         failure.with_note(format_args!("The nodes keep trying; see 'coffer cert ps {service}'."))
     })

@@ -49,6 +49,7 @@ impl Daemon {
             reason: os_error(&error),
         };
         let log = File::create_new(dev_dir.log()).map_err(start_error)?;
+
         let mut command = Command::new(binary);
         command.arg("--state-dir").arg(dev_dir.state_dir()).arg("--run-dir").arg(dev_dir.run_dir());
         command.args(["--listen-addr", "127.0.0.1:0", "--log-level", "warn"]);
@@ -58,11 +59,13 @@ impl Daemon {
         if !rustix::process::geteuid().is_root() {
             command.arg("--rootless");
         }
+
         // Do not inherit settings meant for this machine's real daemon.
         let inherited = std::env::vars_os().map(|(name, _)| name);
         for name in inherited.filter(|name| name.to_string_lossy().starts_with("COFFERD_")) {
             command.env_remove(name);
         }
+
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
         let child = command.spawn().map_err(start_error)?;
         Ok(Self { child, log: dev_dir.log() })

@@ -22,12 +22,15 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
     let home = dev_dir.root().join("samples");
     fs::create_dir(&home)?;
     let log = home.join("log");
+    // Let the kernel choose a free port for the API, and release it at once.
     let api = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
+
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", include_str!("samples.sh")]).arg(std::env::current_exe()?);
     shell.args([host.to_string(), api.to_string()]).current_dir(&home).process_group(0);
     shell.env_clear().env("HOME", &home).envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create_new(&log)?);
+
     let mut script = Script(shell.spawn()?);
     let status = loop {
         match script.0.try_wait()? {
@@ -35,6 +38,7 @@ pub(super) async fn add(host: &Host, dev_dir: &DevDir) -> io::Result<()> {
             None => sleep(POLL_EVERY).await,
         }
     };
+
     let errors = fs::read_to_string(log)?;
     fs::remove_dir_all(home)?;
     if status.success() {

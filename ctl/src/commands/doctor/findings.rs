@@ -230,6 +230,7 @@ pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
         Err(error) => return unchecked(check, error),
         Ok(latency) => latency,
     };
+
     if longest >= FLUSH_TIMEOUT {
         return Finding::bad(
             check,
@@ -240,6 +241,7 @@ pub(super) fn flush(latency: Result<FlushLatency, ProbeError>) -> Finding {
             "check dmesg for disk errors; cofferd will also block on this disk",
         );
     }
+
     let message = format!("median latency {median:.1?}, maximum {longest:.1?}");
     if median >= FLUSH_BAD {
         Finding::bad(check, message, hint)
@@ -297,6 +299,7 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
         }
         Err(error) => return unchecked(check, error),
     };
+
     if entry.is_link {
         let hint = "set --state-dir to the real directory";
         return Finding::bad(check, format!("{name} is a symlink, which cofferd rejects"), hint);
@@ -312,6 +315,7 @@ pub(super) fn state_dir(path: &Path, entry: Result<FileInfo, ProbeError>) -> Fin
         let message = format!("{name} belongs to user {}", entry.uid);
         return Finding::bad(check, message, format!("chown root: {name}"));
     }
+
     Finding::fine(check, format!("{name}, {:04o}", entry.mode))
 }
 
@@ -329,6 +333,7 @@ pub(super) fn socket(
         }
         Err(error) => return unchecked(check, error),
     };
+
     if entry.mode & 0o007 != 0 {
         let message = format!("any user can connect to {name} ({:04o})", entry.mode);
         return Finding::bad(
@@ -337,6 +342,7 @@ pub(super) fn socket(
             "restart cofferd, which creates the socket with the right mode",
         );
     }
+
     match connected {
         Ok(()) => {
             Finding::fine(check, format!("{name}, {:04o}, accepting connections", entry.mode))

@@ -37,6 +37,7 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest_existing_path(state_dir));
     let mut child =
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+
     let (sender, receiver) = mpsc::channel();
     if let Some(output) = child.stdout.take() {
         thread::spawn(move || {
@@ -47,6 +48,7 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
                 .try_for_each(|line| sender.send(line))
         });
     }
+
     let deadline = Instant::now() + FLUSH_TIMEOUT;
     let mut latencies = Vec::new();
     let has_finished = loop {
@@ -57,6 +59,7 @@ pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
             Err(mpsc::RecvTimeoutError::Disconnected) => break true,
         }
     };
+
     if has_finished {
         child.wait()?;
     } else {

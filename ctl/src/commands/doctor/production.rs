@@ -21,6 +21,7 @@ pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding
             "these checks must see the whole cluster: run them as root on a manager, or as an auditor over '*'",
         ));
     }
+
     let status = client.status().await?;
     let mut findings = vec![
         autolock(&status),
@@ -32,6 +33,7 @@ pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding
         volumes(&client.list_volumes().await?),
     ];
     findings.extend(cluster::to_findings(&status));
+
     for finding in
         findings.iter_mut().filter(|finding| ignored.iter().any(|name| name == finding.check))
     {
@@ -154,6 +156,7 @@ fn socket_group(subjects: &[Subject]) -> Finding {
             )
         })
         .collect();
+
     if commands.is_empty() {
         return Finding::fine(check, "the coffer group can neither read values nor make changes");
     }

@@ -15,6 +15,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
     let if_nonzero = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
     let cpus = if_nonzero(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
     let memory = if_nonzero(node.memory_bytes, format!("{} MiB", node.memory_bytes >> 20));
+
     let manager = manager_status(node);
     let [raft, leader] = match manager.as_str() {
         "" => ["", ""],
@@ -22,6 +23,7 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
         other => [other, "No"],
     };
     let confirmed = if !node.unconfirmed { "Yes" } else { "No: see coffer node confirm --help" };
+
     [
         format_section("", &[("ID", &node.id)]),
         labels("Labels", &node.labels),

@@ -54,10 +54,12 @@ pub(super) async fn watch(
 ) -> Result<(RootStatusResponse, Option<RootRotation>), Failure> {
     let mut changes = client.watch_root().await?;
     let mut status = changes.changed().await?;
+
     let mut last = None;
     let mut progress = ProgressLine::on_stdout();
     let mut printed = BTreeSet::new();
     let mut changed_at = Instant::now();
+
     while let Some(rotation) = status.rotation.take() {
         if last.as_ref() != Some(&rotation) {
             changed_at = Instant::now();
@@ -65,6 +67,7 @@ pub(super) async fn watch(
         if !progress.is_on_terminal() && printed.insert(digest_line(&rotation)) {
             out::line(digest_line(&rotation))?;
         }
+
         let step = RotationStep::of(&rotation);
         let label = match pending_nodes(&rotation).filter(|_| progress.is_on_terminal()) {
             Some(nodes) => format!("{} ({nodes})", step.label()),
@@ -73,6 +76,7 @@ pub(super) async fn watch(
         progress.show(&label)?;
         let completed = (step.number - 1) * rotation.nodes + step.nodes_done;
         progress.advance(completed, STEPS * rotation.nodes);
+
         warn(warnings(&rotation).into_iter().filter(|text| printed.insert(text.clone())))?;
         status = match timeout_at(changed_at + STALL_TIMEOUT, changes.changed()).await {
             Ok(changed) => changed?,
@@ -83,6 +87,7 @@ pub(super) async fn watch(
         };
         last = Some(rotation);
     }
+
     // Report all nodes as rotated, except after `--compromised`, which can finish before every node
     // has the new root.
     if let Some(rotation) = last.as_ref().filter(|rotation| !rotation.is_compromised) {

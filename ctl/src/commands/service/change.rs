@@ -142,23 +142,29 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     if args.rollback {
         return rollback(host, args.wait, &args.reference).await;
     }
+
     let client = Client::connect(host).await?;
     let service = client.inspect_service(&args.reference).await?;
     let mut spec = service.spec.clone();
     reject_global_replicas(spec.is_global(), &args.settings)?;
+
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
+
     following::unfollow(&mut task.environment, &args.unfollow)?;
     following::follow(&client, task, &args.follow).await?;
     task.environment.has_variables = args.folder_env.unwrap_or(task.environment.has_variables);
+
     // If a secret is passed in an environment variable, default to restarting the task on rotation.
     // An explicit `--secret-update` is applied later and overrides this default.
     task.set_default_follow(Follow::Restart);
+
     let wait_args = args.wait;
     let reference = args.reference.clone();
     edit(&mut spec, args)?;
+
     client.update_service(&service, &spec).await?;
     out::line(reference)?;
     warn_about_folders(&client, &spec).await?;
@@ -216,6 +222,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     labels.retain(|key, _| !args.label_rm.contains(key));
     labels.extend(args.label_add);
     spec.labels = Labels::parse(labels)?;
+
     let Placement { constraints, preferences, max_per_node, platforms, .. } = &spec.placement;
     let mut rules = [
         constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -231,11 +238,13 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
         });
         list.extend(add);
     }
+
     let [constraints, preferences] = &rules;
     let placement = Placement::parse(constraints, preferences)?;
     // The Docker CLI derived the platforms from the old image, so a new image clears them.
     let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
     spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
+
     let task = Arc::make_mut(&mut spec.task);
     let env_add = args.env_add.iter().map(|text| environment::parse_variable(text));
     let env_add = environment::resolve(env_add, environment::lookup_env);
@@ -245,6 +254,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
             && !env_add.iter().any(has_same_name)
     });
     task.env.extend(env_add);
+
     args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
     let mut start = task.launch_settings();
     start.image = args.image.unwrap_or(start.image);
@@ -252,12 +262,14 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     args.container.apply(&mut start.options)?;
     start.drop_stream_options().into_iter().for_each(out::error_line);
     task.set_launch_settings(start)?;
+
     if let Some(Words(arguments)) = args.args {
         task.command = arguments;
     }
     if !args.command.is_empty() {
         task.command = args.command;
     }
+
     task.forced += u64::from(args.force);
     Ok(args.settings.apply(spec)?)
 }

@@ -15,6 +15,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
     let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
+
     let running = service.running_tasks;
     let desired = service.desired_tasks;
     let tasks = match service.job {
@@ -26,8 +27,10 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
             )
         }
     };
+
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
     let networks = spec.task.networks().iter().map(|attachment| attachment.network.as_str());
+
     let fields = [
         ("ID", service.id.clone()),
         ("Name", spec.name.to_string()),
@@ -54,9 +57,11 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Secrets", files(Class::Secret).join(", ")),
         ("Configs", files(Class::Config).join(", ")),
     ];
+
     let certificates =
         spec.task.certificates.iter().map(|grant| ("Certificate", cert_grant::text(grant)));
     let warnings = service.warnings.iter().map(|text| ("Warning", text.clone()));
+
     let present =
         fields.into_iter().chain(certificates).chain(warnings).filter(|(_, text)| !text.is_empty());
     let lines = present.map(|(label, text)| format!("{label:<14}{}\n", out::printable(&text)));

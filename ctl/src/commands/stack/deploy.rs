@@ -36,6 +36,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let stack =
         compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
     drop(document);
+
     let Stack { services, secrets, configs, warnings } = stack;
     unset.iter().chain(&warnings).for_each(out::error_line);
     for service in &services {
@@ -45,22 +46,26 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     if services.is_empty() && !args.prune.is_empty() {
         return Err(StackError::PruneAll(args.stack).into());
     }
+
     let kept: BTreeSet<String> =
         services.iter().map(|service| service.spec.name.to_string()).collect();
     let names_of = |values: &[StackValue]| values.iter().map(|value| value.name.clone()).collect();
     let values: [BTreeSet<String>; 2] = [names_of(&secrets), names_of(&configs)];
     let secrets = read_values(Class::Secret, secrets)?;
     let configs = read_values(Class::Config, configs)?;
+
     let client = Client::connect(host).await?;
     warn_about_shared_networks(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
     let configs = look_up(&client, Class::Config, &args.stack, configs).await?;
+
     let mut planned = Vec::new();
     for service in services {
         look_up_registry(&client, &service, &values[0]).await?;
         let existing = look_up_service(&client, &args.stack, service.spec.name.as_str()).await?;
         planned.push((service, existing));
     }
+
     let mut applied = Vec::new();
     let ids = match Box::pin(apply_changes(&client, [secrets, configs], planned, &mut applied))
         .await
@@ -68,6 +73,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         Ok(ids) => ids,
         Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, applied, failure)).await),
     };
+
     // Prune last, because removals cannot be undone. If a service fails to converge, the deployment
     // is not rolled back, so that the result is the same with and without `--detach`.
     let finish = async {
@@ -207,6 +213,7 @@ async fn look_up(
             Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
+
         match (&planned.existing, source) {
             (None, Source::External) => {
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
@@ -221,6 +228,7 @@ async fn look_up(
             (Some(existing), _) if existing.spec().template_driver == *template_driver => {}
             (Some(_), _) => return Err(StackError::OtherKind { class, name: name.clone() }.into()),
         }
+
         resolved.push(planned);
     }
     Ok(resolved)
@@ -403,6 +411,7 @@ async fn prune_values(
         if kept.contains(&value.spec().name) {
             continue;
         }
+
         let reader = services.iter().find(|service| {
             // Include the previous spec, since the service may be rolled back.
             let specs = std::iter::once(&service.spec).chain(service.previous.as_deref());
@@ -417,6 +426,7 @@ async fn prune_values(
             ));
             continue;
         }
+
         out::progress(format_args!("Removing {class} {}", value.spec().name))?;
         client.remove_secret(class, &value.id).await?;
     }

@@ -66,6 +66,7 @@ pub(super) async fn roll_back_all(
 ) -> Failure {
     let mut is_responsive = true;
     let mut is_complete = true;
+
     for change in applied.iter().rev() {
         // Stop calling an unresponsive daemon, since every call would time out.
         let undone = if is_responsive { Some(change.undo(client).await) } else { None };
@@ -80,6 +81,7 @@ pub(super) async fn roll_back_all(
             None => format!("Not rolled back: {description}"),
         });
     }
+
     if is_complete {
         return failure;
     }

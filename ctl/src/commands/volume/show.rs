@@ -199,6 +199,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         selector: grant.version,
         variable: grant.variable,
     });
+
     let certificates = spec.certificates.into_iter().map(|grant| Entry {
         path: format!("{}/", grant.target),
         kind: "certificate",
@@ -207,6 +208,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         variable: String::new(),
         has_field_variables: false,
     });
+
     let roots = spec.has_roots.then(|| Entry {
         path: ROOTS_FILE.to_owned(),
         kind: "roots",
@@ -215,6 +217,7 @@ fn files(volume: &Volume) -> Vec<Entry> {
         variable: String::new(),
         has_field_variables: false,
     });
+
     grants.chain(certificates).chain(roots).collect()
 }
 
@@ -293,12 +296,15 @@ pub(super) async fn list_holders(
     if references.is_empty() {
         references.extend(sorted_volumes(&client).await?.into_iter().map(|volume| volume.id));
     }
+
     let mut volumes = Vec::new();
     for reference in &references {
         volumes.push(client.inspect_volume(reference).await?);
     }
+
     let rows = volumes.iter().flat_map(holder_rows).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
+
     let holders = volumes.iter().flat_map(|volume| &volume.holders);
     let mut explained: Vec<_> =
         holders.filter(|holder| format == Format::Table && !holder.reason.is_empty()).collect();
@@ -308,6 +314,7 @@ pub(super) async fn list_holders(
         page.entry(Tone::Plain, "- ", &describe_holder(holder));
     }
     page.print()?;
+
     for text in volumes.iter().flat_map(warnings).collect::<BTreeSet<_>>() {
         out::notice("warning: ", &text);
     }
@@ -350,6 +357,7 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
         natural_order::compare(&a.node_hostname, &b.node_hostname)
             .then_with(|| natural_order::compare(&a.name, &b.name))
     });
+
     let row = |VolumeHolder {
                    node_hostname,
                    kind,
@@ -383,6 +391,7 @@ fn holder_rows(volume: &Volume) -> Vec<Row> {
         ];
         Row { cells, labels: Labels::new(), mark: "" }
     };
+
     holders.into_iter().map(row).collect()
 }
 
@@ -420,6 +429,7 @@ fn to_json(volume: &Volume) -> Value {
             selector_name(&file): file.selector,
         })
     };
+
     let node = |node: &VolumeNode| {
         json!({
             "ID": node.id,
@@ -430,6 +440,7 @@ fn to_json(volume: &Volume) -> Value {
             "Holds": version_names(&node.held),
         })
     };
+
     let holder = |holder: &VolumeHolder| {
         json!({
             "Node": holder.node_hostname,
@@ -442,6 +453,7 @@ fn to_json(volume: &Volume) -> Value {
             "Certificates": holder.certificates,
         })
     };
+
     let Environment { folders, has_variables, allowed, fixed_names, placeholder_tag, .. } =
         environment(volume);
     json!({
@@ -483,15 +495,18 @@ fn pretty(volume: &Volume) -> String {
             file.selector
         )
     };
+
     let holder = |holder: &VolumeHolder| {
         format!("{} {} on {}", holder.kind, holder.name, holder.node_hostname)
     };
+
     let mut lines = vec![
         format!("ID:        {}", volume.id),
         format!("Name:      {}", name_of(volume)),
         format!("State:     {}", volume.state),
         format!("Placement: {}", placement(volume).0.join(", ")),
     ];
+
     let Environment { folders, allowed, fixed_names, placeholder_tag, .. } = environment(volume);
     let files_title =
         if placeholder_tag.is_empty() { "Files:" } else { "Values for placeholders:" };
@@ -503,6 +518,7 @@ fn pretty(volume: &Volume) -> String {
         ("Holders:", volume.holders.iter().map(holder).collect()),
         ("Warnings:", warnings(volume)),
     ];
+
     for (title, items) in sections.into_iter().filter(|(_, items)| !items.is_empty()) {
         lines.push(title.to_owned());
         lines.extend(items.iter().map(|item| format!("  {item}")));
