@@ -398,11 +398,13 @@ fn call_error_from_status(host: &Host, status: &Status) -> CallError {
     if status.source().is_some() {
         return transport_error(host, status);
     }
+
     // From a remote manager, `Unauthenticated` means that the session is no longer valid. On the
     // local socket it means that the unlock key was wrong, so it is reported like any other error.
     if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
         return logged_out_error(context);
     }
+
     let message = match status.message() {
         "" => status.code().description().to_owned(),
         message => message.to_owned(),

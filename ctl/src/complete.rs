@@ -43,6 +43,7 @@ const KINDS: [(&str, Kind); 8] = [
 /// may be empty.
 pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Completion {
     let Some((last, before)) = command_line.split_last() else { return Completion::Other };
+
     let mut command = root;
     let mut position = 1;
     let mut words = before.iter();
@@ -60,6 +61,7 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
             position += 1;
         }
     }
+
     if last.starts_with('-') {
         let options = command.get_arguments().chain(root.get_arguments());
         let options = options.filter(|option| !option.is_hide_set());
@@ -68,11 +70,13 @@ pub(crate) fn complete_last_word(root: &Command, command_line: &[String]) -> Com
         names.push("--help".to_owned());
         return Completion::Words(names);
     }
+
     let subcommand = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     let inner: Vec<_> = subcommand.map(|inner| inner.get_name().to_owned()).collect();
     if !inner.is_empty() {
         return Completion::Words(inner);
     }
+
     // The last positional argument absorbs any remaining words.
     let count = command.get_positionals().count().max(1);
     let arg = command.get_positionals().nth(position.min(count) - 1);

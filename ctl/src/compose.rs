@@ -108,6 +108,7 @@ pub(crate) fn to_yaml(document: &Value) -> Result<String, ComposeError> {
 pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack, ComposeError> {
     let root = YamlNode::root(document);
     root.check_keys(PARTS)?;
+
     let mut warnings = Vec::new();
     let values = |part: &str| -> Result<Vec<StackValue>, ComposeError> {
         let members = root.member(part).map(|part| part.members()).transpose()?;
@@ -116,20 +117,24 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
     };
     let secrets = values("secrets")?;
     let configs = values("configs")?;
+
     let members = |part: &str| {
         let members = root.member(part).map(|part| part.members()).transpose()?;
         Ok::<_, ComposeError>(members.unwrap_or_default())
     };
+
     let networks = Networks::read(members("networks")?, context.stack, &mut warnings)?;
     let mut top_level = TopLevelResources { volumes: BTreeMap::new(), networks };
     for (key, node) in members("volumes")? {
         top_level.volumes.insert(key.to_owned(), container::volume(key, &node, context)?);
     }
+
     let mut services = Vec::new();
     for (key, node) in members("services")? {
         let declared = [&secrets[..], &configs[..]];
         services.push(service::read(key, &node, (declared, &top_level), context, &mut warnings)?);
     }
+
     Ok(Stack { services, secrets, configs, warnings })
 }
 

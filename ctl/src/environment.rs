@@ -33,6 +33,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
     if text.len() > ENV_FILE_BYTES_MAX {
         return Err(EnvFileError::TooLarge(file));
     }
+
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let lines = text.lines().map(str::trim_start).zip(1..);
     lines

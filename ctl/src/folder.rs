@@ -61,6 +61,7 @@ pub(crate) fn read(class: Class, dir: &Path) -> Result<Vec<(String, Plaintext)>,
 fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
     let dir_error =
         |error: io::Error| DirError::Folder { dir: dir.to_owned(), reason: os_error(&error) };
+
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).map_err(dir_error)? {
         let entry = entry.map_err(dir_error)?;
@@ -68,12 +69,14 @@ fn regular_files(dir: &Path) -> Result<Vec<(String, u64)>, DirError> {
         if !metadata.is_file() {
             continue;
         }
+
         let name = entry.file_name().into_string();
         files.push((name.map_err(|_| DirError::Name(entry.path()))?, metadata.len()));
         if files.len() > BATCH_MAX {
             return Err(DirError::TooMany { dir: dir.to_owned(), count: files.len() });
         }
     }
+
     if files.is_empty() {
         return Err(DirError::Empty(dir.to_owned()));
     }

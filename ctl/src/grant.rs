@@ -103,12 +103,14 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
         field: None,
         is_delivery_only: false,
     };
+
     if text.contains(['=', ',']) && !is_path(text) {
         words::split(text, '"', |c| c == ',')
             .try_for_each(|field| read_field(class, &mut request, field))?;
     } else {
         text.clone_into(&mut request.source);
     }
+
     if let Some((name, version)) = split_version(&request.source) {
         if version.is_empty() {
             return Err(GrantError::VersionMissing(request.source));
@@ -118,12 +120,14 @@ fn parse_for_class(class: Class, text: &str) -> Result<GrantRequest, GrantError>
     if request.source.is_empty() {
         return Err(GrantError::SourceMissing);
     }
+
     if let Some(field) = request.field.as_ref().filter(|_| request.target.is_empty()) {
         request.target = default_field_target(field)?;
     }
     if request.target.is_empty() {
         request.target = last_segment(&request.source);
     }
+
     Ok(request)
 }
 

@@ -61,16 +61,19 @@ impl Plaintext {
                 Class::Secret | Class::Config => Err(ReadError::FileMissing(class)),
             };
         };
+
         let file_name = path.display().to_string();
         let value = if path == Path::new("-") {
             Self::read(class, "STDIN", stdin)
         } else {
             Self::read(class, &file_name, || File::open(path))
         };
+
         if matches!(value, Err(ReadError::Empty(_))) && class.is_secret() && name.contains('/') {
             out::error_line(format_args!("warning: the value of {name} is empty"));
             return Ok(Self::none());
         }
+
         value.map_err(|error| match (class, &error) {
             (Class::Secret, ReadError::Open { .. }) if !path.exists() => {
                 ReadError::NoSuchFile(Box::new(error))

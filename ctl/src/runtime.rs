@@ -60,6 +60,7 @@ fn become_runc(args: &[OsString]) -> io::Error {
     let Some((run_dir, args)) = args.split_first() else {
         return io::Error::other("only Docker runs this command; see 'coffer volume setup-docker'");
     };
+
     let mut args = args.to_vec();
     let mut process = None;
     match runc_command(&args) {
@@ -72,10 +73,12 @@ fn become_runc(args: &[OsString]) -> io::Error {
         Some("exec") => process = prepare_process(&args).ok(),
         _ => {}
     }
+
     let path = args.iter_mut().skip_while(|word| *word != "--process").nth(1);
     if let Some((path, file)) = path.zip(process.as_ref()) {
         *path = format!("/proc/self/fd/{}", file.as_raw_fd()).into();
     }
+
     io::Error::other(format!("cannot run runc: {}", Command::new("runc").args(args).exec()))
 }
 

@@ -204,18 +204,22 @@ impl SharedContainerArgs {
         set_if_some(&mut options.reserved.nano_cpus, self.reserve_cpu);
         set_if_some(&mut options.reserved.memory_bytes, self.reserve_memory);
         set_if_some(&mut options.oom_score_adj, self.oom_score_adj);
+
         if !self.networks.is_empty() {
             (options.network, options.networks) = Default::default();
             attach_networks(options, self.networks);
         }
+
         if let Some(name) = self.log_driver {
             // Drop the old driver's options, which the new driver would reject.
             options.log = LogDriver { name, ..LogDriver::default() };
         }
         options.log.options.extend(self.log_options);
+
         set_if_some(&mut options.has_tty, self.tty);
         set_if_some(&mut options.is_read_only, self.read_only);
         set_if_some(&mut options.init, self.init.map(Some));
+
         let privileges = &mut options.privileges;
         let additions = self.cap_add;
         let drops = self.cap_drop;
@@ -299,6 +303,7 @@ impl ChangeContainerArgs {
             texts.retain(|existing| !removals.contains(existing) && !additions.contains(existing));
             texts.extend(additions);
         }
+
         let mut labels = options.labels.as_map().clone();
         for (pairs, additions, removals) in [
             (&mut labels, self.container_label_add, self.container_label_rm),
@@ -308,10 +313,12 @@ impl ChangeContainerArgs {
             pairs.extend(additions);
         }
         options.labels = Labels::parse(labels)?;
+
         let mounts = &mut options.mounts;
         let ulimits = &mut options.ulimits;
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
+
         let should_remove = |existing: &Port| {
             let has_same_target =
                 |port: &Port| (port.protocol, port.target) == (existing.protocol, existing.target);
@@ -327,11 +334,13 @@ impl ChangeContainerArgs {
         };
         options.ports.retain(|existing| !should_remove(existing));
         options.ports.extend(self.publish_add);
+
         options.networks.retain(|attachment| !self.network_rm.contains(&attachment.network));
         if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {
             options.network = Network::default();
         }
         attach_networks(options, self.network_add);
+
         self.shared.apply(options);
         Ok(())
     }

@@ -115,9 +115,11 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
         read_field(&mut parsed, &field)?;
     }
     let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = parsed;
+
     if target.is_empty() {
         return Err(ValueError::TargetMissing);
     }
+
     let kind = kind.unwrap_or_else(|| "volume".to_owned());
     let wrong_kind = |field: &str, kind| ValueError::OtherKind { field: field.to_owned(), kind };
     if kind != "bind" && propagation.is_some() {
@@ -129,6 +131,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     if kind != "tmpfs" && parsed.tmpfs.is_some() {
         return Err(wrong_kind("tmpfs-...", "tmpfs"));
     }
+
     let source = match kind.as_str() {
         "bind" if source.is_empty() => return Err(ValueError::PathMissing),
         "bind" => Source::Bind { path: source, propagation: propagation.unwrap_or_default() },
@@ -163,6 +166,7 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
         }
         _ => {}
     }
+
     let value = value.ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
     let invalid_value = || ValueError::Value { key: key.clone(), value: value.to_owned() };
     let tmpfs = parsed.tmpfs.unwrap_or_default();
@@ -190,6 +194,7 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
             return Err(ValueError::UnknownField { key, field });
         }
     }
+
     parsed.has_volume_options |= key.starts_with("volume-");
     Ok(())
 }
@@ -205,6 +210,7 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
         let published = number(published)?;
         return Ok(Port { protocol, target, published, is_mesh: false });
     }
+
     let mut port = Port { protocol: Protocol::Tcp, target: 0, published: 0, is_mesh: false };
     for field in text.split(',') {
         let pair = field.split_once('=');
@@ -222,6 +228,7 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
             }
         }
     }
+
     if port.target == 0 { Err(ValueError::TargetMissing) } else { Ok(port) }
 }
 

@@ -36,6 +36,7 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
     if text == NONE {
         return Ok(ExternalCa { url: None, certificate: None });
     }
+
     let mut protocol = None;
     let mut url = None;
     let mut certificate = None;
@@ -50,6 +51,7 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
             _ => return Err(ExternalCaError::Unknown(key.to_owned())),
         }
     }
+
     protocol.ok_or(ExternalCaError::NoProtocol)?;
     let url = Some(url.ok_or(ExternalCaError::NoUrl)?);
     Ok(ExternalCa { url, certificate })

@@ -166,22 +166,26 @@ impl SettingArgs {
         set_if_some(&mut spec.replicas, self.replicas);
         set_if_some(&mut spec.max_concurrent, self.max_concurrent);
         set_if_some(&mut spec.placement.max_per_node, self.replicas_max_per_node);
+
         set_if_some(&mut spec.restart.condition, self.restart_condition);
         set_if_some(&mut spec.restart.delay_ns, self.restart_delay);
         set_if_some(&mut spec.restart.attempts_max, self.restart_max_attempts);
         set_if_some(&mut spec.restart.window_ns, self.restart_window);
+
         set_if_some(&mut spec.update.parallelism, self.update_parallelism);
         set_if_some(&mut spec.update.delay_ns, self.update_delay);
         set_if_some(&mut spec.update.monitor_ns, self.update_monitor);
         set_if_some(&mut spec.update.on_failure, self.update_failure_action);
         set_if_some(&mut spec.update.failures_permille, self.update_max_failure_ratio);
         set_if_some(&mut spec.update.order, self.update_order);
+
         set_if_some(&mut spec.rollback.parallelism, self.rollback_parallelism);
         set_if_some(&mut spec.rollback.delay_ns, self.rollback_delay);
         set_if_some(&mut spec.rollback.monitor_ns, self.rollback_monitor);
         set_if_some(&mut spec.rollback.on_failure, self.rollback_failure_action);
         set_if_some(&mut spec.rollback.failures_permille, self.rollback_max_failure_ratio);
         set_if_some(&mut spec.rollback.order, self.rollback_order);
+
         let task = Arc::make_mut(&mut spec.task);
         set_parsed(&mut task.workdir, self.workdir, Workdir::parse, Workdir::default())?;
         let parse_hostname = |text: &str| Hostname::parse(text).map(Some);
@@ -191,11 +195,13 @@ impl SettingArgs {
         if let Some(user) = self.user {
             task.set_launch_settings(LaunchSettings { user, ..task.launch_settings() })?;
         }
+
         let mut update = task.follow.update();
         let mut signal = task.follow.signal();
         set_if_some(&mut update, self.secret_update);
         set_parsed(&mut signal, self.secret_signal, |text| Signal::parse(text).map(Some), None)?;
         task.follow = Follow::new(update, signal)?;
+
         set_if_some(&mut task.delivery, self.isolation);
         self.health.apply(task);
         Ok(())

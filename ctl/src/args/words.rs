@@ -13,6 +13,7 @@ pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     let mut word = None::<String>;
     let mut quote = None;
     let mut rest = text.chars();
+
     while let Some(c) = rest.next() {
         match (c, quote) {
             (_, Some(opening)) if c == opening => quote = None,
@@ -27,6 +28,7 @@ pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
             (other, _) => word.get_or_insert_default().push(other),
         }
     }
+
     words.extend(word);
     if quote.is_some() { Err(ParseArgError::Words) } else { Ok(Words(words)) }
 }

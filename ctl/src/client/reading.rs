@@ -33,8 +33,10 @@ impl Client {
         };
         let values: Vec<_> = references.iter().take(READ_BATCH_MAX).map(to_request).collect();
         let requested = values.len();
+
         let mut secrets = SecretsClient::new(self.channel.clone());
         let response = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
+
         let into_wiped = |wire: v1::PlainValue| {
             (
                 wire.name,
@@ -51,6 +53,7 @@ impl Client {
                 received.len()
             )));
         }
+
         let secrets =
             received.into_iter().map(|(name, number, version_index, is_object, value)| {
                 let name =

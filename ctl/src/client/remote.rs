@@ -90,6 +90,7 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
     let verifier =
         Arc::new(PinnedVerifier { line, algorithms: provider.signature_verification_algorithms });
     let key = PrivatePkcs8KeyDer::from(session.key.expose().to_vec());
+
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
@@ -99,13 +100,16 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerCon
         .map_err(io::Error::other)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
+
     let tcp = dial(&addr).await?;
     tcp.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER)?;
+
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
+
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let root = verifier.find_pinned_root(certificates).expect("the handshake verified the root");
     Ok(ManagerConnection { stream, addr, root })

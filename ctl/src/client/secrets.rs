@@ -150,8 +150,10 @@ impl Client {
             values: values.into_iter().map(new_value).collect(),
             request_id: random::bytes::<16>().to_vec(),
         });
+
         let response: v1::CreateSecretsResponse = self.send(class, "Create", request).await?;
         response.notices.iter().for_each(print_notices);
+
         if response.ids.len() == count && !response.ids.iter().any(String::is_empty) {
             Ok(response.ids)
         } else {
@@ -176,6 +178,7 @@ impl Client {
             is_object: rotation.content != Content::Raw,
             expires: rotation.expires,
         };
+
         let request = Wiped(v1::RotateSecretsRequest {
             versions: values.into_iter().map(new_version).collect(),
             keep_pending: !rotation.is_active || rotation.canary > 0,
@@ -187,6 +190,7 @@ impl Client {
             batch: None,
             request_id: random::bytes::<16>().to_vec(),
         });
+
         let response: v1::RotateSecretsResponse = self.send(class, "Rotate", request).await?;
         for warning in response.notices.iter().flat_map(|notices| &notices.warnings) {
             out::notice("warning: ", warning);
@@ -203,6 +207,7 @@ impl Client {
             let is_raw = rotation.content == Content::Raw;
             out::error_line(if is_raw { DATE_NOT_INHERITED } else { DATE_INHERITED });
         }
+
         if response.numbers.len() == count {
             Ok(response.numbers)
         } else {

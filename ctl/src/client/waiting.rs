@@ -53,6 +53,7 @@ impl Client {
         if self.has_warned.swap(true, Ordering::Relaxed) {
             return;
         }
+
         let mut swarm = self.swarm();
         let mut status = pin!(swarm.status(v1::StatusRequest {}));
         let lacks_leader = match timeout(STATUS_TIMEOUT, &mut status).await {
@@ -67,6 +68,7 @@ impl Client {
                 true
             }
         };
+
         if lacks_leader && self.host.offers_stale() {
             out::error_line(format_args!("{WAITING_FOR_LEADER}; {STALE_ADVICE}"));
         } else if lacks_leader {

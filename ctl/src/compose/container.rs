@@ -65,6 +65,7 @@ pub(super) fn volume(
             ..Volume::default()
         });
     }
+
     node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
     let name = read_optional(node, "name", |name| name.text())?;
     if let Some(external) = node.member("external") {
@@ -74,6 +75,7 @@ pub(super) fn volume(
             return Ok(Volume { name, ..Volume::default() });
         }
     }
+
     let options =
         read_optional(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
     Ok(Volume {
@@ -97,11 +99,13 @@ pub(super) fn read(
 ) -> Result<ContainerOptions, ComposeError> {
     let texts =
         |name: &str| Ok(read_optional(node, name, |member| member.texts())?.unwrap_or_default());
+
     let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
     let (limits, reserved) = match &resources {
         Some(resources) => read_resources(resources)?,
         None => Default::default(),
     };
+
     let mut mounts = Vec::new();
     for mount in read_optional(node, "volumes", |list| list.list())?.unwrap_or_default() {
         mounts.push(read_mount(&mount, top_level)?);
@@ -113,10 +117,12 @@ pub(super) fn read(
             );
         }
     }
+
     let mut ports = Vec::new();
     for port in read_optional(node, "ports", |list| list.list())?.unwrap_or_default() {
         ports.push(read_port(&port, warnings)?);
     }
+
     let hosts = match node.member("extra_hosts") {
         Some(hosts) if hosts.is_mapping() => {
             let pairs = hosts.pairs()?.into_iter();
@@ -125,6 +131,7 @@ pub(super) fn read(
         Some(hosts) => hosts.texts()?.iter().map(|host| host.replacen('=', ":", 1)).collect(),
         None => Vec::new(),
     };
+
     Ok(ContainerOptions {
         labels: checked_labels(node.member("labels"), context.stack)?,
         mounts,
@@ -218,6 +225,7 @@ pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), Co
             pids: pids.unwrap_or(0),
         })
     };
+
     let limits = read_optional(node, "limits", read)?.unwrap_or_default();
     Ok((limits, read_optional(node, "reservations", read)?.unwrap_or_default()))
 }
@@ -265,6 +273,7 @@ fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mou
         [source, target, mode] => (source, target, mode),
         _ => return Err(node.type_error("[SOURCE:]TARGET[:MODE]")),
     };
+
     let mut is_read_only = false;
     let mut skips_copy = false;
     for word in mode.split(',') {
@@ -276,6 +285,7 @@ fn short_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Mou
             _ => return Err(node.type_error("[SOURCE:]TARGET[:ro]")),
         }
     }
+
     let source = match source {
         "" => Source::Volume(Volume { skips_copy, ..Volume::default() }),
         path if path.starts_with('/') => {
@@ -370,9 +380,11 @@ fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, Co
     } else {
         node.text()?
     };
+
     if has_mesh && !warnings.iter().any(|warning| warning == MESH) {
         warnings.push(MESH.to_owned());
     }
+
     let port = parse_port(&text).map_err(|_| invalid_port())?;
     Ok(Port { is_mesh: has_mesh, ..port })
 }

@@ -44,6 +44,7 @@ impl Networks {
                 Vec::new(),
             ));
         }
+
         let mut joined = Vec::new();
         match service.member("networks") {
             Some(networks) if networks.is_mapping() => {
@@ -58,12 +59,14 @@ impl Networks {
             }
             None => {}
         }
+
         if joined.is_empty() {
             joined.push((DEFAULT.to_owned(), Vec::new()));
         }
         // Sort the networks, so that merely reordering them in the file does not change the spec
         // and restart every task.
         joined.sort();
+
         let mut network = Network::default();
         let mut attachments = Vec::new();
         for (network_key, mut aliases) in joined {

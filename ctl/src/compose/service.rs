@@ -83,6 +83,7 @@ pub(super) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<StackService, ComposeError> {
     check_service_keys(node, warnings)?;
+
     let default = Stop::default();
     let mut task = TaskSpec {
         command: words(node, "command")?,
@@ -100,6 +101,7 @@ pub(super) fn read(
         health: node.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
         ..TaskSpec::default()
     };
+
     let mut start = read_image_and_options(key, node, top_level, context, warnings)?;
     if start.image.is_empty() {
         // Without an image, the entrypoint is just the start of the command.
@@ -110,9 +112,11 @@ pub(super) fn read(
         }
     }
     task.set_launch_settings(start).map_err(|error| node.value_error(error))?;
+
     let extension = node.member("x-coffer");
     let registry =
         extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
+
     let name = ServiceName::parse(&format!("{}_{key}", context.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| node.value_error(error))?, task);
     if let Some(rule) = node.member("restart") {
@@ -123,6 +127,7 @@ pub(super) fn read(
         Some(deploy) => read_deploy(&deploy, context.stack, &mut spec)?,
         None => spec.labels = checked_labels(None, context.stack)?,
     }
+
     Ok(StackService {
         spec,
         registry,
@@ -153,6 +158,7 @@ fn read_image_and_options(
         user: text("user")?,
         ..LaunchSettings::default()
     };
+
     let options = &mut start.options;
     if start.image.is_empty() {
         let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
@@ -175,6 +181,7 @@ fn read_image_and_options(
         (options.network, options.networks) =
             top_level.networks.read_service_networks(key, node, warnings)?;
     }
+
     container::read_streams(node, options)?;
     warnings.extend(start.drop_stream_options().map(|reason| format!("{}: {reason}", node.path())));
     Ok(start)
@@ -243,6 +250,7 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         "start_interval",
         "disable",
     ])?;
+
     let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
     let is_off = node.member("disable").map(|flag| flag.boolean()).transpose()?.unwrap_or(false);
     let shell_command = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
@@ -260,9 +268,11 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         }
         None => Vec::new(),
     };
+
     if is_off {
         return Ok(None);
     }
+
     let default = Health::new(test);
     let retries = node.member("retries").map(|retries| retries.small_number()).transpose()?;
     Ok(Some(Health {
@@ -292,16 +302,19 @@ fn read_deploy(
         "placement",
         "endpoint_mode",
     ])?;
+
     spec.labels = checked_labels(node.member("labels"), stack)?;
     let mode = node.member("mode");
     let mode = mode.map(|mode| mode.word("replicated, global, replicated-job or global-job"));
     spec.mode = mode.transpose()?.unwrap_or_default();
+
     let replicas = node.member("replicas");
     if spec.is_global() && replicas.is_some() {
         return Err(node.type_error("specified without replicas when its mode is global"));
     }
     let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
     spec.replicas = if spec.is_global() { 0 } else { replicas };
+
     let rules = |name: &str| {
         node.member(name).map(|rules| read_rules(&rules)).transpose().map(Option::unwrap_or_default)
     };
@@ -310,6 +323,7 @@ fn read_deploy(
     if let Some(policy) = node.member("restart_policy") {
         spec.restart = read_restart_policy(&policy)?;
     }
+
     match node.member("placement") {
         Some(placement) => read_placement(&placement, spec),
         None => Ok(()),
@@ -325,6 +339,7 @@ fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
         "max_failure_ratio",
         "order",
     ])?;
+
     let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
     let action = node.member("failure_action");
     let action = action.map(|action| action.word("pause, continue or rollback")).transpose()?;
@@ -332,6 +347,7 @@ fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
     let order = order.map(|order| order.word("stop-first or start-first")).transpose()?;
     let ratio = node.member("max_failure_ratio").map(|ratio| ratio.permille()).transpose()?;
     let parallelism = node.member("parallelism").map(|number| number.number()).transpose()?;
+
     let default = UpdateRules::default();
     Ok(UpdateRules {
         parallelism: parallelism.unwrap_or(default.parallelism),
@@ -399,11 +415,13 @@ fn read_extension(
     task: &mut TaskSpec,
 ) -> Result<Option<GrantRequest>, ComposeError> {
     node.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret", "certs"])?;
+
     let update = node.member("secret_update");
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
     let signal = parse_optional(node, "secret_signal", Signal::parse)?;
     task.follow =
         Follow::new(update.unwrap_or_default(), signal).map_err(|error| node.value_error(error))?;
+
     if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
     }
@@ -412,6 +430,7 @@ fn read_extension(
         // Reordering the list must not replace the tasks.
         task.certificates.sort_by(|a, b| a.target.cmp(&b.target));
     }
+
     let registry = node.member("registry_secret").map(|secret| {
         // The registry secret is not mounted, so it is referenced by its name in the cluster rather
         // than by a key in the Compose file.
@@ -449,11 +468,13 @@ fn grants(
             node.check_keys(&["source", "target", "uid", "gid", "mode", "field"])?;
             text("source")?.ok_or_else(|| node.type_error("a mapping with a source"))?
         };
+
         let definition = declared.iter().find(|value| value.key == key);
         let value = definition.ok_or_else(|| {
             let path = node.path().to_owned();
             ComposeError::Undefined { path, class, name: key.clone() }
         })?;
+
         let mode = node.member("mode").map(|mode| {
             if mode.is_text() {
                 parse_mode(&mode.text()?).map_err(|_| mode.type_error("a mode such as 0440"))
@@ -469,6 +490,7 @@ fn grants(
             }
             (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
         };
+
         Ok(GrantRequest {
             is_delivery_only: false,
             source: value.name.clone(),
@@ -481,6 +503,7 @@ fn grants(
             variable: None,
         })
     };
+
     let mut grants: Vec<_> = list.list()?.iter().map(parse_grant).collect::<Result<_, _>>()?;
     grants.sort_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
     Ok(grants)

@@ -74,6 +74,7 @@ impl<'a> Variables<'a> {
     fn expand_text(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
         let mut filled = String::with_capacity(text.len());
         let mut rest = text;
+
         while let Some((before, after)) = rest.split_once('$') {
             filled.push_str(before);
             rest = match after.chars().next() {
@@ -93,6 +94,7 @@ impl<'a> Variables<'a> {
                 }
             };
         }
+
         filled.push_str(rest);
         Ok(filled)
     }
@@ -102,6 +104,7 @@ impl<'a> Variables<'a> {
         if depth == DEPTH_MAX {
             return Err(ExpandError::Syntax);
         }
+
         let (name, modifier) = split_name(body).ok_or(ExpandError::Syntax)?;
         let current = (self.lookup)(name);
         let (current, modifier) = match modifier.strip_prefix(':') {
@@ -112,6 +115,7 @@ impl<'a> Variables<'a> {
             Some(_) => return Err(ExpandError::Syntax),
             None => (current, modifier),
         };
+
         let mut chars = modifier.chars();
         let operator = chars.next();
         let word = chars.as_str();
