@@ -51,6 +51,7 @@ pub(crate) fn create_superblock(
         let gid = rustix::process::getegid();
         (uid.as_raw(), gid.as_raw())
     };
+
     let (uid, gid) = owner.unwrap_or_else(current_ids);
     let uid = uid.to_string();
     let gid = gid.to_string();
@@ -63,6 +64,7 @@ pub(crate) fn create_superblock(
     ] {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value)?;
     }
+
     // Without `default_permissions`, we would have to check modes and groups ourselves, but the
     // kernel does not send us the caller's groups.
     for flag in ["ro", "default_permissions"] {
@@ -71,6 +73,7 @@ pub(crate) fn create_superblock(
     if owner.is_none() {
         rustix::mount::fsconfig_set_flag(context.as_fd(), "allow_other")?;
     }
+
     rustix::mount::fsconfig_create(context.as_fd())?;
     Ok(context)
 }

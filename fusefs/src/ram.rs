@@ -251,6 +251,7 @@ impl RamFiles {
             if !linked.insert(name) || stale.remove(name) {
                 continue;
             }
+
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
             let owner = Uid::from_raw(file.uid);
             let group = Gid::from_raw(file.gid);
@@ -263,6 +264,7 @@ impl RamFiles {
                 flags,
             ))?;
         }
+
         for name in stale {
             rustix::fs::unlinkat(&self.root, name, AtFlags::empty())?;
         }
@@ -393,6 +395,7 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = Mode::RUSR | Mode::WUSR;
     let fd = rustix::fs::openat(directory, file.name.as_str(), flags, private)?;
+
     let mut rest = file.content.expose();
     while !rest.is_empty() {
         let written = rustix::io::retry_on_intr(|| rustix::io::write(&fd, rest))?;
@@ -401,10 +404,12 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
         }
         rest = rest.get(written..).unwrap_or_default();
     }
+
     let owner = Uid::from_raw(file.uid);
     let group = Gid::from_raw(file.gid);
     ignore_chown_denied(rustix::fs::fchown(&fd, Some(owner), Some(group)))?;
     rustix::fs::fchmod(&fd, Mode::from_raw_mode(file.mode & 0o777))?;
+
     let modified = timespec(file.modified_ns);
     let times = Timestamps { last_access: modified, last_modification: modified };
     rustix::fs::utimensat(directory, file.name.as_str(), &times, AtFlags::SYMLINK_NOFOLLOW)?;

@@ -165,12 +165,14 @@ impl FileSystem {
             tree.admit(id, namespace).ok();
             tree.hold_open(id);
         }
+
         let parts = ServerParts::new(tree, &options);
         // The kernel sends `FUSE_INIT` only once per connection, but `fuser` requires a handshake,
         // so perform it on a fake device.
         let (fake_device, kernel) =
             mount::fake_device(saved.capabilities).map_err(StartError::Device)?;
         let session = perform_handshake(parts.server(), fake_device, options.threads)?;
+
         let switched = if can_resend(saved.capabilities) {
             // Switch to the real device and ask the kernel to resend pending requests. This must
             // happen before serving starts, or a request could be answered twice.
@@ -181,6 +183,7 @@ impl FileSystem {
         };
         switched.map_err(StartError::Device)?;
         drop(kernel);
+
         let resumed = Self::serve(session, parts, saved.device, saved.root, saved.namespace)?;
         // Wake all waiters, since they may have missed a change.
         saved.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
@@ -199,10 +202,12 @@ impl FileSystem {
             KernelNotifier::new(session.notifier(), device_copy).map_err(StartError::Thread)?,
         );
         handshake.forgets_names.store(kernel.invalidate_names().is_ok(), Ordering::Relaxed);
+
         let session = session.spawn().map_err(StartError::Thread)?;
         let abort_handle = Arc::new(AbortHandle::open(&root));
         start_notifier(Arc::clone(&kernel), Arc::clone(&invalidations), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
+
         let shared =
             single_subtree.is_none().then(|| prepare_shared_root(&root, namespace)).transpose()?;
         let capabilities = handshake.capabilities.load(Ordering::Relaxed);

@@ -380,6 +380,7 @@ impl Tree {
             });
         };
         let name = str::from_utf8(name).map_err(|_| FsError::NoEntry)?;
+
         if name == SET_DIRECTORY {
             return self.lookup_revision_directory(parent, directory.subtree);
         }
@@ -389,6 +390,7 @@ impl Tree {
             let ino = subtree.ok_or(FsError::NoEntry)?.events;
             return Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true });
         }
+
         let ino = directory.listing.get(name).ok_or(FsError::NoEntry)?.ino;
         Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true })
     }
@@ -420,6 +422,7 @@ impl Tree {
             gid: 0,
             modified_ns,
         };
+
         if ino == ROOT {
             return Ok(dir_attributes(0, 0o555));
         }
@@ -435,6 +438,7 @@ impl Tree {
             // As with files in `/proc`, the size is unknown until the file is read.
             return Ok(Attributes { is_directory: false, ..dir_attributes(0, 0o444) });
         }
+
         match self.leaves.get(&ino) {
             Some(leaf) => leaf.attributes(ino).ok_or(FsError::Stale),
             None => match self.superseded.attributes.get(&ino) {

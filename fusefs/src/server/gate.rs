@@ -72,6 +72,7 @@ impl Gate {
         if !is_retry {
             return self.tree().lookup(parent, name);
         }
+
         // Look up and pin under one lock, or the version could disappear in between.
         let result = {
             let mut tree = self.tree_mut();
@@ -83,6 +84,7 @@ impl Gate {
             }
             result
         };
+
         let previous_pin = match result {
             Ok(entry) if entry.attributes.is_directory => None,
             Ok(entry) => self.retries.lock().set_pinned_node(caller.tid, entry.attributes.ino, now),
@@ -124,10 +126,12 @@ impl Gate {
             audit::notify(self.observer.as_ref(), open_record(target, caller, outcome));
             return Err(FsError::AccessDenied);
         }
+
         if !is_pinned {
             // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
+
         match audit::notify(self.observer.as_ref(), open_record(target, caller, outcome)) {
             RecordStatus::Kept => Ok(()),
             RecordStatus::Lost => {

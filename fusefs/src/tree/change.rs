@@ -41,11 +41,14 @@ impl Tree {
             return Err(PublishError::AlreadyPublished);
         }
         let files = index_by_name(files)?;
+
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
         let empty = Directory { subtree: id, listing: Arc::default(), modified_ns: 0 };
         self.directories.insert(top, empty);
+
         let events = self.claim(Domain::Events, &[&id.number().to_le_bytes()], |_| false);
         self.events.insert(events, id);
+
         let set = self.find_or_create_revision(id, &files);
         let subtree = Subtree {
             top,
@@ -58,6 +61,7 @@ impl Tree {
             leaves: BTreeSet::new(),
             summary: OnceLock::new(),
         };
+
         self.subtrees.insert(id, subtree);
         self.install_files(id, &files);
         Ok(())
@@ -109,6 +113,7 @@ impl Tree {
         let Some(subtree) = self.subtrees.get_mut(&id) else { return change };
         subtree.changes = subtree.changes.saturating_add(1);
         subtree.summary.take();
+
         let is_target =
             |leaf: &Leaf| leaf.identity.object == object && leaf.identity.version == version;
         let revoked: BTreeSet<Ino> = subtree
@@ -117,12 +122,14 @@ impl Tree {
             .filter(|ino| self.leaves.get(ino).is_some_and(is_target))
             .copied()
             .collect();
+
         for directory in self.directories.values_mut().filter(|directory| directory.subtree == id) {
             if directory.listing.files().any(|ino| revoked.contains(&ino)) {
                 directory.listing =
                     Arc::new(directory.listing.filter_files(|ino| !revoked.contains(&ino)));
             }
         }
+
         for ino in revoked {
             self.revoke_leaf(id, ino, &mut change);
         }
@@ -221,6 +228,7 @@ impl Tree {
         // A new directory is not cached yet, so it needs no invalidation.
         changed.extend(old_listing.as_ref().map(|_| directory));
         let old_listing = old_listing.unwrap_or_default();
+
         let mut entries = Vec::new();
         for (name, contents) in group_by_first_component(files) {
             let (ino, is_directory) = match contents {
@@ -236,11 +244,13 @@ impl Tree {
             };
             entries.push(Entry { name: name.into(), ino, is_directory });
         }
+
         let listing = Arc::new(Listing::from_sorted(entries.into_iter()));
         let subdirs: BTreeSet<Ino> = listing.directories().collect();
         changed.extend(
             self.remove_directories(old_listing.directories().filter(|ino| !subdirs.contains(ino))),
         );
+
         if let Some(subtree) = self.subtrees.get_mut(&id) {
             subtree.leaves.extend(listing.files());
         }
@@ -271,6 +281,7 @@ impl Tree {
             inputs_hash: file.inputs_hash,
             modified_ns: file.modified_ns,
         };
+
         let ino = self.claim_leaf(id, &identity);
         let existing = self.leaves.remove(&ino);
         let mode = file.mode & 0o777;
@@ -279,6 +290,7 @@ impl Tree {
         {
             changed.push(ino);
         }
+
         // Keep the version's original contents, since a reader may be partway through them.
         let original = existing.as_ref().and_then(Leaf::content).map(Arc::clone);
         let content = original.unwrap_or_else(|| Arc::clone(&file.content));
@@ -292,6 +304,7 @@ impl Tree {
             opens: existing.as_ref().map_or(0, |existing| existing.opens),
             is_paged: existing.map_or_else(AtomicBool::default, |existing| existing.is_paged),
         };
+
         self.leaves.insert(ino, leaf);
         ino
     }
@@ -302,6 +315,7 @@ impl Tree {
     fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
+
         let older = subtree.older.iter().map(|revision| revision.directory);
         let previous = subtree.previous.map(|revision| revision.directory);
         for ino in self.directories_below(older.clone().chain(previous)) {
@@ -311,11 +325,13 @@ impl Tree {
                 directory.listing.filter_files(|ino| leaves.get(&ino).is_some_and(is_granted));
             directory.listing = Arc::new(remaining);
         }
+
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
         let listed: BTreeSet<Ino> = self.files_below(sets.chain([subtree.top])).collect();
         let unlisted: Vec<Ino> = subtree.leaves.difference(&listed).copied().collect();
         let reachable: BTreeSet<Ino> = self.files_below(older).collect();
         let changes = subtree.changes;
+
         for ino in unlisted {
             match self.leaves.get_mut(&ino) {
                 Some(leaf) if is_granted(leaf) && (leaf.opens > 0 || reachable.contains(&ino)) => {
