@@ -71,6 +71,7 @@ impl<'a> Certificate<'a> {
         let Ok((rest, parsed)) = X509Certificate::from_der(der) else {
             return Err(CertificateError::Malformed);
         };
+
         // The outer algorithm field is not signed, so it must match the inner one.
         let is_well_formed = rest.is_empty()
             && parsed.version == X509Version::V3
@@ -82,6 +83,7 @@ impl<'a> Certificate<'a> {
         if !is_serial(parsed.raw_serial()) {
             return Err(CertificateError::Serial);
         }
+
         let key = AuthorityKey::from_spki(parsed.public_key()).map_err(CertificateError::Key)?;
         let scheme = SignatureScheme::from_identifier(&parsed.signature_algorithm)
             .ok_or(CertificateError::Algorithm)?;
@@ -89,18 +91,21 @@ impl<'a> Certificate<'a> {
         if !scheme.is_canonical(der, signed, &parsed.signature_value.data) {
             return Err(CertificateError::Malformed);
         }
+
         if !parsed.extensions().iter().all(|extension| {
             is_supported(extension.parsed_extension())
                 || (!extension.critical && is_ignorable(extension.parsed_extension()))
         }) {
             return Err(CertificateError::Extension);
         }
+
         let to_secs = |secs: i64| u64::try_from(secs).map_err(|_| CertificateError::Dates);
         let not_before_secs = to_secs(parsed.validity().not_before.timestamp())?;
         let not_after_secs = to_secs(parsed.validity().not_after.timestamp())?;
         if not_after_secs < not_before_secs {
             return Err(CertificateError::Dates);
         }
+
         Ok(Self { parsed, key, not_before_secs, not_after_secs, scheme })
     }
 

@@ -64,6 +64,7 @@ pub fn issue_crl(
     if root.key != root_key.authority_key() {
         return Err(CrlError::RootKey);
     }
+
     let expiry_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
     // This is a closure because rcgen's time type cannot be named in this crate.
     #[expect(
@@ -73,6 +74,7 @@ pub fn issue_crl(
     let to_time = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(TIMESTAMP_SECS_MAX))
     };
+
     let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
         serial_number: SerialNumber::from_slice(revoked.serial),
         revocation_time: to_time(revoked.at_secs),
@@ -87,6 +89,7 @@ pub fn issue_crl(
         revoked_certs: revoked.collect(),
         key_identifier_method: KeyIdMethod::PreSpecified(root.key.identifier()),
     };
+
     let issuer = Issuer::from_ca_cert_der(&root_der.into(), root_key);
     let issuer = issuer.map_err(CrlError::Make)?;
     let list = params.signed_by(&issuer).map_err(CrlError::Make)?;

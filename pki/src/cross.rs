@@ -55,31 +55,37 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let issuer_der = single_der(plan.issuer_pem)?;
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(CrossError::Root)?;
+
     for root in [&subject, &issuer] {
         root.check_validity(plan.now_secs).map_err(|error| match error {
             ValidityError::Early { secs } => CrossError::NotYetValid { secs },
             ValidityError::Late { secs } => CrossError::Expired { secs },
         })?;
     }
+
     if issuer.key != issuer_key.authority_key() {
         return Err(CrossError::Key);
     }
     if subject.key == issuer.key {
         return Err(CrossError::SameKey);
     }
+
     // If the two roots had the same subject, a verifier could not tell them apart when building a
     // certificate path.
     if subject.parsed.subject().as_raw() == issuer.parsed.subject().as_raw() {
         return Err(CrossError::SameName);
     }
+
     let mut params = params_from_root(&subject).ok_or(CrossError::Name)?;
     params.use_authority_key_identifier_extension = true;
     let begin_secs = subject.not_before_secs.max(issuer.not_before_secs);
     let expiry_secs = subject.not_after_secs.min(issuer.not_after_secs);
     profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, expiry_secs);
+
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
     let certificate = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
+
     // Check that the names are unchanged. rcgen decodes and re-encodes them, which alters some
     // names.
     let cross = Certificate::read_authority(certificate.der()).map_err(|_| CrossError::Name)?;

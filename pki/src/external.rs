@@ -102,6 +102,7 @@ pub fn build_sign_request(requested: &RequestedIdentity<'_>, request: &[u8]) -> 
 pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
     let der = single_der(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
+
     let mut subject = serde_json::Map::new();
     let mut names = serde_json::Map::new();
     for attribute in root.parsed.subject().iter_attributes() {
@@ -112,10 +113,12 @@ pub fn build_cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>)
         target.insert(field.to_owned(), text);
     }
     subject.insert("names".to_owned(), json!([names]));
+
     let mut params = cross::params_from_root(&root)?;
     params.is_ca = IsCa::NoCa;
     params.key_usages.clear();
     let request = params.serialize_request(subject_key).ok()?.pem().ok()?;
+
     let ca_extension = json!({ "id": "2.5.29.19", "critical": true, "value": "30030101ff" });
     let body = json!({
         "hosts": [],
@@ -144,6 +147,7 @@ pub fn parse_cross_response(
     let cross = Certificate::read_authority(&cross_der).map_err(root_error)?;
     let subject = Certificate::read_authority(&subject_der).map_err(root_error)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(root_error)?;
+
     if cross.key != subject.key {
         return Err(CaResponseError::Key);
     }
@@ -151,12 +155,14 @@ pub fn parse_cross_response(
     if cross.parsed.subject().as_raw() != subject.parsed.subject().as_raw() {
         return Err(CaResponseError::Subject);
     }
+
     if !cross.names_issuer(&issuer) || !cross.is_signed_by(&issuer) {
         return Err(CaResponseError::Certificate(IdentityError::Signature));
     }
     if cross.check_validity(now_secs).is_err() {
         return Err(CaResponseError::Due);
     }
+
     Ok(pem::format(pem::CERTIFICATE, &cross_der))
 }
 
@@ -180,6 +186,7 @@ pub fn parse_response(
     let der = extract_certificate(response)?;
     let claim = identity::verify_chain(&[&der], root_pem, now_secs)
         .map_err(CaResponseError::Certificate)?;
+
     if claim.key != public_key.digest() {
         return Err(CaResponseError::Key);
     }
@@ -191,6 +198,7 @@ pub fn parse_response(
     if !has_names(&der, &requested.role.names(requested.node)) {
         return Err(CaResponseError::Names);
     }
+
     let left_secs = claim.not_after_secs.saturating_sub(now_secs);
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
         return Err(CaResponseError::Lifetime { left_secs });
@@ -198,6 +206,7 @@ pub fn parse_response(
     if renewal::due_secs(&claim, 0, now_secs) <= now_secs {
         return Err(CaResponseError::Due);
     }
+
     Ok(pem::format(pem::CERTIFICATE, &der))
 }
 

@@ -117,13 +117,16 @@ pub fn import(
     if !rest.is_empty() {
         return Err(ImportError::Malformed);
     }
+
     require_form(&parsed)?;
     require_ca_extensions(&parsed)?;
     require_name(&parsed)?;
+
     let root = Certificate::read_authority(&der).map_err(ImportError::Certificate)?;
     if !root.names_issuer(&root) || !root.is_signed_by(&root) {
         return Err(ImportError::NotSelfSigned);
     }
+
     root.check_validity(request.now_secs).map_err(|error| match error {
         ValidityError::Early { secs } => ImportError::NotYetValid { secs },
         ValidityError::Late { secs } => ImportError::Expired { secs },
@@ -132,6 +135,7 @@ pub fn import(
     if left_secs < ROOT_LEFT_MIN_SECS {
         return Err(ImportError::TooSoon { left_secs });
     }
+
     let current_der = single_der(request.current_pem)?;
     let current = Certificate::read_authority(&current_der).map_err(ImportError::Certificate)?;
     if root.key == current.key {
@@ -140,6 +144,7 @@ pub fn import(
     if root.names_issuer(&current) {
         return Err(ImportError::NameInUse);
     }
+
     request.key_pem.map(|key| validate_key(request, key, &root.key, random)).transpose()
 }
 

@@ -151,17 +151,20 @@ impl Record {
             not_after_secs,
             serial,
         } = &self.summary;
+
         let (kind, id) = match subject {
             Subject::Unread => (0, ""),
             Subject::Authority => (1, ""),
             Subject::Node { id, role: Role::Worker } => (2, id.as_str()),
             Subject::Node { id, role: Role::Manager } => (3, id.as_str()),
         };
+
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.at_secs.to_le_bytes());
         bytes.push(kind);
         push_short(&mut bytes, id.as_bytes());
+
         bytes.extend_from_slice(&certificate.0);
         bytes.extend_from_slice(&key.0);
         bytes.extend_from_slice(&not_before_secs.to_le_bytes());
@@ -183,8 +186,10 @@ impl Record {
         if take(&mut rest)? != [VERSION] {
             return None;
         }
+
         let number = u64::from_le_bytes(take(&mut rest)?);
         let at_secs = u64::from_le_bytes(take(&mut rest)?);
+
         let [kind] = take(&mut rest)?;
         let id = std::str::from_utf8(take_short(&mut rest)?).ok()?;
         let node = |role| is_id(id).then(|| Subject::Node { id: id.to_owned(), role });
@@ -195,14 +200,17 @@ impl Record {
             3 => node(Role::Manager)?,
             _ => return None,
         };
+
         let certificate = Digest(take(&mut rest)?);
         let key = Digest(take(&mut rest)?);
         let not_before_secs = u64::from_le_bytes(take(&mut rest)?);
         let not_after_secs = u64::from_le_bytes(take(&mut rest)?);
         let serial = take_short(&mut rest)?;
         let chain = Digest(rest.try_into().ok()?);
+
         let is_serial = serial.len() <= SERIAL_BYTES && serial.first() != Some(&0);
         let serial = is_serial.then(|| serial.to_vec())?;
+
         let summary = CertificateSummary {
             subject,
             certificate,
@@ -245,12 +253,14 @@ pub fn verify<'a>(
 ) -> Result<Option<u64>, ChainError> {
     let mut first = None;
     let mut previous = (0, CHAIN_START);
+
     for record in records {
         let number = record.number;
         if first.is_none() && number != 1 {
             (first, previous) = (Some(number), (number, record.chain));
             continue;
         }
+
         first = first.or(Some(number));
         let next = previous.0.saturating_add(1);
         if number != next {
@@ -261,6 +271,7 @@ pub fn verify<'a>(
         }
         previous = (number, record.chain);
     }
+
     match previous {
         (last, _) if last < count => Err(ChainError::Missing { number: last.saturating_add(1) }),
         (last, chain) if (last, chain) != (count, head) => Err(ChainError::Head),

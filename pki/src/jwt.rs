@@ -100,6 +100,7 @@ impl<'a> Jwt<'a> {
         if text.len() > JWT_BYTES_MAX {
             return Err(JwtError::TooLarge);
         }
+
         let parse_object = |part| json::parse_object(&pem::decode_url(part)?);
         let parts = text.rsplit_once('.').and_then(|(signed, signature)| {
             let (header, claims) = signed.split_once('.')?;
@@ -111,11 +112,13 @@ impl<'a> Jwt<'a> {
             ))
         });
         let (signed, header, claims, signature) = parts.ok_or(JwtError::Malformed)?;
+
         if header.contains_key("crit") || header.contains_key("zip") {
             return Err(JwtError::Extension);
         }
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(Algorithm::parse);
         let algorithm = algorithm.ok_or(JwtError::Algorithm)?;
+
         let is_jwt = |value: &Value| {
             TYPES
                 .iter()
@@ -124,6 +127,7 @@ impl<'a> Jwt<'a> {
         if !header.get("typ").is_none_or(is_jwt) {
             return Err(JwtError::Type);
         }
+
         let key_id = header.get("kid").map(|id| id.as_str().ok_or(JwtError::Malformed));
         let key_id = key_id.transpose()?.map(str::to_owned);
         Ok(Self { signed, signature, algorithm, key_id, claims })

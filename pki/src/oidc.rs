@@ -127,10 +127,12 @@ impl DeviceCodes {
         };
         let device_code = code("device_code", DEVICE_CODE_BYTES_MAX)?;
         let user_code = code("user_code", USER_CODE_BYTES_MAX)?;
+
         // Google uses the second name.
         let url = ["verification_uri", "verification_url"]
             .into_iter()
             .find_map(|name| HttpsUrl::parse(fields.get(name)?.as_str()?).ok());
+
         let secs = |name, default| fields.get(name).and_then(Value::as_u64).unwrap_or(default);
         Ok(Self {
             device_code,

@@ -38,6 +38,7 @@ pub fn pem_to_der(pem: &str) -> Result<Vec<Vec<u8>>, PemError> {
 pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let begin = format!("-----BEGIN {kind}-----");
     let end = format!("-----END {kind}-----");
+
     let mut bodies = Vec::new();
     let mut current_block = None::<String>;
     for (line, text) in (1..).zip(pem.lines()) {
@@ -53,6 +54,7 @@ pub(crate) fn decode_blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemEr
             Some(_) => return Err(PemError::Base64 { line }),
         };
     }
+
     match (current_block, bodies.is_empty()) {
         (Some(_), _) => Err(PemError::MissingEnd),
         (None, true) => Err(PemError::Empty),

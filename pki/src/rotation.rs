@@ -289,11 +289,13 @@ impl Rotation {
         };
         let (counted, stale): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|(_, node)| is_counted(node));
+
         let has_trust = |node: &NodeProgress| node.ack >= self.expected_ack();
         let trusting = counted.iter().filter(|(_, node)| has_trust(node)).count();
         let signer = self.signer();
         let certified = counted.iter().filter(|(_, node)| node.issuer == signer).count();
         let step = self.next_action(&counted, trusting, certified, now_secs);
+
         let is_missing = |node: &NodeProgress| match self.phase {
             Phase::Prepared => false,
             Phase::Trusting | Phase::Withdrawing => !has_trust(node),
@@ -302,6 +304,7 @@ impl Rotation {
         };
         let missing = counted.iter().filter(|(_, node)| is_missing(node));
         let missing = missing.map(|(id, _)| (*id).clone()).collect();
+
         let stale = stale.into_iter().map(|(id, _)| id.clone()).collect();
         RotationEvaluation { step, counted: counted.len(), trusting, certified, missing, stale }
     }
@@ -380,6 +383,7 @@ impl Rotation {
         };
         let (renewing, mut batch): (Vec<_>, Vec<_>) =
             remaining.partition(|(_, node)| is_renewing(node));
+
         let is_compromised = self.mode == RotationMode::Compromised;
         if !is_compromised
             && (!renewing.is_empty()
@@ -387,10 +391,12 @@ impl Rotation {
         {
             batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
         }
+
         batch.sort_by_key(|(id, node)| (node.rank, *id));
         if !is_compromised {
             batch.truncate(CONCURRENT_RENEWALS_MAX.saturating_sub(renewing.len()));
         }
+
         if batch.is_empty() {
             return RotationAction::Wait;
         }

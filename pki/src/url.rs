@@ -44,15 +44,18 @@ impl HttpsUrl {
         if !rest.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
             return Err(UrlError::Character);
         }
+
         let (authority, target) = match rest.split_once('/') {
             Some((authority, path)) => (authority, format!("/{path}")),
             None => (rest, "/".to_owned()),
         };
+
         let (host, port) = split_host_port(authority).ok_or(UrlError::Port)?;
         let is_host_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.:".contains(&byte);
         if host.is_empty() || !host.bytes().all(is_host_char) {
             return Err(UrlError::Host);
         }
+
         let text = text.to_owned();
         let authority = authority.to_owned();
         let host = host.to_owned();

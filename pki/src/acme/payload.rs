@@ -92,6 +92,7 @@ impl<'a> Operation<'a> {
         let body = parse_object("the payload", if is_read { b"{}" } else { payload })?;
         let body = Object(&body);
         let deactivates = body.member("status", Value::as_str)? == Some("deactivated");
+
         let path: Vec<_> = path(url).unwrap_or_default().splitn(4, '/').collect();
         Ok(match path[..] {
             ["new-account"] => parse_new_account(body)?,
@@ -179,6 +180,7 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
     if body.member("notBefore", Some)?.is_some() {
         return Err(malformed("'notBefore' is not supported: certificates are valid immediately"));
     }
+
     let parse_identifier = |entry: &Value| {
         Some(Identifier {
             kind: as_printable_string(entry.get("type")?)?,
@@ -190,6 +192,7 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
             "an identifier needs a 'type' and a 'value' of at most {TEXT_BYTES_MAX} ASCII characters"
         ))
     })?;
+
     let as_secs = |time: &Value| {
         OffsetDateTime::parse(time.as_str()?, &Rfc3339).ok()?.unix_timestamp().try_into().ok()
     };

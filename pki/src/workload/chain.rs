@@ -185,6 +185,7 @@ impl Ca {
         let parsed = parse(der, CERTIFICATE_BYTES_MAX)?;
         // This fails if an extension is repeated.
         parsed.extensions_map().map_err(|_| CaError::Malformed)?;
+
         let constraints = parsed.basic_constraints().map_err(|_| CaError::Malformed)?;
         let constraints =
             constraints.filter(|constraints| constraints.value.ca).ok_or(CaError::NotCa)?;
@@ -193,11 +194,13 @@ impl Ca {
         {
             return Err(CaError::NotCa);
         }
+
         // The subject is copied into every certificate, and x509-parser accepts damaged ones.
         yasna::parse_der(parsed.subject().as_raw(), |name| {
             name.collect_sequence_of(|rdn| rdn.read_der())
         })
         .map_err(|_| CaError::Malformed)?;
+
         let mut ca = Self {
             der: der.to_vec(),
             subject: parsed.subject().as_raw().to_vec(),

@@ -52,6 +52,7 @@ pub fn import(
     let Some((root, intermediates @ [_, ..])) = chain.cas().split_last() else {
         return Err(ImportError::OnlyRoot);
     };
+
     chain.require_path_length(0)?;
     let (_, not_after_secs) = chain.validity_at(now_secs)?;
     if !chain.first().signs_crls {
@@ -60,10 +61,12 @@ pub fn import(
     if !chain.allows(Usage::Server) && !chain.allows(Usage::Client) {
         return Err(ImportError::Usage);
     }
+
     let signer = Signer::new(chain_pem, key_pkcs8, random).map_err(|error| {
         if error == SignError::KeyMismatch { ImportError::KeyMismatch } else { ImportError::Key }
     })?;
     issue_test_certificate(&signer, now_secs, random).ok_or(ImportError::Trial)?;
+
     let to_pem = |ca: &Ca| pem::format(pem::CERTIFICATE, &ca.der);
     Ok(ImportedChain {
         chain: intermediates.iter().map(to_pem).collect(),

@@ -113,6 +113,7 @@ impl Csr {
         let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
             return Err(CsrError::Malformed);
         };
+
         let content = &request.certification_request_info;
         let signature = &request.signature_value;
         let (key, algorithm, is_signed) = match content.subject_pki.raw.strip_prefix(ED25519_PUBLIC)
@@ -133,6 +134,7 @@ impl Csr {
                 )
             }
         };
+
         if content.version.0 != 0 || encode::signed(content.raw, &algorithm, &signature.data) != der
         {
             return Err(CsrError::Malformed);

@@ -219,6 +219,7 @@ impl<'r> Signer<'r> {
         let (this_update, next_update) = period(now_secs, CRL_LIFETIME_SECS);
         let this_update =
             revoked.iter().map(|entry| entry.at_secs).fold(this_update, u64::max).min(now_secs);
+
         let entries = revoked
             .iter()
             .map(|entry| encode::crl_entry(entry.serial, entry.at_secs, entry.reason));
@@ -232,6 +233,7 @@ impl<'r> Signer<'r> {
             if revoked.is_empty() { Der::new() } else { encode::sequence(entries) },
             encode::tagged(0, &encode::sequence(extensions)),
         ]);
+
         let der = sign(&self.key, &content)?;
         Ok(Crl { pem: pem::format("X509 CRL", &der), der })
     }
