@@ -138,6 +138,7 @@ impl MemoryBudget {
             let number = u32::try_from(key >> 3).map_err(|_| BudgetError::Malformed)?;
             let index = shape.fields.iter().position(|(candidate, _)| *candidate == number);
             let kind = index.map(|index| (index, shape.fields[index].1));
+
             match key & 7 {
                 0 => {
                     read_varint(&mut rest)?;
@@ -161,6 +162,7 @@ impl MemoryBudget {
                 3 | 4 => continue,
                 _ => return Err(BudgetError::Malformed),
             }
+
             if let Some((_, Kind::Numbers)) = kind {
                 self.charge(LIST_CAPACITY * size_of::<u64>())?;
             }
