@@ -76,6 +76,7 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity();
+
         let limits = manager.remaining_allowances(&context, &rights).into_iter().map(
             |(operation, remaining)| {
                 let Rate { burst, every_secs } = operation.rate();
@@ -87,6 +88,7 @@ impl Access for Daemon {
                 }
             },
         );
+
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |identity| identity.name.to_string()),
             login: describe_login(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
@@ -111,6 +113,7 @@ impl Access for Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CanIRequest { verb, kind, name, subject } = request.into_inner();
         let required = parse_required_right(&verb, &kind, &name)?;
+
         let policy = view.state.policy();
         let now = manager.now();
         let mut rights = manager.rights(&view.state, &context);
@@ -120,6 +123,7 @@ impl Access for Daemon {
             rights = policy
                 .rights_of_subject(policy.require_subject(&name_from(&subject)?).or_status()?, now);
         }
+
         let allowed = rights.require(&required).is_ok();
         let mut response = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
@@ -192,6 +196,7 @@ impl Access for Daemon {
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
         let binding = decode_binding(binding)?;
         let state = &view.state;
+
         let change = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
             state.authorize(&rights, &Action::Access(change.clone()), manager.now()).or_status()?;
@@ -199,10 +204,12 @@ impl Access for Daemon {
         } else {
             manager.act_for(context, Action::Access(change)).await?.index
         };
+
         let mut bindings = state.policy().bindings_of(binding.subject.as_str()).iter();
         let replaced = bindings.find(|existing| {
             existing.eq_ignoring_expiry(&binding) && manager.now() < existing.until
         });
+
         // These counts need no filtering, because a caller who may grant the binding may also see
         // everything that it covers.
         let mut response = Response::new(v1::GrantResponse {
@@ -213,6 +220,7 @@ impl Access for Daemon {
             configs: count_covered(&binding, Kind::Config, state.configs()),
             services: count_covered(&binding, Kind::Service, state.services()),
         });
+
         if dry_run {
             response.extensions_mut().insert(convert::DryRun);
         }
@@ -235,22 +243,26 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::InviteRequest { name, role, names, until, addr } = request.into_inner();
+
         let has_binding = !role.is_empty() || !names.is_empty() || until != 0;
         let grant = has_binding.then(|| {
             decode_binding(Some(v1::Binding { subject: name.clone(), role, names, until }))
         });
+
         let code = TokenSecret::new(entropy::random());
         let invite = Some(manager.code_digest(&code));
         let change =
             IdentityChange { invite, grant: grant.transpose()?, ..new_identity_change(&name)? };
         let action = Action::Access(PolicyChange::Identity(Box::new(change)));
         view.state.authorize(&rights, &action, manager.now()).or_status()?;
+
         let line = login::build_login_line(
             &manager,
             login::resolve_login_addr(&manager, &view.state, &addr)?,
             Some(code),
         )
         .await?;
+
         let invited_until = nanos(manager.now().plus(INVITATION_NS));
         let index = manager.act_for(context, action).await?.index;
         Ok(Response::new(v1::InviteResponse { line, invited_until, index }))
@@ -271,6 +283,7 @@ impl Access for Daemon {
             remove_token,
             keep_acme_keys,
         } = request.into_inner();
+
         let unchanged = new_identity_change(&name)?;
         let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
         let change = IdentityChange {
@@ -287,6 +300,7 @@ impl Access for Daemon {
                 .map(|id| subjects::find_token_digest(&view.state, &unchanged.name, &id)),
             ..unchanged
         };
+
         self.change_access(context, PolicyChange::Identity(Box::new(change))).await
     }
 

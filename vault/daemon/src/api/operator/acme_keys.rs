@@ -42,6 +42,7 @@ impl AcmeKeys for Daemon {
         let keys = view.state.acme().keys_after(ObjectId::parse(&request.get_ref().after).ok());
         let visible = keys.filter(|key| rights.may(Verb::See, Kind::Cert, key.spec.scope()));
         let now = self.manager()?.wall_time();
+
         let keys = visible.take(PAGE_KEYS_MAX).map(|key| v1::AcmeKey {
             id: key.id.to_string(),
             profile: key.spec.profile.clone(),
@@ -64,6 +65,7 @@ impl AcmeKeys for Daemon {
             from: key.origin.from.iter().map(ToString::to_string).collect(),
             status: view.state.acme_key_status(key, now).to_string(),
         });
+
         Ok(Response::new(v1::ListAcmeKeysResponse { keys: keys.collect() }))
     }
 

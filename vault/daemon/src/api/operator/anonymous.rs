@@ -27,6 +27,7 @@ impl Public for Daemon {
         let authority = manager.consensus().with_state(|state| state.workload().authority.clone());
         let missing = || Status::not_found("there is no workload CA yet: run 'coffer cert roots'");
         let authority = authority.ok_or_else(missing)?;
+
         let content = match request.get_ref().file() {
             v1::CaFile::Chain => authority.path(authority.signer()).into_bytes(),
             v1::CaFile::CrlDer => {
@@ -42,6 +43,7 @@ impl Public for Daemon {
                 lists.iter().map(|(_, crl)| crl.pem.as_str()).collect::<String>().into_bytes()
             }
         };
+
         Ok(Response::new(v1::CaFileResponse { content }))
     }
 }

@@ -69,6 +69,7 @@ pub(super) async fn describe(
 ) -> Result<v1::ApiPortResponse, Status> {
     let revision = manager.read().await?.state.api_revision();
     let deadline = Instant::now() + APPLY_TIMEOUT;
+
     let is_behind = |listener: &v1::ApiListener| listener.revision < revision;
     let mut managers = fetch_listeners(manager).await;
     while managers.iter().filter_map(|member| member.listener.as_ref()).any(is_behind)
@@ -80,6 +81,7 @@ pub(super) async fn describe(
     for member in &mut managers {
         member.listener.take_if(|listener| is_behind(listener));
     }
+
     let state = manager.read().await?.state;
     let api = state.cluster().map_or_default(|cluster| cluster.settings.api.clone());
     Ok(v1::ApiPortResponse {

@@ -40,18 +40,22 @@ impl AuditService for Daemon {
         let is_root = convert::is_owner(&request);
         let payer = convert::payer(&request);
         let request = request.into_inner();
+
         let is_local_opens = request.logs == [OPENS] && request.node == nodes::SELF;
         // A worker has no role bindings to check.
         let reader = if is_local_opens { reader.ok() } else { Some(reader?) };
         let audit =
             reader.as_ref().map_or_else(Audit::none, |reader| reader.manager.audit().clone());
         let files = Files { audit: audit.clone(), opens: self.access_log_dir()? };
+
         spawn_blocking(move || audit.sync())
             .await
             .map_err(|error| Status::internal(error.to_string()))??;
+
         let nodes =
             AuditFetcher { reader: reader.clone(), files, relay: Arc::clone(&self.relay), is_root };
         let query = Query::parse(request, nodes).await?;
+
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.spawn_for(payer, query.stream_results(sender));
         let responses = ReceiverStream::new(receiver);
@@ -68,16 +72,19 @@ impl AuditService for Daemon {
     ) -> Result<Response<v1::VerifyAuditResponse>, Status> {
         let is_root = convert::is_owner(&request);
         let v1::VerifyAuditRequest { opens, checkpoints } = request.into_inner();
+
         if !opens {
             let _permit = super::audit_scan::acquire_permit(is_root)?;
             return Ok(Response::new(
                 verify::verify_managers(&self.manager()?, &checkpoints).await?,
             ));
         }
+
         let directory = self.access_log_dir()?;
         let verified = scan(is_root, move |should_continue| {
             secret_access::verify(&directory, should_continue)
         });
+
         let mut response = v1::VerifyAuditResponse::default();
         match verified.await? {
             Ok((first, last)) => response.logs.push(v1::VerifiedLog {

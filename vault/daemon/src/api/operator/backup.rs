@@ -65,15 +65,18 @@ impl Backup for Daemon {
         let passphrase = Zeroizing::new(passphrase);
         let lock = Lock::new(&recipients, &passphrase);
         let lock = lock.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
         let permit = acquire_permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
         let saved = backup::save(&manager, stale).await;
         let (header, view, keyring) = saved.map_err(|error| errors::save_status(&error))?;
+
         let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let first = v1::SaveBackupResponse { header: Some(header.into()), data: Vec::new() };
         sender
             .try_send(Ok(first))
             .map_err(|_| Status::internal("the response stream is closed"))?;
+
         spawn_blocking(move || {
             let _permit = permit;
             let writer =
@@ -84,6 +87,7 @@ impl Backup for Daemon {
                 sender.blocking_send(Err(Status::internal(error.to_string()))).ok();
             }
         });
+
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
@@ -124,12 +128,14 @@ impl Backup for Daemon {
         if restore.epoch == 0 {
             return Err(Status::failed_precondition("this cluster was not restored from a backup"));
         }
+
         if request.get_ref().confirm_nodes {
             manager.act_for(context.clone(), RestoreChange::ConfirmNodes.into()).await?;
         }
         if request.get_ref().accept_versions {
             manager.act_for(context, RestoreChange::AcceptVersions.into()).await?;
         }
+
         let dormant = restore.dormant_nodes().map(|node| v1::DormantNode {
             id: node.id.to_string(),
             hostname: node.hostname.clone(),
@@ -211,6 +217,7 @@ async fn read_upload<T: Send + 'static>(
     let first = first.ok_or_else(|| Status::invalid_argument("the backup is missing"))?;
     let v1::BackupPiece { identity, passphrase, advertise_addr, only, replaces, volumes, data } =
         first;
+
     let identity = Zeroizing::new(identity);
     let passphrase = Zeroizing::new(passphrase);
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
@@ -219,6 +226,7 @@ async fn read_upload<T: Send + 'static>(
     let key = Key::new(&identity, &passphrase);
     let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
     drop((identity, passphrase));
+
     let permit = acquire_permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
     let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
     let file = UploadReader { receiver, piece: data, offset: 0 };
@@ -226,6 +234,7 @@ async fn read_upload<T: Send + 'static>(
         let _permit = permit;
         process(file, key)
     });
+
     let mut upload_error = None;
     loop {
         match read_next_chunk(&mut chunks).await {
@@ -243,6 +252,7 @@ async fn read_upload<T: Send + 'static>(
         }
     }
     drop(sender);
+
     let result = task.await.map_err(|error| Status::internal(error.to_string()))?;
     match upload_error {
         Some(status) => Err(status),

@@ -44,6 +44,7 @@ impl v1::catalog_server::Catalog for Daemon {
         };
         let (_, view, rights) =
             self.blocking_view(&request, query.blocking, Topic::Catalog, index_of).await?;
+
         let (nodes, mut instances) = select(&view.state, &rights, query.scope.as_ref());
         instances.retain(|instance| !query.only_passing || instance.health() == Health::Passing);
         listing::retain_tagged(&mut instances, &query.tags);
@@ -52,6 +53,7 @@ impl v1::catalog_server::Catalog for Daemon {
         } else {
             listing::shrink(&mut instances);
         }
+
         Ok(response(&view.state, nodes, instances))
     }
 

@@ -103,6 +103,7 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
     let Some(authority) = &state.workload().authority else {
         return v1::CertAuthorityStatus::default();
     };
+
     let state_of = |ca: &Ca| match ca.id {
         id if id == authority.active || id == authority.root().id => "active",
         _ if authority.is_next(ca) => "next",
@@ -116,11 +117,13 @@ fn status(state: &State, rights: &Rights, now: Timestamp) -> v1::CertAuthoritySt
         state: state_of(ca).to_owned(),
         has_key: state.workload().keys.contains_key(&ca.id),
     };
+
     let phase = match authority.phase {
         Phase::Stable => v1::CertRotationPhase::None,
         Phase::Distributing { .. } => v1::CertRotationPhase::Distributing,
         Phase::Reissuing => v1::CertRotationPhase::Reissuing,
     };
+
     let blockers = state.rotation_blockers(now.secs());
     let visible =
         blockers.iter().filter(|blocker| rights.may(Verb::See, Kind::Cert, &blocker.scope));

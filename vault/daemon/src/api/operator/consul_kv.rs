@@ -94,6 +94,7 @@ async fn get_one(
     let required = RequiredRight::new(Verb::Read, Kind::Config, name.shared());
     let path = name.folded();
     let audited = request_context(request, &[])?.audited;
+
     let index_in = |state: &State, rights: &Rights| -> Result<u64, Status> {
         let config = state.configs().by_name(&path);
         // Record the config first, so that searching the audit log for its name also finds denied
@@ -105,9 +106,11 @@ async fn get_one(
         Ok(config
             .map_or_else(|| state.key_deletion_index().max(1), |config| config.meta.version_index))
     };
+
     let blocking = request.get_ref().blocking;
     let topic = Topic::Key(name.to_string());
     let (manager, view, rights) = daemon.blocking_view(request, blocking, topic, index_in).await?;
+
     let index = index_in(&view.state, &rights)?;
     let Some(config) = view.state.configs().by_name(&path) else {
         return Ok(Response::new(v1::ConsulGetResponse { entries: Vec::new(), index }));

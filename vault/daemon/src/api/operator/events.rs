@@ -37,9 +37,11 @@ impl EventsService for Daemon {
         let events = manager.consensus().events().clone();
         let payer = payer(&request);
         let v1::WatchEventsRequest { after, only_past, until } = request.into_inner();
+
         let end = until.map(|until| Timestamp::from_nanos(until.try_into().unwrap_or(0)));
         let remaining = end.map(|end| clock::between(clock::now(), end));
         let only_past = only_past || remaining.is_some_and(|remaining| remaining.is_zero());
+
         let after = match after {
             Some(0) => events.oldest(),
             Some(index) => index,
@@ -48,6 +50,7 @@ impl EventsService for Daemon {
         let first =
             events.since(EventCursor::after(after), WAITING_MAX).map_err(events_gone_status)?;
         let forgotten_until = events.evicted_until();
+
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
         let sending = send(events, reader.clone(), first, until, sender);
@@ -58,6 +61,7 @@ impl EventsService for Daemon {
                 None => sending.await,
             }
         });
+
         // Every role can see secrets, so a caller without that permission can see no events at all.
         let stream = reader.while_allowed(ReceiverStream::new(receiver), |rights| {
             rights.require_some(Verb::See, Kind::Secret)
@@ -91,6 +95,7 @@ async fn send(
                 permit.send(Ok(message(event)));
             }
         }
+
         if until.is_some_and(|until| cursor.index >= until) {
             return;
         }
@@ -99,6 +104,7 @@ async fn send(
             () = watcher.closed() => return,
         };
         let Ok(index) = next else { return };
+
         (batch, cursor) = match events.since(cursor, WAITING_MAX) {
             Ok(next) => next,
             Err(error) => {
@@ -120,11 +126,13 @@ fn message(event: Event) -> v1::Event {
         EventAction::Update => "update",
         EventAction::Remove => "remove",
     };
+
     let to_pairs = |change: &Change| {
         let Change { attribute: field, old, new } = change.clone();
         [(format!("{field}.old"), old), (format!("{field}.new"), new)]
     };
     let changes = event.changes.iter().flat_map(|changes| changes.iter());
+
     v1::Event {
         index: event.index,
         at: i64::try_from(event.at.nanos()).unwrap_or(i64::MAX),

@@ -263,6 +263,7 @@ async fn find_reads(
     spawn_blocking(move || audit.sync())
         .await
         .map_err(|error| Status::internal(error.to_string()))??;
+
     let token = if let Subject::Token(id, _) = &report.subject { id } else { "" };
     let mut request = v1::AuditPageRequest {
         log: "reads".to_owned(),
@@ -272,6 +273,7 @@ async fn find_reads(
         limit: 1_000,
         ..Default::default()
     };
+
     loop {
         let page = files.page(request.clone(), is_root).await?;
         let records = page
@@ -281,6 +283,7 @@ async fn find_reads(
         for object in records.flat_map(|record| record.objects) {
             reads.entry(object.id).or_default().insert(object.version);
         }
+
         if page.next < page.first.max(1) {
             return Ok(());
         }
@@ -332,6 +335,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
     let item = &entry.item;
     let id = item.secret();
     let read = id.and_then(|id| reads.get(id.as_str())).into_iter().flatten();
+
     let mut holders: Vec<_> = entry.holders.iter().collect();
     // A volume's files are worth a mention only where no program is listed for them.
     let programs = entry.holders.iter().filter(|(_, holder)| holder.kind != HolderKind::Volume);
@@ -340,6 +344,7 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
         holder.kind != HolderKind::Volume || !in_use.contains(&(service, holder.node))
     });
     let holder_count = count(holders.len());
+
     let holders = holders.into_iter().take(HOLDERS_NAMED_MAX).map(|(service, holder)| {
         let node = state.node_name(holder.node);
         let name = if holder.kind == HolderKind::Volume { service } else { &holder.name };
@@ -349,10 +354,12 @@ fn encode_entry(state: &State, rights: &Rights, entry: &Entry, reads: &Reads) ->
             "(hidden from you)".to_owned()
         }
     });
+
     let secret = id.filter(|_| !item.state.is_closed()).and_then(|id| state.secrets().get(id));
     let rotation = secret.and_then(|secret| secret.rotation());
     let failure = rotation.and_then(|rotation| rotation.failure.clone());
     let blocker = secret.and_then(|secret| state.round_waits_for(secret));
+
     v1::ExposureItem {
         name: item.name().to_owned(),
         kind: item.kind.to_string(),

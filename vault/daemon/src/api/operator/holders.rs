@@ -40,6 +40,7 @@ pub(super) fn add_holder_details(
             .iter()
             .flat_map(|(service, group)| group.holders.iter().map(move |holder| (service, holder)))
     };
+
     let counts = holders().flat_map(|(service, holder)| {
         holder.held.iter().map(|version| v1::Holder {
             version: *version,
@@ -56,6 +57,7 @@ pub(super) fn add_holder_details(
         })
     });
     let counts = merge_holders(rights, counts);
+
     for (_, holder) in holders().filter(|(_, holder)| holder.is_counted()) {
         let is_exempt = matches!(holder.cause, Some(Cause::Exempt(_)));
         let state = if is_exempt { "pinned" } else { holder.state.as_str() };
@@ -64,6 +66,7 @@ pub(super) fn add_holder_details(
             *value.holder_states.entry(key.to_owned()).or_default() += 1;
         }
     }
+
     let mut lagging: Vec<_> = holders()
         .filter(|(_, holder)| holder.is_pending() || holder.state == HolderState::Stale)
         .collect();
@@ -74,12 +77,15 @@ pub(super) fn add_holder_details(
         lagging_holder(state, holder, rights.may(Verb::See, Kind::Service, service))
     };
     value.lagging = lagging.into_iter().take(HOLDERS_SHOWN_MAX).map(describe).collect();
+
     if let Some((rotation, cause)) = value.rotation.as_mut().zip(state.round_waits_for(object)) {
         rights.visible_reason(&cause).clone_into(&mut rotation.waits_for);
     }
+
     let verdict = state.verdict(object, &groups);
     value.verdict = Some(describe_verdict(state, rights, &verdict));
     value.blind_spots = verdict.blind_spots;
+
     if counts.len() > HOLDERS_SHOWN_MAX {
         value.blind_spots.push(format!("only {HOLDERS_SHOWN_MAX} services are listed"));
     }
@@ -151,6 +157,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
     if let Some(version) = object.canary_version() {
         return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
     }
+
     let outcome = state.canary_outcome(object.id)?;
     let reason = match &outcome.result {
         // Only show the reason to callers who may read the service, because it may quote a command
@@ -165,6 +172,7 @@ fn canary(state: &State, rights: &Rights, object: &Secret) -> Option<v1::Canary>
         CanaryResult::Untested => "no program was seen to open it".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
+
     let state = outcome.result.display_name().to_owned();
     let ended_at = nanos(outcome.ended_at);
     Some(v1::Canary { version: outcome.version, state, reason, ended_at })

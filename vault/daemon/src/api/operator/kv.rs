@@ -65,6 +65,7 @@ impl v1::kv_server::Kv for Daemon {
         let object =
             fields::parse_object(Plaintext::new(data).expose()).map_err(RequestError::from)?;
         let name = kv::parse_path(&path).or_status()?;
+
         let manager = self.manager()?;
         let write =
             KvWrite { object, cas, is_patch: merge, imported: origin.map(parse_imported_version) };
@@ -80,6 +81,7 @@ impl v1::kv_server::Kv for Daemon {
                     .ok_or_else(|| refusal_status(&not_found_error(&name)));
             }
         };
+
         // The write has succeeded, even if its version can no longer be looked up.
         let id = changed.objects[0];
         let number = changed.numbers[0];
@@ -88,6 +90,7 @@ impl v1::kv_server::Kv for Daemon {
         let described = view.and_then(|view| {
             describe(&manager, &view.state, view.state.secrets().get(id)?, number)
         });
+
         let mut response = described.unwrap_or_default();
         let fallback =
             || v1::KvVersion { number, created_at: nanos(manager.now()), ..Default::default() };
@@ -106,6 +109,7 @@ impl v1::kv_server::Kv for Daemon {
         };
         let name = kv::parse_path(&request.path).or_status()?;
         let requested = BTreeSet::from_iter(request.versions);
+
         let prepare = |state: &State, key: Key| {
             let Some(secret) = state.secrets().get(key.id) else { return Ok(None) };
             let is_requested = |number: &u32| {
@@ -115,6 +119,7 @@ impl v1::kv_server::Kv for Daemon {
                 secret.versions.iter().map(|version| version.number).filter(is_requested).collect();
             Ok((!numbers.is_empty()).then_some(KvAction::Mark(key, mark, numbers)))
         };
+
         Ok(change_response(
             &self.manager()?.change_key(context, Verb::Remove, &name, prepare).await?,
         ))
@@ -156,6 +161,7 @@ impl v1::kv_server::Kv for Daemon {
             .map(|message| Labels::parse(message.labels))
             .transpose()
             .map_err(RequestError::from)?;
+
         let prepare = |state: &State, key: Key| {
             let mut labels = labels.clone();
             if merge {
@@ -171,6 +177,7 @@ impl v1::kv_server::Kv for Daemon {
             }
             Ok(Some(KvAction::Configure(key, rules, labels)))
         };
+
         Ok(change_response(
             &self.manager()?.change_key(context, Verb::Write, &name, prepare).await?,
         ))
@@ -214,6 +221,7 @@ async fn read(
     let number = if number == 0 { secret.current() } else { number };
     let mut response =
         describe(manager, state, secret, number).ok_or_else(|| not_found_error(name))?;
+
     let is_readable = response.version.is_some_and(|version| version.is_readable);
     if let Some(version) = secret.version(number).filter(|_| is_readable) {
         let value = manager.read_version(context.clone(), state, secret, number).await.map_err(

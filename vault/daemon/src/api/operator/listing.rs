@@ -45,6 +45,7 @@ pub(super) async fn list(
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(class, pairs).map_err(RequestError::from)?;
     let folder = parse_folder(&request)?;
+
     let (manager, view, rights) = view_future.await?;
     let listing = Listing {
         manager: &manager,
@@ -57,6 +58,7 @@ pub(super) async fn list(
         Some(folder) => listing.list_folder(folder).await?,
         None => (listing.list_matching(&filters).await?, Vec::new()),
     };
+
     let (mut values, next) = page.finish();
     values.retain(|value| value.spec.is_some());
     Ok(Response::new(v1::ListSecretsResponse { values, folders, next, index: view.state.index() }))

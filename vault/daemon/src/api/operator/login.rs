@@ -82,9 +82,11 @@ pub(super) async fn begin(
         ..v1::ChallengeResponse::default()
     };
     let Some(name) = &request.provider else { return Ok(response) };
+
     let state = manager.read().await?.state;
     let attempt = oidc_attempt(&state, context, name)?;
     let OidcAttempt { issuer, client, .. } = attempt;
+
     if let Some(pkce_challenge) = &request.device_challenge {
         let codes = manager.start_device_flow(attempt, pkce_challenge).await?;
         response.device = Some(v1::DeviceCodes {
@@ -95,6 +97,7 @@ pub(super) async fn begin(
             lifetime_secs: codes.lifetime_secs,
         });
     }
+
     let endpoints = manager.provider_endpoints(&state, issuer).await?;
     response.provider = Some(v1::Provider {
         name: issuer.name.to_string(),
@@ -146,9 +149,11 @@ pub(super) async fn log_in(
             return Ok(v1::LoginResponse { pending_delay_secs, ..v1::LoginResponse::default() });
         }
     };
+
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
+
     let port = manager.metrics().clients.port();
     Ok(v1::LoginResponse {
         identity: rights.identity().map_or_else(String::new, |identity| identity.name.to_string()),
@@ -171,11 +176,13 @@ async fn create_session(
     let [code, jwt, token] = [request.code, request.jwt, request.token].map(Zeroizing::new);
     let code = (!code.is_empty()).then(|| login::parse_code(&code).ok_or(login::LoginLineError));
     let code = code.transpose().map_err(invalid)?;
+
     if !token.is_empty() {
         let token = AccessToken::parse(&token).map_err(invalid)?;
         let from = caller_address(&context)?;
         return Ok(Progress::LoggedIn(manager.log_in_by_token(context, key, from, &token).await?));
     }
+
     let identity = request.identity.as_deref().map(name_from).transpose()?;
     let jwt_request = JwtRequest {
         session: key,
@@ -183,6 +190,7 @@ async fn create_session(
         code: code.as_ref().map(|code| manager.code_digest(code)),
         id: ObjectId::from_entropy(entropy::random()),
     };
+
     if let Some(grant) = request.oidc {
         let state = manager.read().await?.state;
         let attempt = oidc_attempt(&state, &context, &grant.provider)?;
@@ -200,15 +208,18 @@ async fn create_session(
             outcome => Ok(Progress::LoggedIn(outcome?)),
         };
     }
+
     if !jwt.is_empty() {
         let logging_in = manager.log_in_by_jwt(context, &jwt, &jwt_request, RateLimitKind::Logins);
         return Ok(Progress::LoggedIn(Box::pin(logging_in).await?));
     }
+
     if !is_fresh(&request.challenge, &key, manager.wall_time().secs()) {
         return Err(Status::permission_denied(
             "the login took more than two minutes, or the manager was restarted: try again",
         ));
     }
+
     let message = login::message(manager.membership().cluster.as_str(), &request.challenge, &key);
     let signer = ssh::verify(&request.ssh_signature, SSH_NAMESPACE, &message);
     let signer = signer.map_err(|error| Status::permission_denied(error.to_string()))?;

@@ -151,6 +151,7 @@ async fn stream_remote(
             Ok(stream) => relay(stream, &mut range, &chunks).await.err(),
             Err(status) => Some(status),
         };
+
         let view = manager.consensus().view();
         let service_exists = view.state.services().get(service.object()).is_some();
         drop(view);
@@ -164,6 +165,7 @@ async fn stream_remote(
             });
             return missing.into_iter().collect();
         }
+
         tokio::select! {
             () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return Vec::new(),
@@ -255,11 +257,13 @@ async fn stream_worker_logs(
     let mut requests = WorkerRequests::default();
     let is_leader = manager.consensus().raft_status().is_leader;
     let started_at = clock::now().nanos();
+
     loop {
         let view = views.borrow_and_update().clone();
         if view.state.services().get(service.object()).is_none() {
             return BTreeSet::new();
         }
+
         let mut missing = BTreeSet::new();
         for ((node, since), tasks) in requests.unrequested(&view.state, service) {
             let resume_from = since.or_else(|| (!is_leader).then_some(started_at));
@@ -284,6 +288,7 @@ async fn stream_worker_logs(
                 requests.since.extend(tasks.into_iter().map(|task| (task, requested_at)));
             }
         }
+
         if !range.follow {
             while let Some(joined) = requests.responses.join_next().await {
                 let incomplete = joined.ok().filter(|result| !result.is_complete);
@@ -294,6 +299,7 @@ async fn stream_worker_logs(
             }
             return missing;
         }
+
         let seen_index = view.state.workload_index();
         drop(view);
         sleep(SCAN_PAUSE).await;
@@ -370,6 +376,7 @@ async fn forward_worker_logs(
 ) -> WorkerResult {
     let mut last_timestamp = range.since;
     let until = Instant::now() + WORKER_LOGS_TIMEOUT;
+
     loop {
         let next = receiver.next();
         let deadline = until.min(Instant::now() + WORKER_CALL_MAX);
@@ -385,6 +392,7 @@ async fn forward_worker_logs(
                 is_complete: receiver.is_complete(),
             };
         };
+
         last_timestamp = last_timestamp.max(line.at_nanos);
         if !send_line(&manager, line, &chunks).await {
             return WorkerResult { tasks, last: last_timestamp, is_complete: true };

@@ -57,10 +57,12 @@ fn heartbeats(reader: Reader) -> ResponseStream<v1::MonitorHeartbeat> {
             ..Default::default()
         },
     };
+
     let initial = (reader, changes, Duration::ZERO);
     Box::pin(stream::try_unfold(initial, |(reader, mut changes, pause)| async move {
         sleep(pause).await;
         let has_majority = has_majority(&reader.manager).await;
+
         let rights = reader.rights();
         rights.require_login().or_status()?;
         let events = reader.manager.consensus().events();

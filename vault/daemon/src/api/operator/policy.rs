@@ -31,9 +31,11 @@ impl Policy for Daemon {
                 "a scope may have at most {SUBJECT_BINDINGS_MAX} names"
             )));
         }
+
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
         let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
         let (scope, lines) = exported.or_status()?;
+
         let mut page = convert::Page::new(usize::MAX);
         for line in lines.iter().filter(|line| **line > after) {
             if !page.push(line, line.clone()) {
@@ -41,6 +43,7 @@ impl Policy for Daemon {
             }
         }
         let (lines, next) = page.finish();
+
         let index = view.state.policy().index();
         Ok(Response::new(v1::ExportPolicyResponse {
             scope: to_strings(&scope),

@@ -26,12 +26,15 @@ impl Registrations for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, rights) = self.view_for(&request).await?;
         let (owner, agent) = caller(&context, &rights)?;
+
         let spec = instance::from_message(request.into_inner()).map_err(invalid)?;
         let required = RequiredRight::new(Verb::Register, Kind::Service, spec.service.as_str());
         rights.require(&required).or_status()?;
+
         worker_address(spec.address.unwrap_or(agent), Some(agent)).ok_or_else(|| {
             Status::invalid_argument("invalid Address: use one that other machines can reach")
         })?;
+
         // Whoever can forge a forwarded address could otherwise aim probes at any host.
         let is_forwarded = context.actor.as_ref().is_some_and(|actor| actor.balancer.is_some());
         if is_forwarded && spec.probes().next().is_some() {
@@ -41,6 +44,7 @@ impl Registrations for Daemon {
         spec.probes()
             .try_for_each(|probe| probe.require_allowed(agent, &ports))
             .map_err(invalid)?;
+
         let serial = ObjectId::from_entropy(entropy::random());
         manager.register(context, view, Registration { serial, owner, agent, spec }).await?;
         Ok(Response::new(v1::RegistrationResponse {}))
@@ -55,6 +59,7 @@ impl Registrations for Daemon {
         let (owner, agent) = caller(&context, &rights)?;
         let v1::DeregisterRequest { id, node } = request.into_inner();
         let node = node.as_deref().map(str::parse::<IpAddr>).transpose().map_err(invalid)?;
+
         let is_selected = |registration: &Registration| match node {
             Some(node) => {
                 registration.agent == node && is_allowed(&rights, Verb::Remove, registration)
@@ -67,12 +72,14 @@ impl Registrations for Daemon {
             .map(|registration| registration.serial)
             .collect();
         drop(view);
+
         // As in Consul, a program may repeat its own deregistration.
         if serials.is_empty() && node.is_some() {
             return Err(Status::not_found(
                 "Unknown service ID: pass the instance's Node as ?node=IP, and use an admin's token",
             ));
         }
+
         for serial in serials {
             let action = RegistrationAction::Deregister(serial);
             manager.change_registrations(context.clone(), action).await?;

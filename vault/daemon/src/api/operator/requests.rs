@@ -34,12 +34,14 @@ impl Requests for Daemon {
         let context = request_context(&request, &[])?;
         let (manager, view, _) = self.view_for(&request).await?;
         let v1::CreateAccessRequest { role, names, duration_secs, reason } = request.into_inner();
+
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity().ok_or_else(|| {
             Status::failed_precondition(
                 "only an identity can request a role, and this caller has none. See: coffer whoami",
             )
         })?;
+
         let grant = RequestedGrant {
             subject: identity.name.clone(),
             role: Role::parse(&role).map_err(invalid)?,
@@ -48,6 +50,7 @@ impl Requests for Daemon {
             reason: Note::new(&reason),
         };
         let approvers = view.state.policy().approvers(&grant, manager.now(), APPROVERS_SHOWN);
+
         let id = ObjectId::from_entropy(entropy::random());
         let created =
             propose(&manager, context, &view.state, RequestChange::Open(id, grant)).await?;

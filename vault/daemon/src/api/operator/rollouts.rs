@@ -66,11 +66,13 @@ fn rollout(
 ) -> v1::Rollout {
     let mut value = convert::value_with_versions(state, rights, class, object, now);
     holders::add_holder_details(state, rights, object, &mut value);
+
     let target = object.canary_version().unwrap_or_else(|| object.current());
     let mut groups = visible_groups(state, rights, object);
     let total = tally(groups.iter().map(|(_, group)| group), target);
     keep_most_urgent(&mut groups, GROUPS_MAX, |(_, group)| group.holders.iter().map(urgency).max());
     let share = per_group_limit(groups.iter().map(|(_, group)| group.holders.len()).collect());
+
     let describe = |(name, mut group): (String, HolderGroup)| {
         let tally = Some(tally([&group], target));
         let is_visible = !name.is_empty();
@@ -85,6 +87,7 @@ fn rollout(
         }
     };
     let groups = groups.into_iter().map(describe).collect();
+
     v1::Rollout { value: Some(value), target, tally: Some(total), groups }
 }
 

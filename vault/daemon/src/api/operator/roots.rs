@@ -40,6 +40,7 @@ impl Roots for Daemon {
         });
         let key = Zeroizing::new(key?);
         let context = context?;
+
         let external_cas =
             parse_external_cas(&request.external).map_err(|error| supplied_root_status(&error))?;
         let supplied = SuppliedRoot::parse(request.certificate, key, !external_cas.is_empty());
@@ -50,12 +51,14 @@ impl Roots for Daemon {
             is_for_all: request.for_all,
             is_compromised: request.compromised,
         };
+
         let manager = self.manager()?;
         let mut demoted = Vec::new();
         if options.is_compromised {
             manager.check_rotation(&options).await.map_err(|error| root_error_status(&error))?;
             demoted = self.demote_silent_voters(&context).await?;
         }
+
         let result = manager.rotate_root(context, &options).await;
         let rotation = result.map_err(|error| root_error_status(&error))?;
         let index = manager.consensus().view().state.index();
@@ -144,6 +147,7 @@ fn rotation(
     let is_aborted =
         rotation.mode == RotationMode::Reversed || rotation.phase == Phase::Withdrawing;
     let target = if is_aborted { &cluster.root_certificate } else { &change.certificate };
+
     let phase = match rotation.phase {
         Phase::Prepared => v1::RootPhase::Prepared,
         Phase::Trusting => v1::RootPhase::Trusting,
@@ -152,6 +156,7 @@ fn rotation(
         Phase::Withdrawing => v1::RootPhase::Withdrawing,
     };
     let count = |nodes: usize| u64::try_from(nodes).unwrap_or(u64::MAX);
+
     v1::RootRotation {
         id: rotation.id,
         phase: phase.into(),

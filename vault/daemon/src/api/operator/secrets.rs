@@ -318,6 +318,7 @@ async fn change_secrets(
     } = request;
     let v1::SecretBatch { created, removed, restored, moved, copied, dry_run, seen_index } =
         batch.unwrap_or_default();
+
     let count = versions.len()
         + created.len()
         + removed.len()
@@ -329,6 +330,7 @@ async fn change_secrets(
             "one change can have 1 to {READ_VALUES_MAX} secrets, not {count}"
         )));
     }
+
     let transfers = [(Transfer::Move, moved), (Transfer::Copy, copied)].into_iter().flat_map(
         |(transfer, pairs)| {
             pairs
@@ -351,12 +353,14 @@ async fn change_secrets(
         transfers: transfers.collect::<Result<_, RequestError>>()?,
         is_dry_run: dry_run,
     };
+
     let has_options = keep_pending || only_changed || merge || canary > 0 || !label.is_empty();
     if has_options || !class.is_secret() {
         return Err(Status::invalid_argument(
             "a batch is only for secrets, and takes no option but force",
         ));
     }
+
     let (index, notices) = daemon.manager()?.change_secrets(context, &changes).await?;
     let notices = Some(encode_notices(notices));
     Ok(Response::new(v1::RotateSecretsResponse { index, notices, ..Default::default() }))

@@ -104,6 +104,7 @@ impl Services for Daemon {
     ) -> Result<Response<ListTasksResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
         let ListTasksRequest { reference, node } = request.into_inner();
+
         let node = match node.as_str() {
             "" => None,
             "self" => Some(manager.node_id()),
@@ -111,6 +112,7 @@ impl Services for Daemon {
         };
         let service = (!reference.is_empty()).then(|| rights.find_service(&view.state, &reference));
         let service = service.transpose().or_status()?;
+
         let tasks: Box<dyn Iterator<Item = &Arc<Task>>> = match (service, node) {
             (Some(service), _) => Box::new(view.state.tasks().of_service(service.id)),
             (None, Some(node)) => Box::new(view.state.tasks().on_node(node)),
@@ -121,6 +123,7 @@ impl Services for Daemon {
             rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
                 && view.state.volume_of(task).is_none()
         };
+
         Ok(Response::new(ListTasksResponse {
             tasks: task_messages(&view.state, &rights, tasks.filter(is_visible)),
             service_name: service.map_or_else(String::new, |service| service.spec.name.to_string()),

@@ -34,6 +34,7 @@ impl Sessions for Daemon {
         let context = request_context(&request, &[])?;
         let manager = self.manager()?;
         let v1::SessionLoginRequest { identity, credential } = request.into_inner();
+
         let (token, key) = generate();
         let index = match credential {
             Some(Credential::Jwt(jwt)) => {
@@ -53,6 +54,7 @@ impl Sessions for Daemon {
             }
             None => return Err(Status::invalid_argument("expected a JWT or an access token")),
         };
+
         respond(&manager, index, key, token.expose()).await
     }
 
@@ -153,6 +155,7 @@ fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status
     let Some(session) = rights.session() else {
         return rights.require_login().or_status().map(|()| caller);
     };
+
     let lease = session.lease;
     let kind = match session.origin {
         _ if session.is_access_token() => v1::SessionKind::AccessToken,
@@ -161,6 +164,7 @@ fn describe(rights: &Rights, now: Timestamp) -> Result<v1::BearerSession, Status
         SessionOrigin::Token(_) => v1::SessionKind::TokenLogin,
         SessionOrigin::SshKey(_) => v1::SessionKind::Other,
     };
+
     Ok(v1::BearerSession {
         id: session.id(),
         kind: kind.into(),

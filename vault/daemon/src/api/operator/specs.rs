@@ -31,9 +31,11 @@ pub(super) fn summary(state: &State, rights: &Rights, service: &Service) -> v1::
     let spec_to = |spec: &ServiceSpec| {
         if can_read { message::encode_spec(spec) } else { message::encode_spec(&redact_spec(spec)) }
     };
+
     let tasks = state.tasks().of_service(service.id);
     let running = tasks.filter(|task| task.status.state == TaskState::Running).count();
     let job = service.spec.is_job().then(|| JobProgress::of(state, service));
+
     v1::Service {
         id: service.id.to_string(),
         version_index: service.meta.version_index,

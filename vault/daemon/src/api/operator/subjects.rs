@@ -161,11 +161,13 @@ pub(super) fn encode_subject(
         bindings: bindings.map(encode_binding).collect(),
         ..v1::Subject::default()
     };
+
     let can_see_all = rights.may(Verb::See, Kind::Access, "*");
     let Some(identity) = identity.filter(|_| can_see_all) else {
         return Some(subject)
             .filter(|subject| !subject.bindings.is_empty() || can_see_all && !name.is_built_in());
     };
+
     let sessions = state.policy().sessions_of(identity, now);
     Some(v1::Subject {
         id: identity.id.to_string(),

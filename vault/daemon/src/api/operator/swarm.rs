@@ -315,6 +315,7 @@ impl Swarm for Daemon {
             settings.api.certificate =
                 Some(api_port::parse_certificate(&manager, &context, &secrets).await?);
         }
+
         if autolock.is_none() && settings.is_empty() {
             return Err(Status::invalid_argument("no changes were specified"));
         }
@@ -325,6 +326,7 @@ impl Swarm for Daemon {
             return would_change(&manager, &context, Some("change the settings of the cluster"))
                 .await;
         }
+
         // Both changes require the same permission, so a denial cannot leave the update half
         // applied.
         if !settings.is_empty() {
@@ -332,11 +334,13 @@ impl Swarm for Daemon {
                 .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
                 .await?;
         }
+
         let new_key = match autolock {
             Some(is_on) => manager.set_autolock(context, is_on).await,
             None => Ok(None),
         };
         let new_key = new_key.map_err(|error| errors::locking_status(&error))?;
+
         let index = manager.consensus().view().state.index();
         Ok(Response::new(UpdateSwarmResponse {
             pending_key: new_key.as_ref().map(pending_key),
@@ -363,10 +367,12 @@ impl Swarm for Daemon {
         if dry_run {
             return would_change(&manager, &context, Some("change the unlock key")).await;
         }
+
         if rotate {
             let rotated = manager.rotate_unlock_key(context).await;
             rotated.map_err(|error| errors::locking_status(&error))?;
         }
+
         let freshness = if rotate {
             Freshness::Newest
         } else {

@@ -33,17 +33,20 @@ pub(super) async fn describe(manager: &Manager) -> Result<v1::TimeResponse, Stat
     let view = manager.read().await?;
     let times = manager.times();
     let median = times.median.ok_or(TimeError::ClocksUnknown)?;
+
     let is_ahead = times.lead_ns() > Some(CLOCK_WRONG_NS);
     let RevivedCredentials { listed, count, shortened_ns } = if is_ahead {
         view.run_blocking(move |state| state.revived_at(times.stamp, median)).await
     } else {
         RevivedCredentials::default()
     };
+
     let revived = listed.into_iter().map(|(description, until)| v1::RevivedCredential {
         description,
         expires_at: nanos(until),
     });
     let hold = view.state.time_history().hold;
+
     Ok(v1::TimeResponse {
         now: nanos(times.stamp),
         clocks: nanos(median),

@@ -26,9 +26,11 @@ impl Tokens for Daemon {
         let ttl_secs = request.ttl_secs;
         let uses_max = request.uses;
         let options = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
+
         let manager = self.manager()?;
         let created = manager.create_token(context, options).await;
         let (id, token) = created.map_err(|error| token_error_status(&error))?;
+
         let (_, local) = self.cluster().await?;
         let view = manager.consensus().view();
         let listed =

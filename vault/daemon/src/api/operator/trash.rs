@@ -21,9 +21,11 @@ pub(super) async fn list(
     let state = &view.state;
     let request = request.into_inner();
     let now = manager.now();
+
     let pairs = request.filters.iter().map(|filter| (filter.key.as_str(), filter.value.as_str()));
     let filters = Filters::parse(Class::Secret, pairs).map_err(RequestError::from)?;
     let after = parse_cursor(&request.after);
+
     let mut page = convert::Page::new(convert::page(request.limit, "").1);
     let mut scan = Scan::default();
     let visible = rights.visible_patterns(Kind::Secret).into_iter();
@@ -35,6 +37,7 @@ pub(super) async fn list(
         {
             continue;
         }
+
         let message = v1::DeletedSecret {
             id: id.to_string(),
             name: name.to_string(),
@@ -48,6 +51,7 @@ pub(super) async fn list(
             break;
         }
     }
+
     let (secrets, next) = page.finish();
     Ok(Response::new(v1::ListDeletedResponse { secrets, next }))
 }

@@ -97,6 +97,7 @@ pub(super) async fn add_login(
     let grant = binding
         .map(|binding| decode_binding(Some(v1::Binding { subject: name.clone(), ..binding })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..new_identity_change(&name)? };
+
     let mut secret = None;
     match method.ok_or_else(|| invalid("expected a JWT login or a token"))? {
         Method::Jwt(text) => {
@@ -107,8 +108,10 @@ pub(super) async fn add_login(
         }
     }
     let token = change.add_token.as_ref().map(encode_token);
+
     let action = Action::Access(PolicyChange::Identity(Box::new(change)));
     manager.check_permission(&context, &action).await?;
+
     let view = manager.read().await?;
     // Consul's clients never log in, so their tokens do not need the API port.
     let ports = manager.metrics().clients.port_status();
@@ -123,6 +126,7 @@ pub(super) async fn add_login(
         )
         .await?
     };
+
     Ok(v1::AddLoginResponse {
         index: manager.act_for(context, action).await?.index,
         line,

@@ -171,9 +171,11 @@ async fn prepare_spec(
             ));
         }
     };
+
     let mut spec = message::decode_volume(message).map_err(RequestError::from)?;
     let required = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
     rights.require(&RequiredRight { is_volume: true, ..required }).or_status()?;
+
     for reference in BTreeSet::from_iter(references) {
         let id = NodeId::parse(&reference).ok().filter(|id| listed.contains(id));
         let id = id.map_or_else(|| find_node(manager, state, &reference), Ok)?;
@@ -187,6 +189,7 @@ async fn prepare_spec(
         }
         spec.placement.nodes.insert(id);
     }
+
     if spec.has_roots {
         Box::pin(manager.workload_view()).await?;
     }
@@ -201,6 +204,7 @@ fn summary(state: &State, rights: &Rights, volume: &Service) -> v1::Volume {
         nodes: volume.spec.placement.nodes.iter().map(ToString::to_string).collect(),
         constraints: volume.spec.placement.constraints.iter().map(ToString::to_string).collect(),
     });
+
     let copies = state.copies(volume);
     let ready = copies.iter().filter(|(state, ..)| *state == CopyState::Ready).count();
     v1::Volume {

@@ -50,6 +50,7 @@ impl Certs for Daemon {
         let query = request.get_ref();
         let now_secs = manager.wall_time().secs();
         let name = non_empty(&query.name).map(Name::parse).transpose().map_err(invalid)?;
+
         let is_match = |record: &Record| {
             let request = &record.request;
             let matches_filter = |filter, value: &str| {
@@ -64,6 +65,7 @@ impl Certs for Daemon {
                 )
         };
         let after = non_empty(&query.after).map(parse_position).transpose()?;
+
         let mut page = v1::ListCertsResponse::default();
         let mut name_count = 0;
         for (count, record) in (1..).zip(view.state.workload().records.after(after)) {
@@ -100,6 +102,7 @@ impl Certs for Daemon {
         let query = request.get_ref();
         let reason = non_empty(&query.reason).map_or(Some(Reason::Unspecified), Reason::parse);
         let reason = reason.ok_or_else(|| invalid("unknown revocation reason"))?;
+
         if let Some(holder) = non_empty(&query.holder).map(str::to_owned) {
             rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
             let serials = view
@@ -117,6 +120,7 @@ impl Certs for Daemon {
                 self.manager()?.release_certificates(&context, &serials, Some(reason)).await?;
             return Ok(Response::new(v1::ChangeResponse { index }));
         }
+
         let serial = if query.is_unlisted {
             rights.require(&RequiredRight::on_all(Verb::Write, Kind::Cert)).or_status()?;
             let serial = Serial::parse(&query.serial.replace(':', "").to_ascii_lowercase());
@@ -148,11 +152,13 @@ impl Certs for Daemon {
         let now_secs = manager.wall_time().secs();
         let service =
             rights.find_service_or_volume(state, &request.get_ref().service).or_status()?;
+
         let mut certs: Vec<_> = state.task_certificates(service).collect();
         let omitted = certs.len().saturating_sub(TASK_CERTS_MAX);
         if omitted > 0 {
             certs.sort_by_cached_key(|cert| (cert.is_current(state, now_secs), cert.is_loaded()));
         }
+
         let to_message = |cert: &TaskCertificateState<'_>| v1::TaskCert {
             task_id: cert.task.id.to_string(),
             task: cert.task_name(),
@@ -166,6 +172,7 @@ impl Certs for Daemon {
             reported_at: cert.holding.map_or(0, |holding| holding.at_secs),
             ..worst_holder(state, cert, now_secs)
         };
+
         Ok(Response::new(v1::TaskCertsResponse {
             certs: certs.iter().take(TASK_CERTS_MAX).map(to_message).collect(),
             omitted: u64::try_from(omitted).unwrap_or(u64::MAX),
@@ -266,6 +273,7 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
     if request.names.len() > NAMES_MAX {
         return Err(invalid(format!("a certificate may have at most {NAMES_MAX} names")));
     }
+
     let csr = Csr::parse(&request.csr).map_err(invalid)?;
     let mut names = if request.names.is_empty() {
         csr.names().map_err(invalid)?
@@ -279,6 +287,7 @@ fn parse_sign(request: v1::SignCertRequest) -> Result<SignRequest, Status> {
     };
     let mut seen = BTreeSet::new();
     names.retain(|name| seen.insert(name.clone()));
+
     let service =
         non_empty(&request.service).map(ServiceName::parse).transpose().map_err(invalid)?;
     Ok(SignRequest {

@@ -105,6 +105,7 @@ impl Source {
                 limit,
                 sync,
             };
+
             let start = Instant::now();
             match nodes.fetch_page(&self.node, request).await {
                 Ok(page) => {
@@ -133,6 +134,7 @@ impl Source {
             return (page.first > 1 && page.first_at > self.filter.since)
                 .then_some(Part::Notice(text));
         };
+
         let text = if next < page.first {
             format!(
                 "records {next} to {} of '{log}' on {name} were dropped before they were read",

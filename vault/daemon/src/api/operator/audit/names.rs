@@ -72,6 +72,7 @@ impl NameResolver {
         let service = record.open.as_mut().and_then(|open| open.service.as_mut());
         let mut objects: Vec<_> =
             record.objects.iter_mut().chain(service).chain([&mut host]).collect();
+
         let rights = rights(nodes, &state);
         for object in &mut objects {
             if object.name.is_empty() {
@@ -86,6 +87,7 @@ impl NameResolver {
                 (object.kind, object.name) = Default::default();
             }
         }
+
         record.hostname = host.name;
     }
 
@@ -111,16 +113,19 @@ impl NameResolver {
         let filter =
             v1::AuditFilter { removed: reference.to_owned(), ..v1::AuditFilter::default() };
         let mut objects: Vec<v1::AuditObject> = Vec::new();
+
         for node in nodes.list_nodes().into_iter().filter(|node| node.is_manager) {
             if objects.len() >= max || self.silent.contains(&node) {
                 continue;
             }
+
             // Deletions of Consul's keys are recorded with the reads.
             let changes = Log::Changes;
             let reads = Log::Reads;
             let logs = [changes.name(), changes.rescued_name(), reads.name(), reads.rescued_name()];
             let source = |log| Source::new(node.clone(), log, filter.clone(), None).without_sync();
             let mut merge = Merge::backwards(logs.map(source).into());
+
             while objects.len() < max
                 && let Some(record) = merge.next(nodes).await
             {
@@ -129,6 +134,7 @@ impl NameResolver {
                 let object = record.objects.into_iter().find(is_match);
                 objects.extend(object.filter(|object| !objects.contains(object)));
             }
+
             self.silent.extend((!merge.notices.is_empty()).then_some(node));
         }
         objects

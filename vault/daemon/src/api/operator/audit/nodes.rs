@@ -116,11 +116,13 @@ impl AuditFetcher {
                 .page(v1::AuditPageRequest { sync: false, ..request }, self.is_root)
                 .await;
         };
+
         let request = v1::AuditPageRequest { node: id.to_string(), ..request };
         let raft_status = manager.consensus().raft_status();
         if !node.is_manager && raft_status.is_leader {
             return self.relay.request_page(id, request).await;
         }
+
         let target = if node.is_manager {
             raft_status
                 .members
@@ -131,6 +133,7 @@ impl AuditFetcher {
             raft_status.leader_member().ok_or("there is no leader")
         };
         let target = target.map_err(Status::failed_precondition)?;
+
         let mut client = peers::audit_client(manager.dialer(), &target.node_id);
         Ok(client.read_audit(request).await?.into_inner())
     }

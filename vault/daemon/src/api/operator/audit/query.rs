@@ -60,20 +60,24 @@ impl Query {
             );
             return Err(Status::invalid_argument(text));
         }
+
         let is_backwards = request.since.is_none() && request.after.is_none();
         let limit = match usize::try_from(request.limit).unwrap_or(usize::MAX) {
             0 if is_backwards => PAGE_DEFAULT,
             0 => usize::MAX,
             limit => limit,
         };
+
         let node = parse_node(&request.node, &nodes)?;
         let logs = parse_logs(&request.logs)?;
         let mut names = NameResolver::default();
         let filter = parse_filter(&request, &nodes, &mut names).await?;
+
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
             Self { nodes, names, merge, node, logs, filter, limit, follow: request.follow };
         query.merge.notices = query.blind_spots().into_iter().map(Part::Notice).collect();
+
         let after = request.after.unwrap_or_default().numbers.into_iter().collect();
         query.find_sources(&after);
         query.add_rescued(&after);
@@ -157,6 +161,7 @@ impl Query {
         let mut tail_at = if self.merge.is_backwards { self.seek_to_tail().await } else { 0 };
         let mut sent = 0;
         let mut cursor = None;
+
         loop {
             let next = if sent < self.limit { self.merge.next(&self.nodes).await } else { None };
             if next
@@ -165,6 +170,7 @@ impl Query {
             {
                 continue;
             }
+
             let is_round_over = next.is_none();
             if let Some(mut record) = next {
                 self.names.add_names(&self.nodes, &mut record).await;
@@ -174,12 +180,14 @@ impl Query {
             if is_round_over || sent % CURSOR_EVERY == 0 {
                 self.send_cursor(reader, &mut cursor).await?;
             }
+
             if !is_round_over {
                 continue;
             }
             if !self.follow || sent >= self.limit {
                 return None;
             }
+
             sleep(FOLLOW_EVERY).await;
             self.find_sources(&BTreeMap::new());
             self.merge.begin_round();
@@ -266,6 +274,7 @@ async fn parse_filter(
         refused: request.refused,
         ..v1::AuditFilter::default()
     };
+
     for call in &request.calls {
         filter.calls.extend(parse_call(call)?.into_iter().map(u32::from));
     }
@@ -277,6 +286,7 @@ async fn parse_filter(
             .filter(|object| ["service", "volume"].contains(&object.kind.as_str()));
         filter.who.extend(services.map(|service| service.id));
     }
+
     for reference in &request.objects {
         let mut ids: Vec<String> =
             names.find(nodes, reference).await.into_iter().map(|object| object.id).collect();
@@ -290,6 +300,7 @@ async fn parse_filter(
         }
         filter.objects.append(&mut ids);
     }
+
     Ok(filter)
 }
 
@@ -301,6 +312,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
         !name.is_empty()
             && name.split('/').chain([name, path]).any(|part| part.eq_ignore_ascii_case(text))
     };
+
     let numbers: Vec<u16> = match text {
         "certificate" => vec![0, Call::CertsSign.number(), Call::CertsRevoke.number()],
         "open" => vec![OPEN_CALL],
@@ -319,6 +331,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
             .map(|(_, number, ..)| *number)
             .collect(),
     };
+
     let unknown = || {
         format!(
             "unknown call {}: expected a name such as Secrets/Remove, Secrets or Remove",

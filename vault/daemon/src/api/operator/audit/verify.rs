@@ -43,6 +43,7 @@ pub(super) async fn verify_managers(
     timeout(MAJORITY_TIMEOUT, manager.consensus().read()).await.ok();
     let state = manager.consensus().view().state;
     let checkpoints = parse_checkpoints(manager, &state, lines)?;
+
     let mut response = v1::VerifyAuditResponse::default();
     let mut calls = Vec::new();
     for node in state.managers() {
@@ -52,6 +53,7 @@ pub(super) async fn verify_managers(
         response.logs.extend(result.logs);
         response.problems.extend(result.problems);
     }
+
     for orphan in checkpoints
         .iter()
         .filter(|checkpoint| !state.managers().any(|node| node.id == checkpoint.node))
@@ -61,6 +63,7 @@ pub(super) async fn verify_managers(
             orphan.node
         ));
     }
+
     for finding in state.cluster().iter().flat_map(|cluster| &cluster.audit.findings) {
         let Finding { hostname, log, loss, at: found_at, .. } = finding;
         let message = format!("the audit log '{}' of {hostname} {loss}", log.name());
@@ -69,6 +72,7 @@ pub(super) async fn verify_managers(
         if is_recent { &mut response.problems } else { &mut response.past }
             .push(format!("{message} (found {})", found_at.to_second()));
     }
+
     response.problems.sort();
     response.problems.dedup();
     Ok(response)
@@ -116,6 +120,7 @@ async fn verify_one(
             checkpoint.at,
         )
     }));
+
     let numbers =
         expected.iter().flat_map(|(chains, _)| chains.map(|chain| chain.head.number)).collect();
     let name = &node.hostname;
@@ -132,6 +137,7 @@ async fn verify_one(
             return response;
         }
     };
+
     let keep_secs = state.cluster().map_or(0, |cluster| cluster.audit.keep_secs());
     let reports = reports.as_chunks::<3>().0;
     let now = manager.now();
@@ -142,6 +148,7 @@ async fn verify_one(
         });
         let problems: Vec<String> =
             losses.map(|loss| format!("the audit log '{}' of {name} {loss}", log.name())).collect();
+
         let is_relevant = |finding: &Finding| {
             (finding.node, finding.log) == (node.id, log) && finding.is_recent(now.secs())
         };
@@ -149,6 +156,7 @@ async fn verify_one(
             && !state
                 .cluster()
                 .is_some_and(|cluster| cluster.audit.findings.iter().any(is_relevant));
+
         let Chain { first, first_at, head, .. } =
             reports.first().map_or_default(|reports| log.select(reports).chain);
         let hostname = name.clone();
@@ -164,6 +172,7 @@ async fn verify_one(
         });
         response.problems.extend(problems);
     }
+
     response
 }
 

@@ -21,16 +21,19 @@ pub(super) fn page(
         let text = format!("expected {ATTENTION}, or one of these kinds: {}", KINDS.join(", "));
         return Err(Status::invalid_argument(text));
     }
+
     let stored = manager.metrics().stored_certificates.list_with_names(state);
     let mut timeline = Timeline::of(state, rights, &stored, manager.wall_time().secs());
     if request.show.is_empty() {
         timeline.fold();
     }
+
     let total = |view: &str| saturating_u64(select(&timeline, view).map(|entry| entry.count).sum());
     let offset = usize::try_from(request.offset).unwrap_or(usize::MAX);
     let mut rest = select(&timeline, &request.show).skip(offset);
     let kinds = [Kind::Cluster, Kind::Node, Kind::Cert].into_iter();
     let forbidden = kinds.filter(|kind| rights.require_some(Verb::See, *kind).is_err());
+
     Ok(v1::TimelineResponse {
         entries: rest.by_ref().take(PAGE_DEFAULT).map(message).collect(),
         next: rest.next().map_or(0, |_| saturating_u64(offset.saturating_add(PAGE_DEFAULT))),

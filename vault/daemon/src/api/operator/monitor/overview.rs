@@ -51,6 +51,7 @@ async fn next_overview(
     let manager = &*reader.manager;
     let start = Instant::now();
     let applied = || manager.consensus().view().applied_index();
+
     while let Some((last, index)) = &previous {
         sleep(CHECK_INTERVAL).await;
         let silent = if last.status.is_some() {
@@ -58,6 +59,7 @@ async fn next_overview(
         } else {
             Vec::new()
         };
+
         // Report a lost manager right away, because a new status may have to wait for an election.
         if silent.len() > last.silent_managers.len() {
             return Ok((v1::ClusterOverview { silent_managers: silent, ..last.clone() }, *index));
@@ -66,6 +68,7 @@ async fn next_overview(
             break;
         }
     }
+
     let index = applied();
     Ok((summarize(reader, issued).await?, index))
 }
@@ -88,11 +91,13 @@ async fn summarize(
     let health = OptionFuture::from(refusal.is_none().then_some(health));
     let (has_majority, health) = tokio::join!(has_majority(manager), health);
     let (silent, status) = health.unzip();
+
     let state = manager.consensus().view().state;
     let rights = reader.rights_in(&state);
     rights.require_login().or_status()?;
     let mut overview = v1::ClusterOverview {
         status,
+
         refusal: refusal.map_or_default(|error| error.message().to_owned()),
         silent_managers: silent.unwrap_or_default(),
         has_majority,
