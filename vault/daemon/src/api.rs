@@ -69,6 +69,7 @@ pub(crate) async fn serve(
     let gate = authorize::GateLayer::new(Arc::clone(&daemon));
     let vault = compat::CompatServer::new(&daemon, gate.clone());
     let docker = Arc::new(docker_handler(Arc::clone(&daemon), Arc::clone(&vault)));
+
     let is_owner =
         Arc::new(move |peer: &_| authorize::classify_caller(peer, is_rootless).owns_daemon());
     let servers = listener::Servers {
@@ -79,13 +80,16 @@ pub(crate) async fn serve(
         docker,
         callers: daemon.callers.handle(),
     };
+
     let _remote = remote.start(&daemon, servers.clone(), vault).await;
     tokio::spawn(listener::route_connections(socket, servers));
+
     let server = |incoming, streams_max, stop| {
         serve_grpc(Arc::clone(&daemon), gate.clone(), incoming, streams_max, stop)
     };
     let stop = stop.shared();
     let streams_max = listener::STREAMS_PER_CONNECTION_MAX;
+
     // Serve other callers on a separate runtime, so that they cannot starve root's calls, which run
     // on Raft's threads.
     let logins = daemon.callers.spawn(server(
@@ -94,6 +98,7 @@ pub(crate) async fn serve(
         pending().boxed(),
     ));
     let others = daemon.callers.spawn(server(caller_incoming, streams_max, stop.clone().boxed()));
+
     // If the task panicked, the panic has already been logged.
     let others = async { others.await.unwrap_or(Ok(())) };
     tokio::select! {

@@ -59,14 +59,17 @@ impl Acme for Daemon {
         {
             return Err(Status::permission_denied("send ACME requests to /acme/ over HTTPS"));
         }
+
         let context = request_context(&request, &[])?;
         let manager = self.manager()?;
         let v1::AcmeRequest { url, jws } = request.into_inner();
         let jws = Jws::parse(&jws).map_err(problem_status)?;
+
         let reply = match with_call_deadline(manager.acme_submit(&context, &url, &jws)).await {
             Err(CertError::Acme(problem)) => return Err(problem_status(problem)),
             other => other?,
         };
+
         Ok(Response::new(v1::AcmeResponse {
             nonce: manager.acme_nonce().await?,
             is_created: matches!(reply, AcmeReply::NewAccount(..) | AcmeReply::NewOrder(_)),

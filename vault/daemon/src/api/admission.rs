@@ -65,10 +65,12 @@ pub(super) async fn admit(
         (Err(_), _) if !is_remote && is_node_local(call) => return Ok(Admission::default()),
         (Err(error), _) => return Err(error.into()),
     };
+
     let check_rights = |newest| {
         let rights = manager.rights_now(Some(actor));
         Admission { refused: require(&rights, rule).or_status().err(), rights, newest }
     };
+
     // These calls can be allowed based on local state, because they read nothing and are
     // authorized again when they are applied.
     if matches!(
@@ -85,6 +87,7 @@ pub(super) async fn admit(
             return Ok(admission);
         }
     }
+
     let allows_stale =
         matches!(call, Call::SwarmStatus | Call::MonitorHeartbeats | Call::MonitorOverview)
             || call == Call::ConsulStatusDescribe
@@ -104,6 +107,7 @@ pub(super) async fn admit(
         tokio::task::yield_now().await;
         Some(manager.catch_up().await?)
     };
+
     Ok(check_rights(newest))
 }
 

@@ -145,15 +145,18 @@ where
         // Move the service that was polled ready into the call, and keep the clone.
         let clone = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, clone);
+
         let gate = self.gate.clone();
         let mut audit = CallAudit::from_request(&gate.daemon, &request);
         let cpu_shares =
             audit.key.map(|key| [(); 2].map(|()| gate.daemon.cpu_shares.for_caller(key)));
+
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
         let changes_role = audit
             .call
             .is_some_and(|call| matches!(call.rule(), CallRule::Socket | CallRule::Root(_)));
         let main_runtime = changes_role.then(|| gate.main.clone());
+
         let future: ResponseFuture = Box::pin(async move {
             let is_one_change = is_one_change(request.uri().path());
             let (request, reservation) = match gate.authorize(&mut audit, request).await {
@@ -164,6 +167,7 @@ where
                     return Ok(response);
                 }
             };
+
             let protection = audit.call.filter(|call| !is_cancellable(*call));
             let protection = protection.map(|_| gate.daemon.completions.clone());
             // The deadline, audit record and quota still apply if the client disconnects.
@@ -180,6 +184,7 @@ where
                 None => future.await,
             }
         });
+
         let Some([call_share, body_share]) = cpu_shares else { return future };
         if let Some(runtime) = main_runtime {
             let on_canceled = |_| Ok(Status::internal("the call was canceled").into_http());
@@ -203,6 +208,7 @@ impl GateLayer {
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
         let call = audit.call.ok_or_else(errors::no_such_call)?;
         let actor = &audit.admitted.actor;
+
         // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may_call(caller, call)) {
             return Err(Status::permission_denied(match (call.rule(), actor.caller) {
@@ -215,6 +221,7 @@ impl GateLayer {
                 _ => "this caller may not make this call".to_owned(),
             }));
         }
+
         // A connection that was opened without a session may only log in, even after the login
         // succeeds. It still has the quota of an unauthenticated caller and is audited as one.
         if matches!(audit.key, Some(LimitKey::Address(_))) && call.rule() != CallRule::Login {
@@ -222,6 +229,7 @@ impl GateLayer {
                 "you are not logged in, or your login has expired: run coffer login",
             ));
         }
+
         let (mut head, mut body) = request.into_parts();
         let mut freshness = read_consistency::read(call, &head.headers)?;
         let mut reservation = None;
@@ -247,6 +255,7 @@ impl GateLayer {
                 freshness = Freshness::AtLeast(index);
             }
         }
+
         if can_block(call) {
             head.extensions.insert(WaitContext {
                 waiters: Arc::clone(&self.waiters),
@@ -302,6 +311,7 @@ impl CallAudit {
             Some(Proof::Key(key)) => (None, Some(*key)),
             Some(Proof::Anonymous) | None => (None, None),
         };
+
         let actor = Actor {
             uid: peer.map_or(u32::MAX, |peer| peer.uid),
             pid: peer.and_then(|peer| u32::try_from(peer.pid?).ok()).unwrap_or(0),
@@ -315,6 +325,7 @@ impl CallAudit {
             note: Note::NONE,
             login_user: peer.and_then(|peer| peer.login_user.clone()),
         };
+
         let key =
             peer.filter(|_| !caller.is_some_and(Caller::owns_daemon)).map(|peer| peer.counted_as);
         let admitted = Admitted { actor, audited: Arc::default(), key };
@@ -327,6 +338,7 @@ impl CallAudit {
         let code = code_of(response);
         let touched = response.extensions().get::<TouchedObjects>();
         daemon.metrics().calls.increment(code.into());
+
         // These calls return public information, and clients poll them.
         let is_public = matches!(
             self.call,
@@ -335,6 +347,7 @@ impl CallAudit {
         if is_public || self.admitted.audited.is_logged.load(Ordering::Relaxed) {
             return;
         }
+
         let attribution = self.attribution(daemon, response);
         let key = self.key.map(|key| audit_key(key, self.call, code));
         let touched: Vec<ObjectId> = touched.map_or_else(
@@ -343,6 +356,7 @@ impl CallAudit {
         );
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
+
         let record =
             Record::new(daemon.wall_time(), Actor { note, ..self.admitted.actor }, attribution);
         daemon.record_call(RecordedCall { record: Record { touched, outcome, ..record }, key });
@@ -354,10 +368,12 @@ impl CallAudit {
         if let LimitKey::Address(_) = key {
             return Attribution::of(&Rights::default(), None, detail);
         }
+
         // Identify the caller even if the call was rejected before permissions were loaded.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
         let current_rights = manager.map(|manager| manager.rights_now(Some(&self.admitted.actor)));
         let rights = current_rights.as_ref().unwrap_or(&self.rights);
+
         let right = self
             .call
             .and_then(|call| call.rule().right())

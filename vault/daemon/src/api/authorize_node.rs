@@ -89,6 +89,7 @@ where
         if let Some(peer) = request.extensions().get::<NodePeer>().cloned() {
             request.extensions_mut().insert(peer.proven);
         }
+
         let identity =
             request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
         let claim = identity.node();
@@ -105,6 +106,7 @@ where
                 });
                 let refusal = || refusal(identity, manager.as_deref());
                 let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
+
                 // A starting manager rejects calls from other managers, except probes, until it has
                 // had time to learn whether any of them were removed.
                 let is_starting =
@@ -116,6 +118,7 @@ where
                 }
             }
         };
+
         let (head, body) = request.into_parts();
         let metered = decision.and_then(|quota| match quota {
             Some((key, limits)) => {
@@ -128,6 +131,7 @@ where
             Ok(metered) => metered,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
+
         let future = self.inner.call(Request::from_parts(head, body));
         match reservation {
             Some(reservation) => {

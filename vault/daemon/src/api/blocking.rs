@@ -80,10 +80,12 @@ impl Daemon {
         let freshness = read_consistency::requested_freshness(request);
         let context = request.extensions().get::<WaitContext>().cloned();
         let Blocking { index, wait_ms } = blocking.unwrap_or_default();
+
         async move {
             let reader = reader?;
             reader.manager.read_as(freshness).await?;
             let deadline = Instant::now() + wait_time(wait_ms);
+
             // Subscribe before looking at the state, so that no change is missed.
             let context = context.filter(|_| index > 0);
             let mut waiter = context.map(|context| Waiters::add(context, &reader, topic));
@@ -91,12 +93,14 @@ impl Daemon {
                 let view = reader.manager.consensus().view();
                 let rights = reader.rights_in(&view.state);
                 rights.require_login().or_status()?;
+
                 let must_wait =
                     index_of(&view.state, &rights)? <= index && Instant::now() < deadline;
                 let wakeup = match waiter.as_mut() {
                     Some(waiter) if must_wait => waiter.wait_for_change(),
                     _ => return Ok((reader.manager, view, rights)),
                 };
+
                 // A view would keep old state in memory for as long as the query waits.
                 drop((view, rights));
                 timeout_at(deadline, wakeup).await.unwrap_or(Ok(()))?;

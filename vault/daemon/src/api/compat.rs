@@ -79,16 +79,19 @@ impl CompatServer {
         let token = coffer_compat_vault::take_token(&mut head.headers);
         let source = peer.source.unwrap_or_else(|| IpAddr::V4(Ipv4Addr::LOCALHOST).into());
         let address = source.address;
+
         if (self.adapter.is_public)(head.uri.path()) {
             return Ok(Peer::remote(Proof::Anonymous, peer.counted_as, source));
         }
         if token.is_none() && peer.proof != Some(Proof::Anonymous) {
             return Ok(peer.clone());
         }
+
         let manager = self.daemon.manager()?;
         let Some((key, token)) = token.and_then(|token| Some((bearer_key(&token)?, token))) else {
             return Err(self.refuse(&Rights::default(), source, "missing or malformed token"));
         };
+
         let look_up = || {
             let now = manager.now();
             manager.consensus().with_state(|state| state.policy().rights_of_key(&key, now))
@@ -100,6 +103,7 @@ impl CompatServer {
             Box::pin(manager.catch_up()).await?;
             rights = look_up();
         }
+
         match (rights.identity(), rights.require_login_from(address)) {
             (Some(identity), Ok(())) => {
                 coffer_compat_vault::attach_token(&mut head.extensions, token);
@@ -201,6 +205,7 @@ impl CompatServer {
         if body.is_end_stream() {
             return Ok((Body::empty(), None));
         }
+
         let is_anonymous = sender.proof == Some(Proof::Anonymous);
         let limit =
             if is_anonymous { public::BODY_BYTES_MAX } else { coffer_compat_vault::BODY_BYTES_MAX };
@@ -211,8 +216,10 @@ impl CompatServer {
         };
         let declared_len = body.size_hint().exact().map_or(Ok(limit), usize::try_from).ok();
         let length = declared_len.filter(|length| *length <= limit).ok_or_else(too_large)?;
+
         let permit =
             self.gate.queues.for_caller(sender.counted_as).acquire_many_owned(kib(length)).await;
+
         let mut bytes = Vec::new();
         while let Some(chunk) = body.next().await {
             let chunk =

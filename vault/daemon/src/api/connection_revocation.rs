@@ -89,6 +89,7 @@ impl OpenConnections {
             if connection.close_tx.is_closed() {
                 return None;
             }
+
             let privilege = privilege_of(classify_peer(&connection.proven, manager, state, now_secs).0);
             if connection.is_unauthenticated && privilege > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
@@ -98,6 +99,7 @@ impl OpenConnections {
             if privilege > PeerPrivilege::Certified {
                 first_uses.extend(connection.proven.node().and_then(|claim| first_use(state, claim)));
             }
+
             // Limit the lifetime of connections that have a certificate but no node record, because
             // anyone with the root key can open any number of them.
             let is_expired =
@@ -116,6 +118,7 @@ impl OpenConnections {
             Some(connection)
         });
         *connections = remaining.collect();
+
         let has_revoked = connections.iter().any(|connection| connection.revoked_at.is_some());
         (if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
     }
@@ -125,6 +128,7 @@ impl OpenConnections {
         let mut views = manager.consensus().views();
         let mut revocation = tokio::spawn(async {});
         let mut in_use_since = BTreeMap::new();
+
         loop {
             let view = views.borrow_and_update().clone();
             let throttle = Throttle::begin();
@@ -137,6 +141,7 @@ impl OpenConnections {
                 current_claim(&manager).ok().and_then(|claim| first_use(&view.state, &claim)),
             );
             let cooldown = throttle.end();
+
             in_use_since.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
                 in_use_since.entry(key).or_insert_with(Instant::now);
@@ -147,6 +152,7 @@ impl OpenConnections {
             if !keys.is_empty() && revocation.is_finished() {
                 revocation = tokio::spawn(revoke_previous_keys(Arc::clone(&manager), keys));
             }
+
             let forged = if self.suspects.are_due() {
                 // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a
                 // newly issued certificate for a forged one.
@@ -162,6 +168,7 @@ impl OpenConnections {
                 );
                 manager.metrics().forged.count(node);
             }
+
             let seen_index = view.state.workload_index();
             drop(view);
             cooldown.wait().await;

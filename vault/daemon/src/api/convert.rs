@@ -204,6 +204,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             ..v1::Holder::default()
         }
     });
+
     let reported = state.reported_holders(object.id).flat_map(|(_, usage, holder)| {
         let mut in_use = HeldVersion::in_use(holder.given(object.id), &holder.opened);
         in_use.dedup_by_key(|held| held.version);
@@ -215,6 +216,7 @@ pub(super) fn value(state: &State, rights: &Rights, class: Class, object: &Secre
             ..v1::Holder::default()
         })
     });
+
     let holders = counts.chain(reported);
     v1::Secret {
         id: object.id.to_string(),
@@ -276,6 +278,7 @@ pub(super) fn value_with_versions(
     let statuses = state.version_statuses(object);
     // Every object has a standby version, so show the label only where it is in use.
     let has_standby = object.rotation().is_some() || state.is_standby_granted(object.id);
+
     let labels_for = |number| {
         let status = statuses.iter().find(|status| status.number == number);
         let deleted =
@@ -285,6 +288,7 @@ pub(super) fn value_with_versions(
         let labels = object.labels_of(number).chain(&standby).map(VersionLabel::to_string);
         labels.chain(canary).chain(deleted).collect()
     };
+
     let version = |version: &Version| v1::Version {
         number: version.number,
         created_at: nanos(version.created_at),
@@ -296,6 +300,7 @@ pub(super) fn value_with_versions(
         },
         is_object: version.form.is_object(),
     };
+
     v1::Secret {
         versions: object.versions.iter().map(version).collect(),
         rollback_target: state.rollback_targets(object).first().copied().unwrap_or(0),
@@ -319,6 +324,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);
+
     // Nodes see a job's desired state as running. Users see it as complete, as in Swarm.
     let should_complete =
         task.desired == TaskState::Running && service.is_some_and(|service| service.spec.is_job());
@@ -327,6 +333,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         TaskState::KILL => TaskState::Shutdown,
         desired => desired,
     };
+
     let mut container =
         task.status.container.as_deref().map(coffer_service_spec::message::encode_container);
     if let Some(container) =
@@ -334,6 +341,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     {
         container.ports.clear();
     }
+
     v1::Task {
         id: task.id.to_string(),
         service_id: task.service.to_string(),
@@ -383,6 +391,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         Availability::Pause => v1::Availability::Pause,
         Availability::Drain => v1::Availability::Drain,
     };
+
     let manager = (node.role == Role::Manager).then(|| v1::ManagerStatus {
         leader: node.raft_id == raft_status.leader,
         reachability: match node.status {
@@ -397,6 +406,7 @@ pub(super) fn node(node: &Node, raft_status: &RaftStatus) -> v1::Node {
         .into(),
         addr: node.addr.clone(),
     });
+
     v1::Node {
         id: node.id.to_string(),
         version_index: node.meta.version_index,

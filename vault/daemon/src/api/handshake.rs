@@ -212,6 +212,7 @@ impl Handshaker {
             }
             _ => (Rank::Stranger, CloseSignal::never(), from.into()),
         };
+
         let slot = self.slots.connection_slot(from, (rank, limit_key));
         let peer = NodePeer { proven: identity, address: is_direct.then_some(from), origin: from };
         Ok(Connection::new(stream, peer, rank, close_signal, slot))

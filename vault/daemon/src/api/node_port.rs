@@ -79,6 +79,7 @@ async fn serve(
                 .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
         };
     }
+
     macro_rules! served {
         ($connections:expr, $stop:expr) => {
             Server::builder()
@@ -102,11 +103,13 @@ async fn serve(
                 .serve_with_incoming_shutdown(ReceiverStream::new($connections), $stop)
         };
     }
+
     let (main_tx, main_rx) = mpsc::channel(1);
     let (overflow_tx, overflow_rx) = mpsc::channel(1);
     let (strangers_tx, strangers_rx) = mpsc::channel(1);
     let connections =
         ConnectionQueues { main: main_tx, overflow: overflow_tx, strangers: strangers_tx };
+
     let open_connections = OpenConnections::default();
     let slots = NodePortSlots::default();
     let limiter = Arc::clone(&daemon.poll_limiter);
@@ -123,12 +126,14 @@ async fn serve(
     let handshaker = Arc::new(handshaker);
     let monitored = Arc::clone(&handshaker);
     let manager = daemon.manager().ok();
+
     // All servers stop together, including when this task is dropped.
     let (stop_tx, stopped) = watch::channel(());
     let stop_signal = || {
         let mut stopped = stopped.clone();
         async move { drop(stopped.changed().await) }
     };
+
     let strangers = unauthenticated::serve(Arc::clone(&daemon), strangers_rx, stop_signal());
     let strangers = daemon.node_runtime.spawn(strangers);
     let overflow_server = daemon.node_runtime.spawn(served!(overflow_rx, stop_signal()));
@@ -142,6 +147,7 @@ async fn serve(
         let overflow_result = overflow_server.await.unwrap_or(Ok(()));
         strangers.await.unwrap_or(Ok(())).and(overflow_result).and(main_result)
     };
+
     // Use a single task, so that dropping it frees the port immediately for a rejoin.
     tokio::select! {
         result = serving => result,

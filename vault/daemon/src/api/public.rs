@@ -123,12 +123,14 @@ impl PublicServer {
             }
             Ok::<_, Infallible>(response)
         });
+
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
             .half_close(true)
             .header_read_timeout(READ_TIMEOUT)
             .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
+
         let serving = payer.run(serving, |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };
@@ -155,6 +157,7 @@ impl PublicServer {
             Ok(source) => source,
             Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
         };
+
         let is_metrics = head.uri.path() == "/metrics";
         if is_metrics || head.uri.path().starts_with(compat::PREFIX) {
             let peer = Peer::remote(Proof::Anonymous, source.address.into(), source);
@@ -169,11 +172,13 @@ impl PublicServer {
             }
             return self.vault.respond(sender, head, Body::new(body)).await;
         }
+
         payer.switch_to(source.address.into()).await;
         if head.uri.path().starts_with("//v1/") {
             let text = "the path starts with two slashes: remove the one at the end of VAULT_ADDR";
             return coffer_compat_vault::error(&Status::invalid_argument(text));
         }
+
         let Ok(body) = timeout(READ_TIMEOUT, to_bytes(Body::new(body), BODY_BYTES_MAX)).await
         else {
             return error_response(
@@ -185,9 +190,11 @@ impl PublicServer {
             let message = format!("expected a request body of at most {BODY_BYTES_MAX} bytes");
             return error_response(StatusCode::PAYLOAD_TOO_LARGE, &message);
         };
+
         let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
         let origin = host.and_then(|host| parse_origin(host, &self.names()?));
         head.extensions.insert(PublicClient { source, origin });
+
         let router = match transport {
             Transport::Tls | Transport::TlsWithCertificate => self.over_tls.clone(),
             Transport::Plain => self.plain.clone(),

@@ -154,6 +154,7 @@ impl MeteredRequest {
                 (self.missing, data) = (self.missing - consumed, &data[consumed..]);
                 continue;
             }
+
             let (head, rest) = data.split_at(data.len().min(HEAD_BYTES - self.head.len()));
             self.head.extend_from_slice(head);
             data = rest;
@@ -165,6 +166,7 @@ impl MeteredRequest {
                 self.reserve(self.missing)?;
             }
         }
+
         self.is_awaited = self.missing > 0 || !self.head.is_empty();
         if !self.is_awaited {
             (self.timer, self.started_at) = (None, None);
@@ -195,6 +197,7 @@ impl hyper::body::Body for MeteredRequest {
         if let Some(surplus) = self.surplus.take() {
             return Poll::Ready(Some(Ok(Frame::data(surplus))));
         }
+
         let poll = Pin::new(&mut self.body).poll_frame(context);
         if poll.is_pending() && self.is_awaited {
             let deadline = self.started_at.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
@@ -205,6 +208,7 @@ impl hyper::body::Body for MeteredRequest {
                 "the message did not arrive in time",
             ))));
         }
+
         let mut frame = ready!(poll);
         if let Some(Ok(frame)) = &mut frame
             && let Some(data) = frame.data_mut()

@@ -82,6 +82,7 @@ impl ReadGroups {
     async fn gather(&self) {
         let start = Instant::now();
         let count = || self.0.lock().readers.len();
+
         while start.elapsed() < GATHER_TIME_MAX {
             let previous_count = count();
             let yielded_at = Instant::now();
@@ -93,6 +94,7 @@ impl ReadGroups {
             if is_busy || count() > previous_count {
                 continue;
             }
+
             if self.0.lock().expects_more() {
                 sleep(STRAGGLER_WAIT).await;
             }

@@ -190,6 +190,7 @@ impl Remote {
         let permits = Arc::new(Semaphore::new(OPEN_MAX));
         let mut ticker = interval(RECHECK_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             // Choose the protocol now, because `refresh` may replace the socket.
             let needs_tls = !self.port.is_consul_plain();
@@ -201,6 +202,7 @@ impl Remote {
                 _ = ticker.tick() => (None, false),
             };
             self.refresh(&server).await;
+
             match accepted {
                 Some((Ok(accepted), socket_open)) if is_consul => {
                     let serving = Arc::clone(&server).serve_consul(accepted, needs_tls);
@@ -288,15 +290,18 @@ impl RemoteServer {
         let deadline = Instant::now() + HANDSHAKE_DEADLINE;
         let receiving = timeout_at(deadline, self.entrance.receive(stream, from.ip(), "api"));
         let Ok(Ok(Some(arrival))) = slot.run_while_held(receiving).await else { return };
+
         let source = arrival.source;
         if source.balancer.is_some() {
             // Count the connection against its client, so that a flood evicts only its own.
             slot = self.handshake_slots.acquire(source.address);
         }
+
         let Ok(Some(connection)) = slot.run_while_held(self.handshake(arrival, deadline)).await
         else {
             return;
         };
+
         let serving = match connection {
             EstablishedConnection::WithKey(stream, caller) => {
                 return Box::pin(self.serve_caller(*stream, caller, source, slot)).await;
@@ -313,6 +318,7 @@ impl RemoteServer {
             }
         };
         drop(slot);
+
         tokio::select! {
             () = serving => {}
             () = self.entrance.wait_until_delisted(source) => {}
@@ -357,6 +363,7 @@ impl RemoteServer {
         if !self.entrance.is_tls(&arrival, deadline).await? {
             return Some(EstablishedConnection::Plain(arrival.stream));
         }
+
         let from = arrival.source;
         let mut stream = Box::new(self.entrance.handshake(arrival, deadline).await?);
         let Some(peer_chain) = stream.get_ref().1.peer_certificates() else {
@@ -364,12 +371,14 @@ impl RemoteServer {
         };
         let caller =
             RemoteCaller::identify(peer_chain, from, &self.daemon, self.trust.subscribe()).await?;
+
         // A session's key counts only on TLS 1.3, and so cannot reach gRPC on anything older.
         if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_2)
             && !matches!(caller, RemoteCaller::Client(_))
         {
             return Some(EstablishedConnection::Anonymous(stream));
         }
+
         // A Vault client may present an unrelated certificate, and rely on its token.
         if matches!(caller, RemoteCaller::Stranger(_))
             && stream.get_ref().1.alpn_protocol() != Some(b"h2")
@@ -377,6 +386,7 @@ impl RemoteServer {
         {
             return Some(EstablishedConnection::Anonymous(stream));
         }
+
         Some(EstablishedConnection::WithKey(stream, caller))
     }
 }
@@ -403,6 +413,7 @@ async fn relay(
     // started.
     let (_closed_tx, closed) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
+
     let routing = async move {
         let remote = RemotePeer { proof, source, closed };
         let mut connection = Connection::from_remote(theirs, key, remote);
@@ -416,6 +427,7 @@ async fn relay(
             (Some(true), None) | (None, _) => {}
         }
     };
+
     let (mut from_client, mut to_client) = split(stream);
     let (mut from_us, mut to_us) = split(ours);
     let copying = async {
@@ -430,6 +442,7 @@ async fn relay(
         }
         drop((from_us, to_us));
     };
+
     tokio::join!(copying, routing);
 }
 

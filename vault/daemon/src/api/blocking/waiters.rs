@@ -98,6 +98,7 @@ impl Waiters {
         let mut check_at = Instant::now();
         let mut had_leader_at = Instant::now();
         let mut catalog_index = 0;
+
         loop {
             let throttle = Throttle::begin();
             let index = *applied.borrow_and_update();
@@ -105,6 +106,7 @@ impl Waiters {
             let new_index = manager.consensus().with_state(State::catalog_index);
             self.wake(names.as_ref(), new_index != catalog_index);
             (cursor, catalog_index) = (EventCursor::after(index), new_index);
+
             let is_due = check_at <= Instant::now();
             if is_due {
                 check_at = Instant::now() + CHECK_INTERVAL;
@@ -114,6 +116,7 @@ impl Waiters {
             if is_due && !self.check(&manager, had_leader_at.elapsed() > MAJORITY_TIMEOUT) {
                 return;
             }
+
             tokio::join!(throttle.end().wait(), sleep(PAUSE_MIN));
             timeout_at(check_at, applied.changed()).await.ok();
         }
@@ -162,6 +165,7 @@ impl Waiter {
             reservation.release();
         }
         let slot = slot.get_or_insert_with(|| context.waiters.slots.acquire(context.payer));
+
         let is_serving = slot.run_while_held(async {
             tokio::select! {
                 changed = topic.changed() => changed.is_ok(),

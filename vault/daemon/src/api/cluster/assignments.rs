@@ -145,6 +145,7 @@ impl AssignmentStream {
         let old_keys = self.values(before);
         let new_keys = self.values(current);
         self.add_values(manager, &new_keys - &old_keys).await?;
+
         for (id, task) in current {
             let task = match self.engine {
                 _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
@@ -155,10 +156,12 @@ impl AssignmentStream {
             let bytes = task.encoded_len();
             self.add(AssignmentAction::Update, Item::Task(task), bytes).await?;
         }
+
         for id in before.keys().filter(|id| !current.contains_key(id)) {
             let task = swarmkit::Task { id: id.to_string(), ..Default::default() };
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
+
         let is_starting =
             |id: &TaskId| current.get(id).is_some_and(|task| task.reached < TaskState::Running);
         let rendered_ids: Vec<_> = self
@@ -172,6 +175,7 @@ impl AssignmentStream {
             let value = AssignedValue { id, ..Default::default() };
             self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
+
         let is_flushed = self.part.is_empty() && !self.has_more;
         if is_flushed && self.has_started { Ok(()) } else { self.send(false).await }
     }
@@ -214,6 +218,7 @@ impl AssignmentStream {
         else {
             return Ok(Some(outgoing));
         };
+
         let rendered = match templates::render_templates(manager, id, node, task, container).await {
             Ok(rendered) => rendered,
             // Ignore the error, because the engine has already created the container and only needs
@@ -231,6 +236,7 @@ impl AssignmentStream {
                 return Ok(None);
             }
         };
+
         self.rendered.insert(id, rendered.keys().cloned().collect());
         for ((class, id), value) in rendered {
             let data = value.content.expose().to_vec();
@@ -362,21 +368,25 @@ fn parse_task_report(
     let status = update.status.unwrap_or_default();
     let state = TaskState::from_number(status.state).filter(|state| *state <= TaskState::Rejected);
     let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
+
     let held = update.coffer_held.into_iter().map(|held| {
         let object = ObjectId::parse(&held.object);
         let object = object.map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
         Ok(HeldVersion { object, version: held.version, is_standby: held.is_standby })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
+
     let exit_code = status.container.as_ref().map(|container| container.exit_code);
     let exit_code = exit_code.filter(|_| state.has_ended());
     let ports = status.port_status.iter().flat_map(|status| &status.ports).filter_map(decode_port);
     let container = status.container.map(|container| {
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
     });
+
     let (error, _) = status.err.split_at(status.err.floor_char_boundary(TASK_ERROR_BYTES_MAX));
     // Replace control characters, because the error is printed to terminals.
     let error = error.replace(char::is_control, " ");
+
     Ok(TaskReport {
         task,
         status: TaskStatus { state, at: clock::now(), error, exit_code, container },

@@ -86,6 +86,7 @@ impl NodeCa for Daemon {
         let id = NodeId::parse(&text).ok();
         let node = id.and_then(|id| view.state.node(id));
         let node = node.ok_or_else(|| Status::not_found(format!("node {text} not found")))?;
+
         let state = || swarmkit::IssuanceStatus { state: State::Issued.into(), err: String::new() };
         let role = match node.role {
             Role::Worker => swarmkit::NodeRole::Worker,

@@ -63,6 +63,7 @@ fn parse_description(
     let platform = reported.platform.unwrap_or_default();
     let engine = reported.engine.unwrap_or_default();
     let resources = reported.resources.unwrap_or_default();
+
     let manager_ip = manager_addr.parse().ok().map(|addr: SocketAddr| addr.ip());
     let advertised = reported.coffer_address.and_then(|text| text.parse().ok());
     let machine = Machine {
@@ -81,6 +82,7 @@ fn parse_description(
             .chain(origin)
             .find_map(|address| worker_address(address, manager_ip)),
     };
+
     let level = Level(reported.coffer_level.max(Level::FIRST.0));
     let hostname = reported.hostname;
     let engine_version = engine.engine_version;
@@ -99,6 +101,7 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
         Availability::Pause => node_spec::Availability::Pause,
         Availability::Drain => node_spec::Availability::Drain,
     };
+
     let labels = update.labels.as_map().clone();
     let spec = swarmkit::NodeSpec {
         annotations: Some(swarmkit::Annotations { name: String::new(), labels }),
@@ -106,6 +109,7 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
         membership: node_spec::Membership::Accepted.into(),
         availability: availability.into(),
     };
+
     // In Swarm, `Rotate` tells the node to renew its certificate now.
     let state = if update.is_to_renew {
         swarmkit::issuance_status::State::Rotate
@@ -119,6 +123,7 @@ fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit:
         cn: id.to_string(),
         ..swarmkit::Certificate::default()
     };
+
     let ready = swarmkit::node_status::State::Ready.into();
     let managers = update.managers.iter().map(|peer| swarmkit::WeightedPeer {
         peer: Some(swarmkit::Peer { node_id: peer.node_id.clone(), addr: peer.addr.clone() }),
@@ -180,6 +185,7 @@ impl Dispatcher for Daemon {
         let heartbeat = request.into_inner();
         let session = session_id(&heartbeat.session_id)?;
         let manager = self.manager()?;
+
         let result = if heartbeat.coffer_leaves {
             manager.end_session(id, session).await
         } else if !heartbeat.coffer_trusts.is_empty() {
@@ -195,6 +201,7 @@ impl Dispatcher for Daemon {
             manager.sessions().record_heartbeat(id, session)
         };
         result.map_err(|error| session_status(&error))?;
+
         Ok(Response::new(swarmkit::HeartbeatResponse { period: Some(next_heartbeat_period()) }))
     }
 
@@ -207,6 +214,7 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.session_id)?;
         let manager = self.manager()?;
         manager.sessions().record_heartbeat(id, session).map_err(|error| session_status(&error))?;
+
         if let Some(bytes) = request.coffer_holders {
             let report = holder_report_from_bytes(&bytes);
             let report = report.map_err(|_| Status::invalid_argument("invalid holder report"))?;
@@ -223,11 +231,13 @@ impl Dispatcher for Daemon {
                 coffer_is_deferred: receipt.is_deferred,
             }));
         }
+
         if request.updates.is_empty() {
             // A worker's `status` sends an empty update to check whether the managers have a
             // majority.
             manager.read().await?;
         }
+
         let reports = assignments::reports(&manager.consensus().view().state, id, request.updates)?;
         if !reports.is_empty() {
             let permission = manager.sessions().wait_for_write_permit(id, session).await;

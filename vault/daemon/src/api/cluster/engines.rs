@@ -53,6 +53,7 @@ fn describe(
         let grants = grants.filter(move |(grant, _)| grant.is_file() && grant.class == class);
         grants.map(|(grant, version)| reference(grant, version.unwrap_or(0))).collect()
     };
+
     let base = swarmkit::ContainerSpec {
         image: image.map_or_else(String::new, |image| image.reference.as_str().to_owned()),
         command: image.map_or_else(Vec::new, |image| image.entrypoint.clone()),
@@ -75,6 +76,7 @@ fn describe(
         pull_options: registry.map(|registry_auth| swarmkit::PullOptions { registry_auth }),
         ..swarmkit::ContainerSpec::default()
     };
+
     match image {
         Some(image) => container::add_options(base, &image.options),
         None => base,

@@ -37,17 +37,20 @@ impl Managers for Daemon {
         let description = parse_description(request.get_ref())?;
         let raft_id = require_admissible(&manager, &view, node, &description).await?;
         let key = parse_pin(&request.get_ref().peer_key)?;
+
         if !description.is_recorded_in(node) {
             manager.act(Action::Node(NodeAction::DescribeManager(node.id, description))).await?;
         }
         let admit = RaftPeerChange::Admit { replaces: node.raft_peer.peer_key, key };
         manager.act(Action::Node(NodeAction::ChangeRaftPeer(node.id, raft_id, admit))).await?;
+
         // Read the keys before checking the state for a demotion, so that a demoted node cannot get
         // a key that was created after its demotion.
         let keys = manager.keys().export();
         let view = manager.read().await?;
         let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
         let lock = manager.open_active_unlock_key(cluster.ok_or_else(demotion_error)?)?;
+
         tracing::info!(node = %node.id, "admitted a manager and sent it the keys");
         Ok(Response::new(v1::AdmitResponse {
             cluster_id: manager.membership().cluster.to_string(),
@@ -235,6 +238,7 @@ async fn require_admissible(
 ) -> Result<u64, Status> {
     let raft_id =
         node.raft_id.filter(|_| node.raft_peer.demotion.is_none()).ok_or_else(demotion_error)?;
+
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
         // The node would rejoin with an empty log, under a Raft ID that has already acknowledged
         // entries.
@@ -243,6 +247,7 @@ async fn require_admissible(
             node.id
         )));
     }
+
     if description.level < view.state.level() {
         return Err(Status::failed_precondition(format!(
             "this cluster is at feature level {}, but cofferd {} only supports level {}: join with a newer cofferd",
@@ -251,6 +256,7 @@ async fn require_admissible(
             description.level
         )));
     }
+
     let other = view.state.manager_at(node.id, &description.addr);
     if let Some(other) = other.and_then(|id| view.state.node(id))
         && other.raft_peer.peer_key.is_some()
@@ -264,5 +270,6 @@ async fn require_admissible(
             description.addr, other.id
         )));
     }
+
     Ok(raft_id)
 }

@@ -29,18 +29,21 @@ impl Peers for Daemon {
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         let manager = self.manager()?;
         let request = request.into_inner();
+
         let local = manager.membership();
         if request.cluster_id != local.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         let tip = request.tip.map(decode_tip).transpose();
         let tip = tip.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
         let view = manager.consensus().view();
         let members = request.members.iter().take(MANAGERS_LISTED_MAX);
         let members = members
             .filter_map(|member| Some((NodeId::parse(&member.node_id).ok()?, member.raft_id)));
         let (removed, present): (Vec<_>, Vec<_>) =
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
+
         let is_admitted = |(id, raft_id): &(NodeId, u64)| {
             let node = view.state.node(*id).filter(|node| node.raft_id == Some(*raft_id));
             node.is_some_and(|node| node.raft_peer.peer_key == Some(key))
@@ -56,11 +59,13 @@ impl Peers for Daemon {
         };
         let admitted = || present.into_iter().find(is_admitted);
         let caller = member.or_else(admitted).or_else(successor);
+
         // A probe precedes every election after an outage, so the new leader knows these clocks.
         if let Some((_, raft_id)) = member {
             let time = Timestamp::from_nanos(request.clock);
             manager.consensus().stamps().record_peer(raft_id, time, PROBE_TIMEOUT / 2);
         }
+
         let is_key_old = caller.is_none()
             && NodeId::parse(&request.node_id).is_ok_and(|id| {
                 let rollovers = rollovers_from(&request.rollovers);
@@ -68,9 +73,11 @@ impl Peers for Daemon {
                 request.members.iter().any(|listed| Some(listed.raft_id) == raft_id)
                     && manager.authenticate(id, &rollovers, key).is_none()
             });
+
         if let Some((caller, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
             manager.verify_address(caller, key, addr.to_string());
         }
+
         let mut membership = view.members();
         for member in &mut membership.members {
             member.addr = manager.dialer().address_of(member.id.as_str()).unwrap_or_default();

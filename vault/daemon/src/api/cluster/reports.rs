@@ -11,6 +11,7 @@ use crate::metrics::cluster_health::ClusterHealth;
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     let ClusterHealth { view, raft_status, facts, .. } = ClusterHealth::from_local_state(manager);
+
     // Only the leader reports the members' progress. It includes itself, so that all managers show
     // the same table.
     let followers = raft_status.members.iter().filter(|_| raft_status.is_leader);
@@ -20,6 +21,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         silent_ms: member.silent_millis,
         stuck_ms: member.stuck_millis,
     });
+
     let warnings = local_warnings(&facts).into_iter().map(crate::api::operator::status::warning);
     let digests = manager.consensus().digests().latest().into_iter();
     let digests = digests.map(|StateDigest { index, version, digest }| v1::StateDigest {
@@ -27,6 +29,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         version,
         digest,
     });
+
     v1::ReportResponse {
         has_conflict: facts.conflict_index.is_some(),
         digests: digests.collect(),

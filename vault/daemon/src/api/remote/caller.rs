@@ -47,6 +47,7 @@ impl RemoteCaller {
         if let Some(session) = Self::session(daemon, key, from.address) {
             return Some(session);
         }
+
         let mut client = Client::authenticate(peer_chain, trust, Arc::clone(daemon)).ok()?;
         // Another manager may have just created a session for this key, or issued its certificate.
         if let Ok(manager) = daemon.manager()
@@ -55,6 +56,7 @@ impl RemoteCaller {
         {
             timeout(SESSION_SYNC_TIMEOUT, manager.consensus().read()).await.ok();
         }
+
         match client.verify() {
             Ok(()) => {
                 let holder = &client.certificate.holder;
@@ -75,6 +77,7 @@ impl RemoteCaller {
                 tracing::debug!(%from, reason = chain(&rejection), "unknown client key");
             }
         }
+
         Some(Self::session(daemon, key, from.address).unwrap_or(Self::Stranger(key)))
     }
 

@@ -73,6 +73,7 @@ impl Client {
             verified.map_err(ClientRejection::Certificate)?;
             self.valid_until_secs = self.next_expiry_secs(now_secs);
         }
+
         let certificate = &self.certificate;
         if self.daemon.metrics().clients.is_server_key(&certificate.key) {
             return Err(ClientRejection::Server);
@@ -86,6 +87,7 @@ impl Client {
         if Serial::from_bytes(certificate.holder.serial()).is_some_and(Serial::is_workload) {
             return Err(ClientRejection::Workload);
         }
+
         if !certificate.has_purpose {
             self.daemon.metrics().clients.record_missing_key_usage(&certificate.holder);
         }

@@ -96,6 +96,7 @@ impl ConsulServer {
             let service = service_fn(move |request| {
                 self.respond(request, link, payer).map(Ok::<_, Infallible>).boxed()
             });
+
             // Half-closed connections are not allowed, so that a disconnect ends a blocking query.
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -108,6 +109,7 @@ impl ConsulServer {
                 () = self.entrance.wait_until_delisted(link.source) => Ok(()),
             }
         };
+
         let serving = payer.run(serving.boxed(), |key| {
             let has_token = matches!(key, LimitKey::Identity(_));
             let slots = if has_token { &self.with_token } else { &self.anonymous };

@@ -205,6 +205,7 @@ impl Port {
         if self.pair_revision.replace(revision) == Some(revision) && !is_due {
             return;
         }
+
         let previous = self.status.pair_problem.take();
         let Some((manager, state, secrets)) = manager.and_then(|manager| {
             let state = manager.consensus().view().state;
@@ -214,6 +215,7 @@ impl Port {
             self.pair = None;
             return;
         };
+
         match secret_pair::current(manager, &state, secrets) {
             Ok(pair) => self.pair = Some(pair),
             Err(error) => {

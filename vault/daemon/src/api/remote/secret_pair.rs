@@ -73,14 +73,17 @@ fn load(
         }
         Ok(manager.open_version(Class::Secret, id, version)?)
     };
+
     let chain = decrypt(chain)?;
     let validity = Validity::from_first_certificate(chain.expose()).ok_or(PairError::Chain)?;
     if !(validity.not_before_secs..=validity.not_after_secs).contains(&manager.wall_time().secs()) {
         return Err(PairError::Validity);
     }
+
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.expose()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or(PairError::Chain)?;
     let key = PrivateKeyDer::from_pem_slice(decrypt(key)?.expose()).map_err(|_| PairError::Key)?;
+
     match CertifiedKey::from_der(chain, key, &coffer_tls::provider()) {
         Ok(pair) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(PairError::Mismatch),

@@ -44,6 +44,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         has_tty,
         is_stdin_open,
     } = options;
+
     let ulimit = |ulimit: &service::Ulimit| {
         let service::Ulimit { name, soft, hard } = ulimit.clone();
         EngineUlimit { name, soft, hard }
@@ -58,6 +59,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         search: dns.search.clone(),
         options: dns.options.clone(),
     };
+
     ContainerSpec {
         labels: labels.as_map().clone(),
         mounts: mounts.iter().map(mount).collect(),
