@@ -17,6 +17,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
+
     // Dependencies are noisy at the info level, so keep only their warnings.
     let dependency_level = level.min(LevelFilter::WARN);
     // openraft logs a clean shutdown as an error, and a single voter's election as a warning.
@@ -27,6 +28,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
         .with_target(coffer_raft::LOG_TARGET, raft_level)
         // This prefix matches `cofferd` and all of our crates.
         .with_target("coffer", level);
+
     let registry = tracing_subscriber::registry().with(targets);
     match format {
         LogFormat::Text => {

@@ -99,6 +99,7 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
             }
         }
     };
+
     http::serve(listener, Arc::new(handler), stop).await;
 }
 

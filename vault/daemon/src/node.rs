@@ -269,7 +269,9 @@ impl Daemon {
         if is_locked {
             tracing::warn!("this manager is locked. Unlock it with: coffer cluster unlock");
         }
+
         let daemon = Self::assemble(config, delivery, is_locked);
+
         // The role may have changed while this node was down. Finish starting the old one first.
         let guard = daemon.role_change.lock().await;
         if let Some(worker) = worker {
@@ -350,6 +352,7 @@ impl Daemon {
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
         let listen = self.config.advertise.is_none().then_some(self.config.listen);
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
+
         tokio::spawn(controllers::run(Scheduler::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(AbandonedRuns::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(FeatureLevel, Arc::clone(&manager)));
@@ -377,14 +380,17 @@ impl Daemon {
         tokio::spawn(node_sessions::send_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
         tokio::spawn(crate::webhook::notify(Arc::clone(&manager)));
+
         let description = self.manager_description(addr);
         let silent_since = self.engine_silent_since.clone();
         tokio::spawn(manager_address::announce(Arc::clone(&manager), description, silent_since));
+
         let stop = watch::Sender::new(false);
         self.set_agent_role(RoleHandle::Manager(Arc::clone(&manager)));
         let tls = Arc::clone(manager.tls());
         let rpc_handler = manager.consensus().rpc_handler();
         *self.manager.write() = Some(manager);
+
         let mut stopped = stop.subscribe();
         let Some(daemon) = self.weak_self.upgrade() else { return };
         let stopped = Box::pin(async move {
@@ -397,6 +403,7 @@ impl Daemon {
                 tracing::error!(%error, "the node port server failed");
             }
         };
+
         let port = tokio::spawn(server);
         *self.node_port_task.lock().await = Some(NodePortTask { stop, port });
     }

@@ -132,6 +132,7 @@ fn run(args: Args) -> Result<(), StartError> {
     } else if !is_root {
         return Err(StartError::NotRoot);
     }
+
     raise_open_file_limit();
     // Linux 5.10 counts tasks' BPF programs as locked memory, even for root. If the limit cannot be
     // raised, the failure is reported when a task starts.
@@ -141,11 +142,13 @@ fn run(args: Args) -> Result<(), StartError> {
     {
         tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing this requires root with CAP_SYS_RESOURCE");
     }
+
     // Keep new files private, regardless of the inherited umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     for shortfall in coffer_memory::harden().shortfalls {
         tracing::warn!(hint = shortfall.hint, error = %shortfall.source, "{}", shortfall.problem);
     }
+
     // Use half the CPUs, leaving the rest for clients. Most of the work is sequential, so more
     // threads would only add handoffs.
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
@@ -157,6 +160,7 @@ fn run(args: Args) -> Result<(), StartError> {
     let runtime = runtime.enable_all().build();
     let runtime =
         runtime.map_err(|source| StartError::Runtime { what: "the async runtime", source })?;
+
     runtime.block_on(serve(args, is_root))
 }
 
@@ -442,6 +446,7 @@ pub fn supervise() -> ExitCode {
             return if error.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS };
         }
     };
+
     logging::start(parsed.log_format, parsed.log_level);
     if !parsed.dedicated && (parsed.rootless || !rustix::process::geteuid().is_root()) {
         tracing::error!(
@@ -449,6 +454,7 @@ pub fn supervise() -> ExitCode {
         );
         return ExitCode::FAILURE;
     }
+
     coffer_memory::harden();
     raise_open_file_limit();
     supervisor::run(args).unwrap_or_else(|error| {

@@ -84,17 +84,20 @@ impl ClusterHealth {
         for member in raft_status.members.iter_mut().filter(|member| member.node_id == local_id) {
             (member.matched, member.silent_millis) = (Some(raft_status.last_index), Some(0));
         }
+
         let leader = leaders_report(&raft_status, reports);
         let is_informed = raft_status.is_leader || leader.is_some();
         let has_leader = has_leader(&raft_status, leader, has_read);
         let mut raft_status = with_leaders_report(raft_status, reports);
         raft_status.leader = raft_status.leader.filter(|_| has_leader);
+
         let last_index = raft_status.last_index;
         let managers = managers(manager, &view, &raft_status, reports);
         let state = &view.state;
         let cluster = state.cluster();
         let missing = managers.iter().filter(|peer| !has_leader && peer.facts.has_missed_call);
         let times = manager.times();
+
         let facts = HealthFacts {
             now_secs: times.wall.secs(),
             time: TimeFacts {
@@ -157,6 +160,7 @@ impl ClusterHealth {
             certificates: CertificateProblems::default(),
             peer_warnings: reported_warnings(reports),
         };
+
         Self { view, raft_status, managers, facts }
     }
 }
@@ -233,6 +237,7 @@ fn managers(
 ) -> Vec<ManagerHealth> {
     let local_id = manager.node_id().to_string();
     let record = |node_id: &str| NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
+
     let health = raft_status.members.iter().map(|member| {
         let record = record(&member.node_id);
         let is_local = member.node_id == local_id;
@@ -243,6 +248,7 @@ fn managers(
             Some(PeerReport::Report(report)) => (report.has_conflict, report.digests.clone()),
             Some(PeerReport::Refusal { .. } | PeerReport::Silence) | None => (false, Vec::new()),
         };
+
         ManagerHealth {
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),

@@ -80,12 +80,14 @@ where
     let response_permits = Arc::new(Semaphore::new(RESPONSES_MAX));
     let open_permits = Arc::new(Semaphore::new(OPEN_MAX));
     let mut waiting: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+
     loop {
         let Ok(permit) = Arc::clone(&open_permits).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
                 let handler = Arc::clone(&handler);
                 let response_permits = Arc::clone(&response_permits);
+
                 while connections.try_join_next().is_some() {}
                 waiting.retain(|sender| !sender.is_closed());
                 if waiting.len() >= WAITING_MAX {
@@ -94,6 +96,7 @@ where
                 }
                 let (evict, evicted) = oneshot::channel();
                 waiting.push_back(evict);
+
                 connections.spawn(async move {
                     // Drop clients that are too slow to send the request or read the response.
                     let exchange =
@@ -130,16 +133,19 @@ async fn serve_connection<F, A>(
         response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         Ok(response)
     };
+
     let exchange = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service_fn(serve));
+
     let evicted = async {
         evicted.await.ok();
         if permit.get().is_some() {
             pending::<()>().await;
         }
     };
+
     tokio::select! {
         // A scraper that disconnects early is not worth logging.
         _ = exchange => {}

@@ -33,9 +33,11 @@ pub(crate) async fn render_page(daemon: Arc<Daemon>) -> String {
     let mut text = MetricsWriter::default();
     write_process(&mut text);
     write_call_counters(&mut text, &daemon);
+
     let manager = daemon.manager();
     // Drop the reference before waiting, so that this request does not delay the daemon's shutdown.
     drop(daemon);
+
     let is_locked = matches!(manager, Err(CallError::Locked));
     text.gauge(
         metric_family("coffer_locked", "Whether this manager is waiting for its unlock key."),
@@ -45,6 +47,7 @@ pub(crate) async fn render_page(daemon: Arc<Daemon>) -> String {
         metric_family("coffer_manager", "Whether this node is a serving manager."),
         bool_value(manager.is_ok()),
     );
+
     if let Ok(manager) = manager {
         text.gauge(
             metric_family("coffer_events_memory_bytes", "Memory used by the history of events."),
@@ -64,6 +67,7 @@ pub(crate) async fn render_page(daemon: Arc<Daemon>) -> String {
         write_controllers(&mut text, &manager);
         write_webhook(&mut text, &health);
     }
+
     text.finish()
 }
 
@@ -280,6 +284,7 @@ fn write_members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     let mut family = |name, help, value: &dyn Fn(&ManagerHealth) -> Option<f64>| {
         write_member_gauges(text, managers, metric_family(name, help), value);
     };
+
     family("coffer_raft_member_voter", "Whether the manager is a voter.", &|manager| {
         Some(bool_value(manager.facts.is_voter))
     });
@@ -298,6 +303,7 @@ fn write_members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
         "Time since the manager last responded to the leader.",
         &|manager| manager.facts.silent_ms.map(|ms| number(ms) / 1e3),
     );
+
     family(
         "coffer_certificate_expiry_timestamp_seconds",
         "Expiry time of the manager's certificate.",
@@ -311,6 +317,7 @@ fn write_members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
         let overdue_secs = manager.facts.certificate_late_secs();
         (manager.facts.certificate_expiry_secs > 0).then(|| number(overdue_secs))
     });
+
     family(
         "coffer_clock_difference_seconds",
         "How far the manager's clock is ahead of the local clock.",
@@ -340,12 +347,14 @@ fn write_disk(text: &mut MetricsWriter, manager: &Manager, health: &ClusterHealt
         metric_family("coffer_disk_reserve_bytes", "Free space below which writes are rejected."),
         number(facts.disk_reserve),
     );
+
     let disk = manager.consensus().disk();
     let is_stalled = matches!(disk.state(), DiskState::Hangs { .. });
     text.gauge(
         metric_family("coffer_disk_stalled", "Whether the disk is unresponsive."),
         bool_value(is_stalled),
     );
+
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
@@ -366,6 +375,7 @@ fn write_audit(text: &mut MetricsWriter, health: &ClusterHealth) {
         ),
         count(recent.count()),
     );
+
     let sinks: Vec<_> =
         facts.audit_sinks.iter().map(|sink| ([("sink", sink.name)], sink)).collect();
     let lag: Vec<_> =
@@ -377,6 +387,7 @@ fn write_audit(text: &mut MetricsWriter, health: &ClusterHealth) {
         ),
         &lag,
     );
+
     let missed: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.missed))).collect();
     text.counters(
@@ -405,6 +416,7 @@ fn write_state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
         ),
         number(facts.memory_budget),
     );
+
     let volumes = state.volumes().count();
     for (name, help, value) in [
         ("coffer_secrets", "Number of secrets.", count(state.of_class(Class::Secret).len())),
@@ -430,6 +442,7 @@ fn write_state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
         text.gauge(metric_family(name, help), value);
     }
     write_autolock(text, health);
+
     let backups = &facts.backups;
     let interval_secs = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
     let backup = backups.completed.map_or(0, |backup| backup.at.secs());
@@ -453,6 +466,7 @@ fn write_state_gauges(text: &mut MetricsWriter, health: &ClusterHealth) {
     ] {
         text.gauge(metric_family(name, help), value);
     }
+
     let count_nodes = |status| count(state.nodes().filter(|node| node.status == status).count());
     text.gauges(
         metric_family("coffer_nodes", "Number of nodes in the cluster, by state."),

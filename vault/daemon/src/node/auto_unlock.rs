@@ -40,6 +40,7 @@ impl Daemon {
     async fn auto_unlock(self: Arc<Self>, command: Arc<UnlockCommand>) {
         tracing::info!("running the unlock command");
         let mut delay = Duration::ZERO;
+
         loop {
             let recovering = async {
                 sleep(delay).await;
@@ -50,6 +51,7 @@ impl Daemon {
                 () = self.locked.cancel_command.notified() => return,
                 recovered = recovering => recovered,
             };
+
             let unlocked = match recovered {
                 Ok(key) => self.unlock_with(&command, key).await,
                 Err(error) => Err(chain(&error)),

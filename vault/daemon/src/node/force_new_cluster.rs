@@ -72,6 +72,7 @@ impl Daemon {
         if view.state.node(manager.node_id()).is_none() {
             return Err(ForceError::NotInACluster);
         }
+
         let others = manager.peers().into_iter().map(|peer| {
             let addr = manager.dialer().address_of(peer.id.as_str()).unwrap_or(peer.addr);
             let is_known = replies.iter().any(|reply| reply.peer == Some(peer.raft_id));
@@ -87,6 +88,7 @@ impl Daemon {
                 has_unknown_key,
             }
         });
+
         let term = raft_status.term;
         let last_index = raft_status.last_index;
         Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })
@@ -98,9 +100,11 @@ impl Daemon {
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
         let _guard = self.role_change.lock().await;
         self.preview_force().await?;
+
         let unlock_key =
             self.manager_to_recover()?.disk_lock().disk_key.unlock_key().map(|locked| locked.key);
         self.stop_manager_and_tasks().await;
+
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(
             &self.config.state_dir,
@@ -117,6 +121,7 @@ impl Daemon {
                 (reopened.ok_or(ForceError::NotInACluster)?, Err(error.into()))
             }
         };
+
         let port = self.bind_node_port().await.map_err(ForceError::Port)?;
         self.start_manager(manager.into(), port).await;
         outcome
@@ -148,12 +153,14 @@ async fn require_lost_quorum(manager: &Manager) -> Result<Vec<ProbeReply>, Force
             }
             Some(Exclusion::OldDisk(_)) | None => {}
         }
+
         let reply_with_leader = replies.iter().find(|reply| reply.has_leader);
         let Some(reply_with_leader) =
             reply_with_leader.filter(|_| !has_leader_lost_majority(manager, &replies))
         else {
             return Ok(replies);
         };
+
         if Instant::now() >= deadline {
             let addr = reply_with_leader.addr.clone();
             return Err(ForceError::HasLeader { host: host_at(manager, &addr), addr });

@@ -202,6 +202,7 @@ async fn join_in(
 ) -> Result<JoinedNode, JoinError> {
     let token = JoinToken::parse(options.token.trim()).map_err(JoinError::Token)?;
     let csr = KeyAndCsr::generate(&entropy::source())?;
+
     let mut record = None;
     if let Some(worker) = &options.returning {
         rollovers::copy(worker.dir(), dir.as_ref())?;
@@ -214,16 +215,19 @@ async fn join_in(
         record =
             Some(RecordClaim { node: worker.node_id(), rollovers: rollovers::read(dir.as_ref()) });
     }
+
     let ((contact, roots), (claim, chain)) =
         obtain_certificate(&options, token.root, &csr, record.as_ref()).await?;
     let credentials = Credentials { chain, key: Zeroizing::new(csr.key.expose().to_vec()), roots };
     let node = NodeId::parse(&claim.node)?;
     let cluster = ClusterId::parse(&claim.cluster)?;
+
     let channel = contact.dial(&credentials, cluster).await?;
     if claim.role == Role::Manager && record.is_none() {
         let files = enroll_manager(dir, node, credentials, channel, &options.description).await?;
         return Ok(JoinedNode::Manager(Box::new(start_manager(files, limits).await?)));
     }
+
     let managers = list_managers(channel).await?;
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
     let addresses = WorkerAddresses {
@@ -247,6 +251,7 @@ pub(crate) async fn promote_to_manager(
     coffer_manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
     rollovers::copy(worker.dir(), home.subdir(DRAFT)?.as_ref())?;
+
     let node = worker.node_id();
     let addrs = worker.addresses().managers;
     let mut enrolled = Err(JoinError::InvalidResponse("no manager is known"));
@@ -261,6 +266,7 @@ pub(crate) async fn promote_to_manager(
             break;
         }
     }
+
     let manager = start_manager(enrolled?, limits).await?;
     commit_draft(state_dir)?;
     Ok(manager)
@@ -340,8 +346,10 @@ async fn enroll_manager(
     let admitted =
         client::peers::admit(channel.clone(), description, peer_keys.current.pin()).await?;
     let managers = list_managers(channel).await?;
+
     let keyring =
         Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::InvalidResponse("no data keys"))?;
+
     let peer_keys = PeerKeys { joined: admitted.membership, ..peer_keys };
     let membership = Membership {
         cluster: admitted.cluster,
@@ -353,10 +361,12 @@ async fn enroll_manager(
         Some(locked) => DiskKey::generate_locked(entropy::fill, &locked.key, locked.version)?,
         None => DiskKey::generate(entropy::fill)?,
     };
+
     let trusted = TrustedManagers { managers, electors: Vec::new() };
     let context = membership.context();
     let encoded = managers::to_file(&trusted, disk_key.expose(), &context, entropy::random());
     replace(dir.as_ref(), managers::NAME, &encoded)?;
+
     let files = Files { dir, disk_key, keyring, membership, credentials, peer: peer_keys };
     files.write()?;
     Ok(files)
@@ -499,18 +509,21 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     let dialed = dial_with_chain(coffer_tls::first_contact_config()?, addr, ANY_MANAGER).await;
     let (channel, server) = dialed.map_err(|error| dial_error(addr, &error))?;
     let root_info = client::ca::root(channel.clone()).await?;
+
     // Docker's managers speak the same protocol, but only Coffer's report their clock.
     let remote_secs =
         root_info.now_secs.ok_or_else(|| JoinError::DockerSwarm { addr: addr.to_owned() })?;
     if RootDigest::of(&root_info.roots) != digest {
         return Err(JoinError::OtherRoot { addr: addr.to_owned() });
     }
+
     let local_secs = clock::now().secs();
     let secs = local_secs.abs_diff(remote_secs);
     let is_ahead = local_secs > remote_secs;
     if secs > JOIN_CLOCKS_APART_SECS_MAX {
         return Err(JoinError::Clock { secs, is_ahead });
     }
+
     let chain: Vec<&[u8]> = server.chain.iter().map(AsRef::as_ref).collect();
     let claim = verify_chain(&chain, &root_info.roots, local_secs)?;
     if claim.role != Role::Manager {
@@ -518,6 +531,7 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
             "the node at that address is a worker, not a manager",
         ));
     }
+
     Ok((
         Contact {
             addr: addr.to_owned(),

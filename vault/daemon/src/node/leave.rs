@@ -62,6 +62,7 @@ impl Daemon {
         if !is_owner && matches!(self.manager(), Ok(_) | Err(CallError::Locked)) {
             return Err(LeaveError::RootOnly);
         }
+
         let manager = match self.manager() {
             Ok(manager) => manager,
             Err(CallError::Worker) => {
@@ -75,12 +76,14 @@ impl Daemon {
         if !is_forced {
             return Err(explain_leave_refusal(&manager).await);
         }
+
         let is_removed = Box::pin(step_down(&manager)).await?;
         if !is_removed {
             tracing::warn!(
                 "the other managers could not remove this node: on one of them, run coffer node demote, then coffer node rm"
             );
         }
+
         drop(manager);
         self.stop_manager_and_tasks().await;
         self.forget_cluster().map(|()| is_removed)
@@ -91,18 +94,22 @@ impl Daemon {
         if let Some(volumes) = &self.config.volumes {
             volumes.clear();
         }
+
         // A single rename removes the cluster atomically. A crash leaves only a draft directory.
         let root = home::at(state_dir).root()?;
         root.rename(CLUSTER, DRAFT)?;
         root.flush()?;
         coffer_manager::remove_draft(state_dir)?;
+
         self.locked.set(false);
         // The next init or join specifies its own listen address.
         self.forget_listen_addr().ok();
+
         // Stop inherited tasks that were never adopted.
         for task in self.take_inherited() {
             task.end(&self.config.inheritance.supervisor);
         }
+
         // Records of opened secrets are kept on purpose. Otherwise, a user who read secrets could
         // erase the evidence by leaving.
         tracing::info!("left the cluster and deleted its files; the records in opens/ were kept");
@@ -148,12 +155,14 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
         }
         () = wait_until_removed(manager) => return Ok(true),
     };
+
     if !is_requested && manager.consensus().raft_status().leader.is_none() {
         return Ok(false);
     }
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, wait_until_removed(manager)).await.is_ok() {
         return Ok(true);
     }
+
     let blocker = manager.role_blocker(manager.node_id()).await;
     Err(LeaveError::StillNeeded(blocker.unwrap_or(Blocker::Committing)))
 }

@@ -125,15 +125,18 @@ impl Daemon {
         sleep(self.locked.remaining_delay(user).await).await;
         let mut failed_attempts = self.locked.tried.lock().await;
         let _guard = self.role_change.lock().await;
+
         match self.manager() {
             Ok(_) => return Err(UnlockError::NotLocked),
             Err(CallError::Locked) => {}
             Err(_) => return Err(UnlockError::NotInACluster),
         }
+
         failed_attempts.retain(|_, failed_at| failed_at.elapsed() < UNLOCK_PAUSE);
         if user.is_some_and(|user| failed_attempts.contains_key(&user)) {
             return Err(UnlockError::TooSoon);
         }
+
         let mut record_failure = || {
             if let Some(user) = user {
                 failed_attempts.insert(user, Instant::now());
@@ -141,6 +144,7 @@ impl Daemon {
         };
         let key = UnlockKey::parse(&text).inspect_err(|_| record_failure())?;
         drop(text);
+
         let port = self.bind_node_port().await.map_err(UnlockError::Port)?;
         let limits = self.config.limits.clone();
         let opened = Manager::open_with(&self.config.state_dir, Some(&key), limits).await;
@@ -154,9 +158,11 @@ impl Daemon {
             }
             Err(error) => return Err(error.into()),
         };
+
         self.start_loaded_manager(manager, port).await;
         self.locked.set(false);
         tracing::info!("unlocked");
+
         if let Ok(manager) = self.manager() {
             for call in self.locked.take_calls() {
                 manager.audit().record_call(call);

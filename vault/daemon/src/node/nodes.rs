@@ -39,6 +39,7 @@ impl Daemon {
             let role_change = |role, index| RoleChange { id, name, index, raft_id, role };
             let may_retry =
                 change.expected.is_none() && context.request.is_none() && tries_left > 0;
+
             manager.check_permission(&context, &update).await?;
             match (change.role, node.raft_peer.demotion) {
                 (Some(Role::Worker), None) => {
@@ -52,6 +53,7 @@ impl Daemon {
                 }
                 _ => {}
             }
+
             let changed = match manager.act_for(context.clone(), update).await {
                 Err(coffer_manager::CallError::Refused(
                     Refusal::OutOfSequence | Refusal::DemotionInProgress { .. },
@@ -59,11 +61,13 @@ impl Daemon {
                 changed => changed?,
             };
             drop((manager, view));
+
             if let Some(role) = change.role {
                 self.await_role(role_change(role, changed.index)).await?;
             }
             return Ok(changed);
         }
+
         Err(coffer_manager::CallError::Refused(Refusal::OutOfSequence).into())
     }
 

@@ -36,6 +36,7 @@ impl Daemon {
             // A failed join may have saved a listen address.
             self.forget_listen_addr().map_err(InitError::Port)?;
         }
+
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
         let options = ClusterInitOptions {
@@ -43,21 +44,25 @@ impl Daemon {
             addr,
             ..ClusterInitOptions::default()
         };
+
         let limits = self.config.limits.clone();
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, replaces, options, limits);
         let restored = Box::pin(restoring).await?;
         let manager = Arc::new(restored.0);
         let locked = restored.1;
+
         let node_id = manager.node_id();
         let recovery_epoch = manager.membership().recovery_epoch;
         tracing::info!(node = %node_id, cluster = %header.cluster, "cluster restored from a backup");
+
         let served_docker = manager.consensus().with_state(|state| {
             state.volume_report(node_id).is_some_and(|report| report.serves_docker)
         });
         if let Some(Err(error)) = self.volumes().filter(|_| served_docker).map(Volumes::enable) {
             tracing::error!(%error, "cannot serve volumes to Docker");
         }
+
         self.start_manager(Arc::clone(&manager), port).await;
         Ok(RestoredCluster { header, node_id, recovery_epoch, locked })
     }

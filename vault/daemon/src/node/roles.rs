@@ -55,6 +55,7 @@ impl Daemon {
         if planted::on(Bug::DesiredRoleTreatedAsActual) {
             return Ok(());
         }
+
         let mut deadline = Instant::now() + ROLE_CHANGE_TIMEOUT;
         let last_deadline = deadline + JOIN_COPY_TIMEOUT;
         // Do not hold a reference to the manager while sleeping, because this may be the manager
@@ -70,6 +71,7 @@ impl Daemon {
             }
             sleep(CHECK_EVERY).await;
         }
+
         if change.role == Role::Worker {
             // Wait for the node's worker certificate. The documentation recommends a root rotation
             // after a demotion, which would lock the node out if it still had a manager

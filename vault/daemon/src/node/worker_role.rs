@@ -67,6 +67,7 @@ impl Daemon {
         // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
         // this task.
         let Ok(_guard) = self.role_change.try_lock() else { return Err(InitError::Exists) };
+
         // `--advertise-addr` takes precedence over the address that the node joined with, which may
         // be out of date.
         let join_addr = if self.config.advertise.is_some() {
@@ -75,11 +76,13 @@ impl Daemon {
             worker.addresses().local_addr
         };
         let (port, addr) = self.node_port(&join_addr).await?;
+
         let limits = self.config.limits.clone();
         let description = self.manager_description(addr);
         let manager =
             join::promote_to_manager(&self.config.state_dir, worker, &description, limits).await?;
         tracing::info!(node = %manager.node_id(), "this worker is now a manager");
+
         *self.worker.write() = None;
         // The worker's session ran in this same task, and has already ended.
         *self.worker_task.lock().await = None;
@@ -162,12 +165,14 @@ async fn run_worker(
         engine_silent_since: daemon.engine_silent_since.clone(),
     });
     let Some(mut info) = info else { return };
+
     loop {
         let ended = tokio::select! {
             ended = maintain_session(&worker, &mut info, &mut control) => ended,
             () = renew_certificate_loop(&worker) => return,
             () = refresh_managers_loop(&worker) => return,
         };
+
         let Some(daemon) = daemon.upgrade().filter(|_| ended == LoopExit::Promoted) else { return };
         match daemon.become_manager(&worker).await {
             Ok(()) => return,
@@ -176,6 +181,7 @@ async fn run_worker(
                 tracing::warn!(error, "this worker could not be promoted yet; retrying");
             }
         }
+
         drop(daemon);
         sleep(RETRY).await;
     }
