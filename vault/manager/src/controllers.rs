@@ -80,6 +80,7 @@ pub trait Controller: Send + Sync + 'static {
 pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let mut leadership = manager.consensus().watch_is_leader();
+
     loop {
         let view = views.borrow_and_update().clone();
         let is_leader = *leadership.borrow_and_update();
@@ -87,6 +88,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
         let watched = controller.watched(&view.state);
         // Holding the view while waiting would keep its whole state in memory.
         drop(view);
+
         let next = match result {
             Ok(next) => {
                 manager.controllers().record_success(C::NAME, delay_until_next(next));
@@ -101,6 +103,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
                 Next::After(C::RETRY)
             }
         };
+
         if next == Next::Now {
             continue;
         }
@@ -111,6 +114,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             }
             continue;
         }
+
         tokio::select! {
             changed = views.wait_for(|view| controller.watched(&view.state) != watched) => {
                 if changed.is_err() { return }

@@ -312,6 +312,7 @@ impl Manager {
         tls.use_peer_key(peer.current.expose()).map_err(ManagerError::Identity)?;
         let dialer = Arc::new(Dialer::new(Arc::clone(&tls)));
         dialer.update(|peers| peers.set_joined(peer.joined));
+
         let io_error = |file| move |source| ManagerError::Io { file, source };
         let snapshot_dir = dir.subdir(SNAPSHOTS).map_err(io_error(SNAPSHOTS))?;
         let disk_key = Arc::new(disk_key);
@@ -319,9 +320,11 @@ impl Manager {
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
         let mark = MarkFile { dir: Arc::clone(&dir), name: LOG_MARK.to_owned() };
         let log_location = log::LogLocation { dir: dir.subdir(LOG).map_err(io_error(LOG))?, mark };
+
         let audit = audit::open(&dir, &log_key, limits.audit)?;
         let locking = DiskLock::new(&dir, &disk_key, limits.unlock_command);
         let keys = Arc::new(Keys::new(keyring, dir, disk_key, context));
+
         let consensus = Consensus::start(ConsensusOptions {
             cluster: membership.cluster,
             raft_id: membership.raft_id,
@@ -343,9 +346,11 @@ impl Manager {
             on_disk_timeout: Box::new(coffer_os::fail_stop::after_disk_lost),
         })
         .await?;
+
         tls.correct_clock_with(consensus.stamps());
         let views = consensus.views();
         audit.look_up_names_in(move || views.borrow().state.clone());
+
         let Limits { memory_budget, prefix_share, space, meters, .. } = limits;
         Ok(Self {
             membership,
@@ -496,25 +501,30 @@ impl Manager {
         }
         // The feature level never decreases, so checking against a stale view is safe.
         feature::require_level(feature::required_to_propose(&action), self.consensus.level())?;
+
         self.check_permission(&context, &action).await?;
         let rights = self.rights_now(context.actor.as_ref());
         self.require_audit_space(&context, &rights, &action)?;
         self.protect_from_exposed(&context, &rights, &action)?;
         self.protect_placeholders(&context, &action)?;
+
         // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _reservation = self.require_budget(context.actor.as_ref(), &action).await?;
         let slot = self.take_queue_slot(&context, &rights, &action).await;
         if context.actor.is_some() && self.may_affect_volumes(&action) {
             Box::pin(self.protect_volumes(&context, &action)).await?;
         }
+
         let RequestContext { actor, request, audited, .. } = context;
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let times = self.times();
         let command = Command { at: times.stamp, era: times.era, request, actor, action };
+
         // Boxed because it would otherwise dominate the size of every future that writes.
         let proposed = Box::pin(self.consensus.propose(command)).await;
         slot.finish();
+
         let (index, outcome) = proposed?;
         if let Some(audited) = audited {
             audited.is_logged.store(true, Ordering::Relaxed);

@@ -108,6 +108,7 @@ fn encode_record(record: Record) -> v1::AuditRecord {
     let call = record.call().to_owned();
     let address = record.address();
     let client = record.actor.client.as_deref();
+
     let versions = record.versions.iter().copied().chain(std::iter::repeat(0));
     let objects = record.touched.iter().zip(versions).map(|(id, version)| {
         let removed = record.removed.iter().find(|object| object.id == *id);
@@ -115,6 +116,7 @@ fn encode_record(record: Record) -> v1::AuditRecord {
             removed.map_or_default(|object| (object.kind.to_string(), object.name.clone()));
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
+
     // If the record has no caller, list the nodes that received certificates, so that the reader
     // can see what the record is about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
@@ -122,6 +124,7 @@ fn encode_record(record: Record) -> v1::AuditRecord {
         Subject::Node { id, .. } => Some(object(id.clone())),
         Subject::Authority | Subject::Unread => None,
     });
+
     let hex = |id: [u8; 16]| HEXLOWER.encode(&id);
     v1::AuditRecord {
         number: record.number,

@@ -61,6 +61,7 @@ pub async fn certify(
         }
         result => result?,
     };
+
     let roots = tls.roots();
     let der = pem_to_der(&chain)?;
     let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
@@ -68,6 +69,7 @@ pub async fn certify(
     if claim.node != node.as_str() || claim.key != csr.public.digest() {
         return Err(CertifyError::WrongNode);
     }
+
     let key = Zeroizing::new(csr.key.expose().to_vec());
     Ok((Credentials { chain, key, roots: roots.to_string() }, claim))
 }

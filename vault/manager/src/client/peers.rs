@@ -97,6 +97,7 @@ pub async fn admit(
     let peer_key = peer_key.0.to_vec();
     let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
     let response = ManagersClient::new(channel).admit(request).await?.into_inner();
+
     let unlock_key = Zeroizing::new(response.unlock_key);
     let version = response.lock_version;
     let locked = match unlock_key.as_slice().try_into() {
@@ -104,6 +105,7 @@ pub async fn admit(
         Err(_) if unlock_key.is_empty() => None,
         Err(_) => return Err(invalid("unlock key")),
     };
+
     Ok(AdmissionResponse {
         cluster: ClusterId::parse(&response.cluster_id).map_err(|_| invalid("cluster ID"))?,
         raft_id: response.raft_id,
@@ -137,8 +139,10 @@ pub async fn probe(
         rollovers: rollovers.iter().map(Rollover::encode).collect(),
         tip: tip.map(encode_tip),
     };
+
     let mut client = PeersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let response = client.probe(request).await?.into_inner();
+
     Ok(ProbeResult {
         node: NodeId::parse(&response.node_id).map_err(|_| invalid("node ID"))?,
         addr: response.addr.parse::<SocketAddr>().map_or_default(|addr| addr.to_string()),
@@ -283,6 +287,7 @@ pub struct Follower {
 /// Asks a peer for its report.
 pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     let response = client(dialer, node_id).report(v1::ReportRequest {}).await?.into_inner();
+
     let followers = response.followers.into_iter();
     let followers = followers.map(|follower| {
         let v1::FollowerState { node_id, matched, silent_ms, stuck_ms } = follower;
@@ -300,6 +305,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
         version,
         digest,
     });
+
     Ok(Report {
         term: response.term,
         leader_id: response.leader_id,

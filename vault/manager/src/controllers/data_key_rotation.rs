@@ -108,6 +108,7 @@ async fn sync_keyring(
     if state.cluster().is_none() {
         return Ok(());
     }
+
     let key_in_use = state.key_in_use();
     // Fetch a missing key only if an up-to-date view still uses it. While a manager replays its
     // log, it passes through old epochs whose keys the leader has already destroyed.
@@ -116,6 +117,7 @@ async fn sync_keyring(
     {
         ring::fetch(manager, key_in_use).await?;
     }
+
     if manager.keys().ring().epochs().any(|epoch| epoch < state.oldest_epoch()) {
         // Write a new snapshot before destroying the old keys, because the current snapshot may
         // still need one of them.
@@ -125,10 +127,12 @@ async fn sync_keyring(
             "re-encrypted all values with the newest data key and destroyed the old keys"
         );
     }
+
     if !manager.consensus().raft_status().is_leader {
         *progress = LeaderProgress::default();
         return Ok(());
     }
+
     let due = state.pending_actions().due_keys(progress.has_locked(manager, state));
     if !due.is_empty() || state.requested_epoch() > state.epoch() {
         begin_rotation(manager, state.epoch(), (state.requested_epoch(), due), progress).await?;
@@ -207,6 +211,7 @@ fn next_batch(
     let Some(cluster) = state.cluster() else { return Ok(Vec::new()) };
     let key = ring.key(newest).ok_or(RotationError::KeyGone { epoch: newest.0 })?;
     let mut batch = Batch { ring, newest: key, values: Vec::new(), bytes: 0 };
+
     for (location, context, sealed) in
         state.internal_sealed().filter(|(.., sealed)| sealed.epoch < newest)
     {
@@ -215,6 +220,7 @@ fn next_batch(
         }
         batch.add(location, &context, sealed)?;
     }
+
     for class in [Class::Secret, Class::Config] {
         let objects = state.objects_including_deleted(class);
         let versions = objects
@@ -231,6 +237,7 @@ fn next_batch(
             batch.add(location, &context, &version.sealed)?;
         }
     }
+
     Ok(batch.values)
 }
 

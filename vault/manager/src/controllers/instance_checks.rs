@@ -55,6 +55,7 @@ impl Controller for InstanceChecks {
         if !is_leader || self.watched(&view.state) {
             return Ok(Next::Change);
         }
+
         let ports = view.state.reserved_ports(&self.local_ports);
         let now = manager.now();
         let report = manager.with_check_timers(|timers, now_ms| {
@@ -68,6 +69,7 @@ impl Controller for InstanceChecks {
             }
             timers.report(&state, now, now_ms)
         });
+
         if let Some(report) = report.flatten().map(RegistrationAction::Report)
             && let raft_status = manager.consensus().raft_status()
             && raft_status.is_leader

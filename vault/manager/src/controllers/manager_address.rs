@@ -32,6 +32,7 @@ pub async fn announce(
     let id = manager.node_id();
     let advertised = description.addr.clone();
     let machine = description.machine.take();
+
     loop {
         let record = match manager.read().await {
             Ok(view) => view.state.node(id).cloned(),
@@ -42,6 +43,7 @@ pub async fn announce(
             }
         };
         let Some(node) = record else { return };
+
         if !advertised.is_empty()
             && advertised != node.addr
             && !is_reachable(&manager, &advertised).await
@@ -52,10 +54,12 @@ pub async fn announce(
             sleep(RETRY_DELAY).await;
             continue;
         }
+
         let engine_silent_since = *silent_since.borrow_and_update();
         description.machine =
             machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
         description.addr.clone_from(if advertised.is_empty() { &node.addr } else { &advertised });
+
         let is_recorded = description.is_recorded_in(&node)
             || manager
                 .act(Action::Node(NodeAction::DescribeManager(id, description.clone())))

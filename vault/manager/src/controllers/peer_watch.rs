@@ -52,6 +52,7 @@ async fn watch(manager: &Manager) {
         timeout(START_PROBE_MAX, Box::pin(wait_for_all_peers(manager))).await.ok();
         manager.dialer().start_raft();
     }
+
     let mut probe_at = Instant::now();
     let mut logged = None;
     loop {
@@ -60,6 +61,7 @@ async fn watch(manager: &Manager) {
             logged = None;
             manager.probes().forget_old_disk();
         }
+
         if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
         {
             let replies = manager.probe_peers().await;
@@ -72,12 +74,14 @@ async fn watch(manager: &Manager) {
                 manager.consensus().record_conflict(is_listed).await;
             }
             probe_at = Instant::now() + PROBE_EVERY;
+
             let problem = problem(manager, &replies).filter(|_| !has_leader);
             if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
                 tracing::warn!("{text}");
             }
             logged = problem;
         }
+
         sleep(CHECK_EVERY).await;
     }
 }

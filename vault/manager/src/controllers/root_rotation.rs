@@ -147,9 +147,11 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let view = manager.read().await?;
     let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());
     let Some(rotation) = rotation.map(|change| change.rotation) else { return Ok(()) };
+
     let now = manager.now();
     let outlook = view.state.root_outlook(Some(manager.node_id()), now.secs());
     let Some(outlook) = outlook.filter(|_| !view.state.is_before_gap(now)) else { return Ok(()) };
+
     match outlook.step {
         RotationAction::Wait => {}
         RotationAction::Enter(phase) => {

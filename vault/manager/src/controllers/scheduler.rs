@@ -47,6 +47,7 @@ impl Controller for Scheduler {
         if view.state.is_before_gap(now) {
             return Ok(Next::After(Self::RETRY));
         }
+
         let mut drains = self.drains.clone();
         let (plan, drains, watches_values, pause) = view
             .run_blocking(move |state| {
@@ -57,12 +58,14 @@ impl Controller for Scheduler {
             })
             .await;
         self.drains = drains;
+
         if !plan.changes.is_empty() {
             manager.act(Action::Service(ServiceAction::ChangeTasks(plan.changes))).await?;
             // Pause before the next plan, or tasks that keep failing would keep a CPU core busy.
             pause.wait().await;
             return Ok(Next::Now);
         }
+
         self.watches_values = watches_values;
         pause.wait().await;
         Ok(plan.wake_at.map_or(Next::Change, |wake_at| Next::Within(clock::between(now, wake_at))))

@@ -45,12 +45,14 @@ impl Controller for SecretRotation {
         if !is_leader || view.state.scheduled_secrets().next().is_none() {
             return Ok(Next::Change);
         }
+
         let now = manager.now();
         let task = view.run_blocking(move |state| {
             let throttle = Throttle::begin();
             (due_steps(state, now), throttle.end())
         });
         let (due, pause) = task.await;
+
         for (secret, step) in &due {
             let action = action_for(manager, &view.state, secret, step);
             let propose =
@@ -62,6 +64,7 @@ impl Controller for SecretRotation {
                 result => result?,
             };
         }
+
         pause.wait().await;
         Ok(if due.is_empty() { Next::Within(POLL_INTERVAL) } else { Next::Now })
     }

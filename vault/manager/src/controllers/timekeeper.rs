@@ -49,10 +49,12 @@ impl Controller for Timekeeper {
         else {
             return Ok(Next::Within(CHECK_INTERVAL));
         };
+
         if is_leader && self.is_tick_due(state, &times, lead_ns) {
             manager.act(TimeChange::Tick { lead_ns, compares_states: false }.into()).await?;
         }
         self.last_wall = times.wall;
+
         if !self.has_resumed {
             // Wait for the leader's first timestamp after the outage. A failure here only means
             // that the leader is being replaced.
@@ -63,6 +65,7 @@ impl Controller for Timekeeper {
             self.has_resumed = true;
             return Ok(Next::Now);
         }
+
         manager.audit().set_trusted_time(state.trusted_time(state.clock()));
         self.log_changes(state, &times);
         Ok(Next::Within(CHECK_INTERVAL))

@@ -41,11 +41,13 @@ impl Controller for WorkloadCa {
         let Some(authority) = workload.authority.as_ref().filter(|_| is_leader) else {
             return Ok(Next::Change);
         };
+
         let untrusted = workload.records.untrusted(authority);
         if !untrusted.is_empty() {
             manager.release_certificates(&RequestContext::default(), &untrusted, None).await?;
             return Ok(Next::Now);
         }
+
         let is_on_hold = view.state.time_history().hold.is_some();
         let action = if workload.records.needs_sweep(expired_by.secs(), is_on_hold) {
             Some(CertAction::Sweep(expired_by.secs()))
@@ -65,6 +67,7 @@ impl Controller for WorkloadCa {
             }
             blockers.is_empty().then_some(CertAction::Advance(authority.version))
         };
+
         let Some(action) = action else { return Ok(Next::Within(IDLE_INTERVAL)) };
         manager.act(Action::Cert(action)).await?;
         Ok(Next::Now)

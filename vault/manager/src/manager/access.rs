@@ -83,6 +83,7 @@ impl Manager {
     ) -> Result<(Vec<ReadValue>, u64), AccessError> {
         let view = self.read_as(freshness).await?;
         let rights = self.rights(&view.state, &context);
+
         let mut resolved = Vec::new();
         let mut bytes = 0;
         for (reference, version) in requested {
@@ -99,10 +100,12 @@ impl Manager {
             }
             resolved.push((secret, version));
         }
+
         let mut unique = BTreeSet::new();
         let versions = resolved.iter().map(|(secret, version)| (secret.id, version.number));
         let versions: Vec<_> = versions.filter(|version| unique.insert(*version)).collect();
         let index = self.record_read(context, &view.state, &rights, versions).await?;
+
         let opened = resolved.into_iter().map(|(secret, version)| {
             let value = self.open_version(Class::Secret, secret.id, version)?;
             Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
@@ -194,8 +197,10 @@ impl Manager {
         let document = KeyDocument::generate(&random)?;
         let certificate = issue_params(self.wall_time())
             .issue_api_root(cluster.as_str(), &SigningKey::parse(document.expose(), &random)?)?;
+
         let value = Plaintext::new(document.expose().to_vec());
         let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
+
         for _ in 0..SEAL_ATTEMPTS {
             let in_use = self.consensus.view().state.key_in_use();
             let key = seal(
@@ -213,6 +218,7 @@ impl Manager {
                 other => return Ok(other.map(drop)?),
             }
         }
+
         Err(CallError::from(Refusal::OldKey).into())
     }
 

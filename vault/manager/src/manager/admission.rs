@@ -202,11 +202,13 @@ impl Manager {
             // record is created.
             return Err(AdmitError::Engine);
         }
+
         let pin = KeyPin(*public_key.digest().bytes());
         if let Some(existing) = view.state.node_with_key(pin) {
             let is_same = (existing.role, existing.token) == (role, token_id);
             return if is_same { Ok(existing.id) } else { Err(AdmitError::KeyTaken) };
         }
+
         if let Some(token) = token_id.and_then(|id| view.state.tokens().get(id)) {
             // Reject an unusable token early, to keep the request out of the Raft log. The
             // authoritative check happens when the entry is applied, using the entry's timestamp.
@@ -215,6 +217,7 @@ impl Manager {
                 return Err(refuse_token(&Refusal::TokenInvalid { id: token.id, status }));
             }
         }
+
         let returning = match claim.filter(|_| returning.is_none()) {
             Some(_) if role == Role::Manager => return Err(ClaimError::ManagerToken.into()),
             Some(claim) => self.verify_claim(&view, claim, public_key.digest()).await?,
@@ -223,6 +226,7 @@ impl Manager {
         if returning.is_none() {
             view.state.check_node_limit(role).map_err(CallError::from)?;
         }
+
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
         let issued = self.issue(cluster, id, role, request, &public_key).await?;
         let meta = Meta {
@@ -252,6 +256,7 @@ impl Manager {
             engine: level.is_none().then(|| Engine { request: request.to_vec() }),
             trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
         };
+
         let admitted = match self.act(Action::Node(NodeAction::Admit(Box::new(node)))).await {
             Err(CallError::Refused(refusal @ Refusal::TokenInvalid { .. })) => {
                 return Err(refuse_token(&refusal));
@@ -268,6 +273,7 @@ impl Manager {
             }
             admitted => admitted?,
         };
+
         // If a concurrent call with the same key won, use the node that it created.
         let id = admitted.objects.first().map_or(id, |id| NodeId::from(*id));
         tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
@@ -328,6 +334,7 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
+
         // Check the key first. Anyone with the root key can forge a certificate for any node, and
         // must not be able to use up that node's renewal allowance.
         if !node.accepts_key(proven_key) {
@@ -336,15 +343,18 @@ impl Manager {
         if !self.renewals.lock().is_allowed(id, self.now().secs()) {
             return Err(AdmitError::TooOften);
         }
+
         let pin = KeyPin(*public_key.digest().bytes());
         match view.state.node_with_key(pin) {
             Some(other) if other.id != id => return Err(AdmitError::KeyTaken),
             _ => {}
         }
+
         let mut issued = self.issue(cluster, id, node.role, request, &public_key).await?;
         if node.engine.is_some() {
             issued.request = request.to_vec();
         }
+
         self.renewals.lock().record(id, self.now().secs());
         self.act(Action::Node(NodeAction::Renew(id, issued, Some(proven_key)))).await?;
         Ok(id)
@@ -423,11 +433,13 @@ impl Manager {
         let manager = self.open_internal(cluster, Kind::ManagerToken)?;
         let is_worker = token.secret.equals(worker.expose());
         let is_manager = token.secret.equals(manager.expose());
+
         let digest = TokenDigest(token.secret.digest(cluster.id.as_str()));
         let stored = view.state.tokens().with_digest(&digest);
         if token.root != RootDigest::of(&cluster.root_certificate) {
             return Err(AdmitError::Token);
         }
+
         let default_grant = |role| Ok(JoinGrant { role, token: None, returning: None });
         match (is_manager, is_worker, stored) {
             (true, ..) => default_grant(Role::Manager),

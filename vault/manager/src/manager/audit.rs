@@ -102,16 +102,19 @@ impl Manager {
         let keep_secs = self.audit.retention_secs();
         let heads = published_heads(&self.read().await?.state, node);
         let Some(reports) = self.audit_reports(heads.as_ref()).await? else { return Ok(()) };
+
         let chains = reports.map(|report| report.chain);
         if heads.is_some_and(|heads| (heads.chains, heads.keep_secs) == (chains, keep_secs)) {
             return Ok(());
         }
+
         self.act(Action::Audit(AuditChange::Publish {
             node,
             keep_secs,
             reports: Box::new(reports),
         }))
         .await?;
+
         if !self.audit.sinks().is_empty() {
             let key = Box::pin(self.audit_key()).await?;
             let line = checkpoint(&self.read().await?.state, node, &key);
@@ -130,17 +133,20 @@ impl Manager {
             {
                 return Ok(self.open_internal(cluster, Kind::AuditKey)?);
             }
+
             let mut seed = vec![0; 32];
             entropy::fill(&mut seed);
             let seed = Plaintext::new(seed);
             let in_use = view.state.key_in_use();
             let sealed =
                 seal(self.keys.ring().sealing_key(in_use), &seal_context, entropy::random(), &seed);
+
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
                 Err(error) => return Err(error.into()),
             }
         }
+
         Err(CallError::from(Refusal::OldKey).into())
     }
 }

@@ -162,10 +162,12 @@ impl Manager {
         if !self.locking.wait_for_version(version).await {
             return Err(LockingError::DiskTimeout);
         }
+
         let hostname = |id: String| {
             let node = NodeId::parse(&id).ok().and_then(|id| state.node(id));
             node.map_or(id, |node| node.hostname.clone())
         };
+
         let mut unconfirmed = Vec::new();
         let mut unenrolled = Vec::new();
         for (id, peer_report) in self.wait_for_others(version, deadline).await {
@@ -179,6 +181,7 @@ impl Manager {
         if self.locking.enrollment.problem().is_some() {
             unenrolled.push(hostname(self.node_id().to_string()));
         }
+
         Ok(LockProgress { unconfirmed, unenrolled })
     }
 

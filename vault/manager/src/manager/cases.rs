@@ -97,10 +97,12 @@ impl Manager {
             .ok_or_else(|| invalid("this subject has no open case. See: coffer exposure ls"))?
             .number;
         let entries = select(state, &rights, report, decision, patterns)?;
+
         let duplicates = Duplicates::for_caller(&rights);
         for step in state.case_steps(report, duplicates, self.now()) {
             self.act(Action::Case(step)).await?;
         }
+
         let mut decided = Decided::default();
         let mut work = Vec::new();
         if let Decision::Confirm | Decision::Accept = decision {
@@ -122,6 +124,7 @@ impl Manager {
                 entries.iter().map(|entry| (vec![&entry.item], actions(case, entry, decision))),
             );
         }
+
         for (items, actions) in work {
             match self.act_in_order(context, actions).await {
                 Ok(()) => decided.changed.extend(items.iter().map(|item| item.name().to_owned())),
@@ -129,6 +132,7 @@ impl Manager {
                 Err(error) => return Err(error),
             }
         }
+
         if !decided.changed.is_empty() {
             self.advance_case(&report.subject, duplicates).await?;
         }

@@ -32,8 +32,10 @@ impl Manager {
             Box::pin(self.catch_up()).await?;
             authorize().map_err(Refusal::from)?;
         }
+
         let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
+
         for attempt in (0_u32..).take(PREPARE_ATTEMPTS) {
             // A follower lags behind the leader, whose writes could keep taking the next version
             // number. Each retry therefore skips further ahead.
@@ -44,6 +46,7 @@ impl Manager {
             }
             Box::pin(self.catch_up()).await?;
         }
+
         Err(Refusal::NumberTaken.into())
     }
 

@@ -212,6 +212,7 @@ async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let view = manager.read().await?;
     let version = view.state.lock_version();
     let Some(cluster) = view.state.cluster() else { return Ok(version) };
+
     let DiskLock { disk_key, enrollment, .. } = manager.disk_lock();
     let deadline = Instant::now() + ENROLLMENT_TIMEOUT;
     match manager.open_active_unlock_key(cluster)?.map(Arc::new) {
@@ -238,7 +239,9 @@ async fn apply_autolock(manager: &Arc<Manager>) -> Result<u32, FollowError> {
         }
         Some(_) | None => {}
     }
+
     retire_old_keys(manager).await?;
+
     if disk_key.is_locked() {
         // Let the operator's request return only once a restart is safe, but do not delay the next
         // change of the setting.
@@ -324,10 +327,12 @@ async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
     if !locking.has_older_keys() {
         return Ok(());
     }
+
     {
         let _guard = locking.renewing.lock().await;
         in_background(manager, write_small_files).await?;
     }
+
     if !is_old_log_purged(manager) {
         if !locking.has_renewed.load(Ordering::Relaxed) {
             // Replace the node's TLS key, because it was protected only by a disk key that was
@@ -337,6 +342,7 @@ async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
         }
         purge_old_log(manager).await?;
     }
+
     in_background(manager, |manager| {
         let locking = manager.disk_lock();
         let newest = locking.disk_key.newest();

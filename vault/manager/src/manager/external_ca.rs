@@ -90,6 +90,7 @@ async fn try_urls(
         let local_secs = clock::now().secs();
         node_tls.map_or(local_secs, |tls| tls.corrected_time(local_secs))
     };
+
     let mut failures = Vec::new();
     for url in signer.external {
         let exchange = async {
@@ -106,11 +107,13 @@ async fn try_urls(
             let response = https::read(response, RESPONSE_BYTES_MAX).await?;
             Ok(parse(response.body(), now_secs())?)
         };
+
         match timeout(EXTERNAL_CA_TIMEOUT, exchange).await.unwrap_or(Err(CaUrlError::Timeout)) {
             Ok(certificate) => return Ok(certificate),
             Err(error) => failures.push((url.clone(), error)),
         }
     }
+
     let error = ExternalError(failures);
     tracing::warn!("{error}");
     Err(error)

@@ -103,9 +103,11 @@ impl Manager {
         });
         let ids = name.map(|name| state.plan_purge(&name, error));
         let ids = ids.filter(|ids| !ids.is_empty()).ok_or(error)?;
+
         let rights = state.rights(actor, now);
         let writer = rights.subjects().next().and_then(|name| SubjectName::parse(name).ok());
         drop(state);
+
         for ids in ids.chunks(TRASH_BATCH_MAX) {
             let step = TrashStep::MakeRoom(writer.clone());
             let change = TrashChange { ids: ids.to_vec(), seen: index, step };
@@ -115,6 +117,7 @@ impl Manager {
                 .propose(Command { at: stamp, era, request: None, actor: None, action })
                 .await?;
         }
+
         self.catch_up().await.map(drop)
     }
 
@@ -129,9 +132,11 @@ impl Manager {
         if growth == Growth::default() {
             return Ok(None);
         }
+
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
         let (reservation, in_flight) = self.in_flight.count(growth, &prefixes);
         let total = in_flight.get(&None).copied().unwrap_or_default();
+
         // The rounds of root's schedules may use root's reserve.
         let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
         let actor =
@@ -139,6 +144,7 @@ impl Manager {
         state
             .check_capacity(actor, growth, total, self.memory_budget)
             .map_err(|error| (error, None))?;
+
         let share = Growth::share(self.memory_budget, self.prefix_share);
         let in_flight: Vec<_> =
             in_flight.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
@@ -146,6 +152,7 @@ impl Manager {
             let checked = state.check_prefix_share(prefix, growth, &in_flight, share);
             checked.map_err(|error| (error, Some(prefix.clone())))?;
         }
+
         Ok(Some(reservation))
     }
 }

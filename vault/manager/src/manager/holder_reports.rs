@@ -146,18 +146,21 @@ impl Manager {
         {
             return Ok(outcome.is_ok());
         }
+
         loop {
             let mut refilled_at = tokio::select! {
                 biased;
                 outcome = &mut outcome => return Ok(outcome.is_ok()),
                 writer = queue.writer.lock() => writer,
             };
+
             if !queue.is_full() {
                 wait_for_turn(&mut refilled_at).await;
             }
             if due_at.is_some() {
                 queue.catch_up.lock().count_batch(Instant::now());
             }
+
             let (reports, callers) = queue.take_batch();
             self.act(Action::Service(ServiceAction::ReportHolders(reports))).await?;
             for caller in callers {

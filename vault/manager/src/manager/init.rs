@@ -127,20 +127,24 @@ async fn init_cluster_in(
         raft_id: FIRST_RAFT_ID,
         recovery_epoch: 1,
     };
+
     let unlock_key = options.autolock.then(generate_unlock_key);
     let disk_key = match &unlock_key {
         Some(key) => DiskKey::generate_locked(entropy::fill, key, FIRST_LOCK)?,
         None => DiskKey::generate(entropy::fill)?,
     };
     let keyring = Keyring::with_first_key(entropy::fill)?;
+
     let mut root = Root::new(&keyring, membership, unlock_key.as_ref())?;
     root.cluster.configure(options.settings.clone());
     let (issued, credentials) =
         generate_identity(&root.cluster, root.key.expose(), membership.node)?;
+
     let peer = PeerKeys::generate()?;
     let node = local_node(membership, &options, issued, peer.current.pin());
     let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
+
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
     let bootstrapped = consensus.bootstrap(local_member(membership, &node)).await;
@@ -173,11 +177,13 @@ impl Root {
             now_secs: clock::now().secs(),
             serial: entropy::random(),
         };
+
         let seal_value = |kind, value: &[u8]| -> Sealed {
             let value = Plaintext::new(value.to_vec());
             seal(keyring.newest(), &Cluster::seal_context(id, kind), entropy::random(), &value)
         };
         let token = |kind| seal_value(kind, TokenSecret::new(entropy::random()).expose());
+
         let cluster = Cluster {
             id,
             meta: placeholder_meta(),

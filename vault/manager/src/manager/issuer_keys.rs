@@ -232,6 +232,7 @@ pub(super) async fn fetch(
         let response = send(issuer, &url, Request::get(url.target()), String::new(), outbound);
         Ok::<_, FetchError>(https::require_success(response.await?)?)
     };
+
     let fetching = async {
         let name = issuer.url.as_str();
         let discovery = get(&jwt::discovery_url(name)).await?.into_body();
@@ -240,11 +241,13 @@ pub(super) async fn fetch(
         if let Some(keys) = issuer.keys.as_deref().cloned() {
             return Ok(KeySetResponse { keys, cache_control: String::new(), endpoints });
         }
+
         let response = get(&jwt::parse_discovery_url(&discovery, name, "jwks_uri")?).await?;
         let header = response.headers().get(CACHE_CONTROL).and_then(|header| header.to_str().ok());
         let cache_control = header.unwrap_or_default().to_owned();
         Ok(KeySetResponse { keys: KeySet::parse(response.body())?, cache_control, endpoints })
     };
+
     let fetched = timeout(FETCH_TIMEOUT, Box::pin(fetching)).await;
     fetched.unwrap_or(Err(FetchError::Timeout(FETCH_TIMEOUT)))
 }

@@ -85,11 +85,13 @@ impl Manager {
         if !(1..=REENROLL_SECS_MAX).contains(&ttl_secs) {
             return Err(CreateTokenError::Return { asked_secs: ttl_secs });
         }
+
         let view = self.read().await?;
         let node = view.state.find_node_or_dormant(reference).map_err(CallError::from)?;
         let role = view.state.node(node).map_or(Role::Worker, |node| node.role);
         let until_secs = self.now().secs().saturating_add(ttl_secs);
         self.act_for(context, Action::Node(NodeAction::Reenroll(node, until_secs))).await?;
+
         let token = match role {
             // A manager's identity lives on its disk. Without the disk it has to join as a new
             // node.
@@ -101,6 +103,7 @@ impl Manager {
                 Some(self.create_token(RequestContext::default(), options).await?.1)
             }
         };
+
         Ok(Reenrollment { node, until_secs, token })
     }
 

@@ -65,8 +65,10 @@ impl Manager {
             }
             authorize()?;
         }
+
         let queue = self.key_queues.get_or_create(name.folded(), Mutex::default);
         let _guard = queue.lock().await;
+
         for attempt in 0..PREPARE_ATTEMPTS {
             // The first attempt uses the local state, because a command that is based on an old
             // state is rejected when it is applied. Any other result needs the latest state.
@@ -74,6 +76,7 @@ impl Manager {
                 Box::pin(self.catch_up()).await?;
                 authorize()?;
             }
+
             let action = {
                 let state = self.consensus.view().state;
                 let existing = state.secrets().by_name(&name.folded());
@@ -86,11 +89,13 @@ impl Manager {
                     other => return other.map(|_| KvChange::Skipped(Box::new(state))),
                 }
             };
+
             match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(refusal)) if refusal.needs_reseal() => {}
                 other => return Ok(KvChange::Applied(other?)),
             }
         }
+
         Err(CallError::from(Refusal::NumberTaken).into())
     }
 
@@ -110,12 +115,14 @@ impl Manager {
         if write.is_patch && merged.is_none() {
             return Ok(None);
         }
+
         let object = merged.as_ref().unwrap_or(&write.object);
         let raw = kv::as_raw(&key.name, secret, object)?;
         let value = raw.as_ref().unwrap_or(object);
         check_template(secret.is_some_and(|secret| secret.is_template), value)
             .map_err(CallError::from)?;
         let form = self.form_of(Class::Secret, key.id, raw.is_none(), value)?;
+
         let (number, origin) = write.imported.unzip();
         let ring = self.keys.ring();
         let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));

@@ -80,16 +80,20 @@ impl Manager {
         let change = PolicyChange::SetIssuer(Arc::clone(&issuer));
         let action = Action::Access(change.clone());
         self.check_permission(&context, &action).await?;
+
         let state = self.read().await?.state;
         state.policy().with_change(&change, self.now()).map_err(CallError::from)?;
         state.require_client_secrets(&change).map_err(CallError::from)?;
         drop(state);
+
         let response = if issuer.keys.is_none() {
             Some(issuer_keys::fetch(&issuer, self.outbound()).await?)
         } else {
             None
         };
+
         let index = self.act_for(context, action).await?.index;
+
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
         if let Some((added, response)) =
@@ -112,6 +116,7 @@ impl Manager {
         let jwt = Jwt::parse(text)?;
         let view = self.read().await?;
         let policy = view.state.policy();
+
         let is_candidate = |issuer: &&Arc<Issuer>| {
             issuer.url.as_str() == jwt.claimed_issuer() && issuer.client.is_none()
         };
@@ -128,6 +133,7 @@ impl Manager {
                 break;
             }
         }
+
         Ok(self.complete_jwt_login(context, policy, entry?, jwt.digest(), per_jwt).await?)
     }
 
@@ -166,12 +172,14 @@ impl Manager {
         });
         let pinned = root.as_ref().map(coffer_pki::login::audience);
         let audience = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(audience);
+
         let expected = ExpectedClaims {
             issuer: issuer.url.as_str(),
             audience: issuer.client.as_ref().map_or(&audience, |client| &client.id),
             other_audiences: &issuer.audiences,
             nonce,
         };
+
         let verify = async |force_refresh| {
             let keys =
                 self.issuer_keys.get_or_fetch(policy, issuer, force_refresh, self.outbound()).await;

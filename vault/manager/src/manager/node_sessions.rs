@@ -269,6 +269,7 @@ impl Sessions {
             presence: Presence::new(now),
             live: BTreeMap::new(),
         });
+
         leader.live.retain(|id, live| {
             let session_info =
                 state.node(*id).map(|node| session_info(state, node, &managers, &roots));
@@ -279,6 +280,7 @@ impl Sessions {
             session_info.is_some_and(|session_info| live.notify(session_info))
         });
         leader.presence.retain(|id| state.node(id).is_some());
+
         // Raft members are monitored through Raft's heartbeats instead of their sessions. A newly
         // promoted node is not a member yet, so its session still counts.
         let is_member = |node: &&Arc<Node>| {
@@ -288,6 +290,7 @@ impl Sessions {
         for node in members {
             leader.presence.record_member(node.id, now);
         }
+
         // A promoted node has no session while its unlock command stores a copy of the key.
         let has_autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
         let is_enrolling = |node: &&Arc<Node>| {
@@ -342,13 +345,16 @@ impl Manager {
         if self.sessions().leading.lock().is_none() {
             return Err(SessionError::NotLeader);
         }
+
         // Use an up-to-date view, since the node may have just been removed.
         let view = self.read().await?;
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
+
         let session = ObjectId::from_entropy(entropy::random());
         let state = &view.state;
         let info = session_info(state, node, &peers(state), &trust_bundle(state));
         let (session_info, receiver) = watch::channel(info);
+
         let sessions = self.sessions();
         {
             let now = sessions.now();
@@ -361,6 +367,7 @@ impl Manager {
                 LiveSession { session, session_info, assigned, stream_task: None, written: window };
             leader.live.insert(id, live);
         }
+
         self.record_description(node, description).await?;
         self.acknowledge(&view, id, trusted).await?;
         Ok(NewSession { session, session_info: receiver })
@@ -499,6 +506,7 @@ pub async fn send_assignments(manager: Arc<Manager>) {
 pub async fn maintain_sessions(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let mut leadership = manager.consensus().watch_is_leader();
+
     loop {
         let view = views.borrow_and_update().clone();
         // A leader that has lost its quorum drops its sessions, so that nodes can find the new
@@ -506,6 +514,7 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
         let raft_status = manager.consensus().raft_status();
         let has_quorum = !raft_status.has_lost_quorum();
         let is_leader = *leadership.borrow_and_update() && has_quorum;
+
         if is_leader && view.state.cluster().is_some() {
             let throttle = Throttle::begin();
             let changed = manager.sessions().refresh(&view.state, &raft_status);
@@ -517,6 +526,7 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
         } else {
             manager.sessions().end_all();
         }
+
         let last_index = view.state.workload_index();
         drop(view);
         let changed = views.wait_for(|view| view.state.workload_index() != last_index);
@@ -526,5 +536,6 @@ pub async fn maintain_sessions(manager: Arc<Manager>) {
             () = sleep(POLL_INTERVAL) => {}
         }
     }
+
     manager.sessions().end_all();
 }

@@ -129,6 +129,7 @@ impl Manager {
         if is_by_device_flow {
             issuer.require_device_flow().map_err(CallError::from)?;
         }
+
         let exchange = Exchange::begin(self, attempt).await?;
         let tokens = exchange.redeem(grant).await?;
         let jwt = Jwt::parse(&tokens.id_token)?;
@@ -136,6 +137,7 @@ impl Manager {
         let nonce = (!is_by_device_flow).then_some(&request.session);
         let claims = self.verify_jwt(state.policy(), issuer, &jwt, nonce).await?;
         context.add_audit_note(&audit_note(&claims));
+
         let merged = match &exchange.endpoints.user_info {
             Some(url) if issuer.needs_user_info(&claims) && !tokens.access_token.is_empty() => {
                 let bearer = Zeroizing::new(format!("Bearer {}", *tokens.access_token));
@@ -147,13 +149,16 @@ impl Manager {
             Some(_) | None => None,
         };
         let claims = merged.as_ref().map_or(claims, |merged| merged.claims());
+
         let entry = state.policy().entry_for(issuer, &claims, request, self.now());
         let entry = JwtEntry { is_by_device_flow, ..entry.map_err(CallError::from)? };
+
         // Learn of any change to the issuer while it was responding.
         self.read().await?;
         let index = self
             .complete_jwt_login(context, state.policy(), entry, jwt.digest(), RateLimitKind::Logins)
             .await?;
+
         // A whole office may share one address, so only failures count against it.
         self.rate_limits.refund(RateLimitKind::ProviderCalls, exchange.pending.source);
         Ok(index)
@@ -167,7 +172,9 @@ impl<'a> Exchange<'a> {
             digest(&SHA256, format!("{issuer} {:?}", LimitKey::from(attempt.from)).as_bytes());
         let source = LimitKey::Client(source.as_ref().try_into().unwrap_or_default());
         manager.charge_rate_limit(RateLimitKind::ProviderCalls, source)?;
+
         let endpoints = manager.provider_endpoints(attempt.state, attempt.issuer).await?;
+
         let mut calls = manager.provider_calls.0.lock();
         if calls.iter().filter(|call| call.source == source).count() >= SOURCE_CALLS_MAX
             || calls.iter().filter(|call| call.issuer == issuer).count() >= PROVIDER_CALLS_MAX
@@ -175,6 +182,7 @@ impl<'a> Exchange<'a> {
             let text = format!("too many logins are waiting for {issuer}. Try again later");
             return Err(CallError::from(RefusalKind::Full.with_message(text)).into());
         }
+
         let pending = PendingCall { issuer, source, key: attempt.key };
         calls.push(pending.clone());
         Ok(Self {

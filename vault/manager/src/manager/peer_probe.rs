@@ -174,24 +174,29 @@ impl Manager {
     async fn probe(&self, addr: &str) -> Option<ProbeReply> {
         let membership = self.membership;
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
+
         let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
         let members = members.chain([(membership.node, membership.raft_id)]).collect();
         let announced = self.probed_address();
         let rollovers = self.probes.rollovers();
         let tip = self.consensus.view().tip();
+
         let start = Instant::now();
         let response = peers::probe(channel, membership, announced, &rollovers, members, tip).await;
         let mut response = response.ok().filter(|response| response.node != membership.node)?;
+
         // A manager from an earlier recovery epoch was excluded itself, so its information is
         // stale.
         if response.recovery_epoch < membership.recovery_epoch {
             return None;
         }
+
         let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
         let has_other_history = !has_later_epoch && self.has_other_history(&response);
         let mut members = response.membership.members.iter();
         let reports_membership = members
             .any(|member| (member.id, member.raft_id) == (membership.node, membership.raft_id));
+
         // What happened in another history did not happen in this one. Only a manager that has
         // stopped listens, because the others' history replaces its own when it is demoted.
         if has_other_history && self.consensus.conflict_index().is_none() {
@@ -200,6 +205,7 @@ impl Manager {
             response.is_key_old = false;
             response.membership = MemberList::default();
         }
+
         // A log that is shorter than this manager's lost promotion cannot report its removal.
         let is_removed = response.removed.contains(&membership.raft_id)
             || has_other_history && self.consensus.is_unlisted();
@@ -215,6 +221,7 @@ impl Manager {
                 && (response.is_key_old || self.has_forgotten_leader(&response)),
             reports_deletion: response.deleted.contains(&membership.raft_id),
         };
+
         if let Some(peer) = reply.peer.filter(|_| !has_later_epoch) {
             self.consensus.stamps().record_peer(peer, response.clock, start.elapsed());
             self.apply_probe_result(peer, addr, response);

@@ -59,10 +59,12 @@ impl Manager {
         let now = self.now();
         let key =
             ReadKey::new(&actor, rights.identity().map(|identity| identity.id), versions.clone());
+
         let readable = state.require_readable(&versions, now);
         let count = versions.len();
         let action = Action::Secret(SecretAction::Read(versions));
         state.authorize(rights, &action, now).and(readable)?;
+
         let attribute = || {
             let needs = state.required_rights(&action, now);
             let binding = needs.first().and_then(|need| rights.binding_for(need));
@@ -83,6 +85,7 @@ impl Manager {
             }
             return Ok(index);
         }
+
         if let Some(audited) = context.audited {
             audited.is_logged.store(true, Ordering::Relaxed);
         }

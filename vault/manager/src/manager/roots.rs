@@ -147,6 +147,7 @@ impl Manager {
         options: &RootRotationOptions,
     ) -> Result<u64, RootError> {
         self.check_settings(options).await?;
+
         let mut tries_left = SEAL_ATTEMPTS;
         loop {
             let begin = self.plan_root(&self.read().await?, options).await?;
@@ -157,6 +158,7 @@ impl Manager {
                     Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(begin)))),
                 )
                 .await;
+
             tries_left -= 1;
             match result {
                 Err(CallError::Refused(
@@ -196,9 +198,11 @@ impl Manager {
         if roots.change.is_some() {
             return Err(Refusal::from(RootRefusal::Running).into());
         }
+
         let next = roots.last_used.0.checked_add(1);
         let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
         let new = new_root(cluster, to, options, self.wall_time().secs())?;
+
         let (link, back_link) = if options.is_compromised {
             Default::default()
         } else {
@@ -210,6 +214,7 @@ impl Manager {
             };
             (link, back_link)
         };
+
         let seal_context = Cluster::root_seal_context(cluster.id, to);
         let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
         let mode =
@@ -392,6 +397,7 @@ fn new_root(
         let key = import(&params, &random)?;
         return Ok(NewRoot { certificate: certificate.clone(), key });
     }
+
     let document = KeyDocument::generate(&random)?;
     let key = SigningKey::parse(document.expose(), &random)?;
     let plan = RootPlan {
@@ -400,6 +406,7 @@ fn new_root(
         now_secs,
         serial: entropy::random(),
     };
+
     let has_external_signer = cluster.root_key.is_none();
     let issue = if has_external_signer { issue_printable_root } else { issue_root };
     let certificate = issue(&plan, &key)?;

@@ -94,9 +94,11 @@ impl Manager {
     fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Result<Vec<NewObject>, CallError> {
         let ring = self.keys.ring();
         let key = ring.sealing_key(self.consensus.with_state(State::key_in_use));
+
         // Get all the randomness with a single system call.
         let mut random = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(random.as_flattened_mut());
+
         let seal_one = |(draft, random): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
             let (entropy, nonce) =
                 random.split_first_chunk().expect("the buffer holds an ID and a nonce");
@@ -113,6 +115,7 @@ impl Manager {
             let expiry = draft.expiry;
             Ok(NewObject { id, name, labels, limit, is_template, expiry, sealed, form })
         };
+
         drafts.iter().zip(&random).map(seal_one).collect()
     }
 
@@ -162,6 +165,7 @@ impl Manager {
             Readers::First(tasks) => (false, tasks),
         };
         let rights = self.rights(state, context);
+
         let seal_one = |version: &NextVersion| {
             let object = rights.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
@@ -175,6 +179,7 @@ impl Manager {
             let expected = version.expected;
             Ok(NewVersion { id, number, sealed, form, activate, canary, label, expires, expected })
         };
+
         versions.iter().map(seal_one).collect()
     }
 

@@ -182,12 +182,14 @@ impl Manager {
         let Ok(after) = self.simulate(&before, context, action.clone()).await else {
             return Ok(());
         };
+
         let rights = self.rights(&before, context);
         match (action, context.is_forced) {
             (Action::Secret(_), true) => return Ok(()),
             (Action::Secret(_), false) | (_, true) => {}
             (_, false) => before.refuse_displacement(&after, &rights)?,
         }
+
         // A template can fail depending on a value, so each refusal tells something about it.
         let guess = self.charge_guess(context, &rights)?;
         let check = self.find_broken_volume(&before, &after, action, &rights);
@@ -199,10 +201,12 @@ impl Manager {
             guess.refund();
             return Ok(());
         };
+
         if let Some(audited) = &context.audited {
             let inputs = volume.spec.task.grants.iter().filter(|grant| grant.class.is_secret());
             audited.objects.lock().extend(inputs.map(|grant| grant.object));
         }
+
         let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
         if matches!(action, Action::Secret(_)) {
             text.push_str(". With --force, the volume keeps its present files");
@@ -221,14 +225,17 @@ impl Manager {
     ) -> Result<Option<(&'a Service, RenderFailure)>, CallError> {
         let mut templates = action.objects();
         templates.retain(|id| after.any_value(*id).is_some_and(|object| object.is_template));
+
         // A secret that leaves a followed folder has no readers afterward.
         let mut volumes = volumes_to_render(before, action);
         volumes.extend(volumes_to_render(after, action));
+
         for volume in volumes.keys().filter_map(|id| after.services().get(id.object())) {
             let may_change = rights.may(Verb::Write, Kind::Service, volume.spec.name.as_str());
             if !may_change && templates.is_empty() {
                 continue;
             }
+
             let mut failures = self.render_volume(after, volume).await?;
             failures.retain(|failure| may_change || templates.contains(&failure.grant.object));
             // A template that is already broken must not block other changes.
@@ -238,6 +245,7 @@ impl Manager {
                 }
                 _ => Vec::new(),
             };
+
             let is_new = |new: &RenderFailure| {
                 old_failures
                     .iter()
@@ -308,6 +316,7 @@ impl Manager {
             object.canary > 0 && grant.version == VersionRef::Label(VersionLabel::current());
         let version = if is_tried { object.pending() } else { object.resolve(&grant.version) };
         let Some(version) = version.or_else(|| object.current_version()) else { return Ok(None) };
+
         let mut content = self.open_version(grant.class, grant.object, version)?;
         if let Some(field) = &grant.field {
             let mut fields = fields::split(content.expose())?.into_iter();
@@ -319,6 +328,7 @@ impl Manager {
             });
             content = copy.map_err(super::ValueError::from)?;
         }
+
         Ok(Some(Input {
             grant: grant.clone(),
             version: version.number,
@@ -387,8 +397,10 @@ impl Input {
             };
             inputs.iter().find(is_match).map(|input| input.content.expose().to_vec())
         };
+
         let rendered = Template::parse_within(text, work)
             .and_then(|template| template.render(subject, Some(&mut look_up), work));
+
         let end = if self.grant.class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         let mut missing_file = None;
         let reason = match rendered {
@@ -404,6 +416,7 @@ impl Input {
                 format!("line {}: {}", error.line, error.fault)
             }
         };
+
         Some(RenderFailure {
             grant: self.grant.clone(),
             version: self.version,

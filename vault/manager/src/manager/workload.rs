@@ -202,6 +202,7 @@ impl Manager {
         let profile = state.workload().profile(&params.profile);
         let service =
             params.service.clone().or_else(|| profile.as_ref().ok()?.service_for(&params.names));
+
         let mut needs = RequiredRight::to_certify(&params.profile, service.as_deref());
         let allowed = needs.try_for_each(|need| rights.require(&need));
         // Other errors reveal what a profile allows, which is public only for `default`.
@@ -209,6 +210,7 @@ impl Manager {
             allowed.clone()?;
         }
         let profile = profile?;
+
         let variables = Variables { service: service.clone(), ..Variables::default() };
         let owner = match (rights.identity(), &context.actor) {
             (Some(identity), _) => format!("user {}", identity.name),
@@ -218,6 +220,7 @@ impl Manager {
             }
             (None, _) => String::new(),
         };
+
         let request = CertificateRequest {
             profile: params.profile.clone(),
             holder: Holder::User,
@@ -233,6 +236,7 @@ impl Manager {
             replaces: None,
         };
         let request = if params.fit_to_profile { profile.clamp_request(request) } else { request };
+
         match allowed {
             Ok(()) => Ok(request),
             Err(denied) => Err(profile.check_request(&request).err().unwrap_or(denied)),
@@ -250,6 +254,7 @@ impl Manager {
         let now = self.wall_time();
         let profile = state.workload().profile(&request.profile)?;
         let terms = profile.check_request(request)?;
+
         let mut record = Record {
             serial: Serial::for_workload(entropy::random()),
             issuer: authority.active,
@@ -264,8 +269,10 @@ impl Manager {
             is_archived: false,
             charge: state.charge_for(request),
         };
+
         state.workload().records.require_capacity(&record)?;
         self.signing.rates.take(request, profile.per_hour(), now)?;
+
         // ACME's `notAfter` is the last valid second, whereas a lifetime ends just before it.
         let has_not_after =
             matches!(request.holder, Holder::Acme { .. }) && request.ttl_secs.is_some();
@@ -276,6 +283,7 @@ impl Manager {
         let leaf =
             self.with_signer(state, authority.signer(), |signer| signer.issue_leaf(&plan, key))?;
         record.expiry_secs = leaf.not_after_secs;
+
         let chain = authority.chain(&leaf.pem, authority.signer());
         let roots = authority.bundle();
         let issuer_path = authority.path(authority.signer());

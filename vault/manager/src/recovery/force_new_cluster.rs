@@ -67,17 +67,20 @@ pub async fn force_new_cluster(
         remove_draft(state_dir)?;
     }
     let recovered = result?;
+
     tracing::warn!(
         term = recovered.term,
         last_index = recovered.last_index,
         "forcing a new cluster from this manager's data; the other managers are fenced off"
     );
+
     let new = state_dir.join(DRAFT);
     let old = state_dir.join(CLUSTER);
     renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
     RealDir::open(state_dir)?.flush()?;
     // After the swap, the draft directory holds the old cluster.
     remove_draft(state_dir)?;
+
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
     let manager = manager.ok_or(ForceNewClusterError::NoCluster)?;
     manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
@@ -93,6 +96,7 @@ async fn build_draft(
     if !path.exists() {
         return Err(ForceNewClusterError::NoCluster);
     }
+
     let parent_dir = RealDir::open(state_dir)?;
     let mut files = Files::read(&path, unlock)?;
     let before = files.membership;
@@ -100,15 +104,18 @@ async fn build_draft(
         let store = build_store(&files, Files::read(&path, unlock)?, &limits)?;
         store.salvage().await?
     };
+
     let recovered = RecoveredState {
         term: salvaged.term,
         last_index: salvaged.last_index,
         at: salvaged.at,
         members: salvaged.members.clone(),
     };
+
     let draft = parent_dir.subdir(DRAFT)?;
     link_inherited_files(&path, &state_dir.join(DRAFT))?;
     files.dir = draft;
+
     files.membership = Membership {
         recovery_epoch: next_epoch(before.recovery_epoch, clock::now().secs()),
         ..before
@@ -116,6 +123,7 @@ async fn build_draft(
     files.peer.switch_to(PeerKey::generate()?, before)?;
     files.peer.joined = MemberList::default();
     files.write()?;
+
     let reloaded = Files::read(&state_dir.join(DRAFT), unlock)?;
     let store = build_store(&files, reloaded, &limits)?;
     salvaged.write(store, before.node, before.raft_id, files.peer.current.pin()).await?;

@@ -83,6 +83,7 @@ async fn build_cluster(
     let Contents { header, keyring, mut view } = contents;
     let parent_dir = RealDir::open(state_dir)?;
     let dir = parent_dir.subdir(DRAFT)?;
+
     let membership = Membership {
         cluster: header.cluster,
         node: NodeId::from_entropy(entropy::random()),
@@ -91,6 +92,7 @@ async fn build_cluster(
         raft_id: view.applied_index() + 1,
         recovery_epoch: next_epoch(header.recovery_epoch, clock::now().secs()),
     };
+
     let cluster = Arc::clone(view.state.cluster().ok_or(RestoreError::NoCluster)?);
     let signer = cluster.signer();
     let (issued, credentials) = if let Some(sealed) = signer.key {
@@ -102,9 +104,11 @@ async fn build_cluster(
         let identity = identity_from_external_ca(&cluster, membership.node).await;
         identity.map_err(RestoreError::Certificate)?
     };
+
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;
     let node = local_node(membership, &options, issued, peer.current.pin());
     let member = local_member(membership, &node);
+
     view.state = view
         .state
         .into_restored(node, membership.recovery_epoch, replaces)
@@ -113,20 +117,24 @@ async fn build_cluster(
     let key = keyring.sealing_key(view.state.key_in_use());
     view.write_snapshot(dir.subdir(SNAPSHOTS)?, key, membership.cluster)?;
     drop(view);
+
     let disk_key = DiskKey::generate(entropy::fill)?;
     let files = Files { dir, disk_key, keyring, membership, credentials, peer };
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().wait_until_leader().await.map_err(CallError::from)?;
+
     // The old tokens may be known to anyone who had access to the old cluster.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;
+
     // Do not lock the disk with the backup's unlock key, which may have been lost or stolen.
     // Autolock stays off until the new key has been displayed to the operator. Any key that was
     // pending in the backup is discarded.
     manager.set_autolock(RequestContext::default(), false).await?;
     let locked =
         manager.set_autolock(RequestContext::default(), cluster.unlock_key.is_some()).await?;
+
     parent_dir.rename(DRAFT, CLUSTER)?;
     parent_dir.flush()?;
     Ok((manager, locked))

@@ -40,11 +40,13 @@ impl Manager {
                 let retried = super::Changed::from_outcome(before.index(), outcome.clone())?;
                 return Ok((retried.index, FolderNotices::default()));
             }
+
             let rights = self.rights(&before, &context);
             let mut batch = self.plan_writes(&before, &context, changes)?;
             batch.steps.extend(self.plan_transfers(&before, &rights, changes)?);
             let action = Action::Secret(SecretAction::Batch(Box::new(batch)));
             let objects = action.objects();
+
             // No template can block an undo, but an exposed value still needs the caller's consent.
             if !changes.restored.is_empty() {
                 self.check_permission(&context, &action).await?;
@@ -68,9 +70,11 @@ impl Manager {
                     result => (result?.index, self.consensus.with_state(State::clone)),
                 }
             };
+
             let describe = move || describe_change(&rights, &before, &after, &objects);
             return Ok((index, blocking_or_never(describe).await));
         }
+
         Err(CallError::from(Refusal::NumberTaken).into())
     }
 
@@ -84,11 +88,13 @@ impl Manager {
         let rights = self.rights(state, context);
         let mut expected = BTreeMap::new();
         let mut steps = Vec::new();
+
         for (reference, index) in &changes.removed {
             let id = rights.find_secret(state, class, reference)?.id;
             expected.extend((*index != 0).then_some((id, *index)));
             steps.push(SecretAction::Remove(class, id));
         }
+
         for (name, number) in &changes.restored {
             if let Some(seen_index) = changes.seen_index
                 && let Ok(secret) = rights.find_secret(state, class, name)
@@ -97,15 +103,18 @@ impl Manager {
             }
             steps.push(plan_restore(state, &rights, name, *number)?);
         }
+
         for draft in &changes.created {
             check_template(draft.is_template, &draft.value)?;
         }
         steps.push(SecretAction::Create(class, self.seal_first(class, &changes.created)?));
+
         let versions =
             self.seal_next(state, context, class, &changes.rotated, Readers::All, None)?;
         expected
             .extend(versions.iter().filter_map(|version| Some((version.id, version.expected?))));
         steps.push(SecretAction::Rotate(class, versions));
+
         Ok(Batch { expected, steps: steps.into_iter().map(Action::Secret).collect() })
     }
 
@@ -124,6 +133,7 @@ impl Manager {
                 Transfer::Move => SecretAction::Rename(source.id, name.clone()),
                 Transfer::Copy => self.plan_copy(state, source, name.clone())?,
             });
+
             if let Action::Secret(SecretAction::Copy(_, copy)) = &step {
                 bytes += copy.sealed.text.len()
                     + usize::try_from(copy.labels.memory_bytes()).unwrap_or_default();
@@ -180,6 +190,7 @@ fn plan_restore(
             step: TrashStep::Undelete,
         }));
     };
+
     Ok(if number == secret.current() || state.rollback_targets(secret).contains(&number) {
         SecretAction::Rollback(class, vec![secret.id], vec![number])
     } else {

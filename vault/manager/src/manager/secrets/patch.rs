@@ -32,6 +32,7 @@ impl Manager {
             if patch.expected.is_none() {
                 state.check_unconditional_write(class, object).map_err(CallError::from)?;
             }
+
             let index = object.meta.version_index;
             let next = NextVersion {
                 reference: object.id.to_string(),
@@ -40,6 +41,7 @@ impl Manager {
                 expires: patch.expires,
                 expected: Some(patch.expected.unwrap_or(index)),
             };
+
             match self
                 .rotate_secrets(context.clone(), class, vec![next], readers, label.clone())
                 .await
@@ -47,11 +49,13 @@ impl Manager {
                 Err(CallError::Refused(Refusal::OutOfSequence)) if patch.expected.is_none() => {}
                 other => return Ok(other?),
             }
+
             // The conflict is remembered under the request's ID, so the next attempt needs another.
             // A client's retry derives the same IDs, and finds the outcome of the last one.
             let next_id = |id: RequestId| u128::from_le_bytes(id.0).wrapping_add(1).to_le_bytes();
             context.request = context.request.map(next_id).map(RequestId);
         }
+
         Err(CallError::from(Refusal::NumberTaken).into())
     }
 

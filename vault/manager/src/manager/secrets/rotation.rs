@@ -34,6 +34,7 @@ impl Manager {
         let mut value = Plaintext::new(
             password::generate(schedule.length, |buffer| entropy::fill(buffer)).to_vec(),
         );
+
         let object = secret.current_version().filter(|current| current.form.is_object());
         let mut has_other_user = false;
         if let Some(current) = object {
@@ -42,6 +43,7 @@ impl Manager {
             has_other_user = schedule.has_other_user(&current);
             value = schedule.next_object(&current, &value).map_err(CallError::from)?;
         }
+
         let next = NextVersion {
             reference: secret.id.to_string(),
             value,
@@ -49,6 +51,7 @@ impl Manager {
             expected: Some(secret.meta.version_index),
             expires: None,
         };
+
         let context = RequestContext::default();
         let readers = Readers::First(0);
         let mut sealed = self.seal_next(state, &context, Class::Secret, &[next], readers, None)?;

@@ -81,6 +81,7 @@ impl Manager {
     ) -> Result<Vec<(SecretName, u32)>, AccessError> {
         let drafts = decrypt_backup_secrets(&backup, names)?;
         drop(backup);
+
         let state = self.read().await?.state;
         let mut missing = Vec::new();
         let mut existing = Vec::new();
@@ -96,6 +97,7 @@ impl Manager {
                     "secret '{name}' is a template in either the backup or the cluster, but not in both. Rename the existing secret first with 'coffer secret mv'"
                 )));
             }
+
             let reference = secret.id.to_string();
             // The write is conditional, because the secret may require check-and-set.
             let expected = Some(secret.meta.version_index);
@@ -105,12 +107,14 @@ impl Manager {
             versions.push(NextVersion { reference, value, is_object, expected, expires });
             existing.push(name);
         }
+
         let mut restored = Vec::new();
         if !versions.is_empty() {
             let rotating =
                 self.rotate_secrets(context.clone(), Class::Secret, versions, Readers::All, None);
             restored.extend(existing.into_iter().zip(rotating.await?.numbers));
         }
+
         if !missing.is_empty() {
             let is_partial = !restored.is_empty();
             restored.extend(missing.iter().map(|draft| (draft.name.clone(), 1)));
@@ -123,6 +127,7 @@ impl Manager {
                 created => created?,
             };
         }
+
         Ok(restored)
     }
 }
@@ -136,12 +141,14 @@ fn decrypt_backup_secrets(
     let cluster = backup.header.cluster;
     let mut drafts = Vec::new();
     let mut bytes = 0;
+
     for name in names {
         let secret = state.secrets().by_name(&name.folded()).ok_or_else(|| {
             invalid(format!("the backup has no secret named '{name}'; nothing was restored"))
         })?;
         let version = readable_current(state, secret, backup.header.taken_at)?;
         let Version { number, sealed, .. } = version;
+
         let labels_bytes = usize::try_from(secret.labels.memory_bytes()).unwrap_or_default();
         bytes += sealed.text.len() + name.as_str().len() + labels_bytes;
         if bytes > REQUEST_BYTES_MAX {
@@ -149,6 +156,7 @@ fn decrypt_backup_secrets(
                 "these secrets total more than {REQUEST_BYTES_MAX} bytes: restore fewer at a time"
             )));
         }
+
         let kind = Kind::of_values(Class::Secret);
         let context = SealContext { cluster, kind, object: secret.id, version: *number };
         let key = backup.keyring.key(sealed.epoch);

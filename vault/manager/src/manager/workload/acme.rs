@@ -48,6 +48,7 @@ impl Manager {
         entropy::fill(&mut bytes);
         // The text must not start with `-`, or clients would parse it as an option.
         bytes[0] &= 0x7f;
+
         let create = || async {
             let state = self.workload_view().await?.state;
             let spec = match state.workload().profile(&spec.profile) {
@@ -62,6 +63,7 @@ impl Manager {
             self.act_for(context.clone(), Action::Acme(action)).await?;
             Ok(id)
         };
+
         let created = (retry_on_conflict(create).await?, Zeroizing::new(encode_url(&bytes)));
         wipe_stack();
         Ok(created)
@@ -100,16 +102,19 @@ impl Manager {
         let now = self.wall_time();
         let sender = state.authenticate_acme(jws, url, now)?;
         let account = sender.account.as_ref().map_or_else(new_id, |account| account.id);
+
         if sender.account.is_some() && is_first {
             context.add_audit_note(&format!("ACME account {account}"));
             self.signing.nonces.spend(&state, account, sender.nonce)?;
         }
+
         let address = context.actor.as_ref().and_then(|actor| actor.address);
         let require_source =
             |id| state.acme().key(id).map_or(Ok(()), |key| key.require_source(address));
         if let Some(account) = &sender.account {
             require_source(account.external_key)?;
         }
+
         let address = address.map_or_default(|address| address.to_string());
         let client = format!("account {account} at {address}");
         let open_key = |id| self.open_workload_key(&self.consensus.view().state, id).ok();
@@ -147,9 +152,11 @@ impl Manager {
                 return Ok(AcmeReply::Revoked);
             }
         };
+
         if let ClientStep::Register { external_key, .. } = step {
             require_source(external_key)?;
         }
+
         let change = ClientChange {
             account,
             signer: sender.key.digest(),

@@ -68,6 +68,7 @@ impl Manager {
         let (phase, version) =
             current.map_or((Phase::Stable, 0), |authority| (authority.phase, authority.version));
         let refuse = |reason: &str| Err(invalid(format!("{reason}; see: coffer cert ca")).into());
+
         let new = match (change, phase) {
             (CaChange::Create, _) if current.is_some() => return Ok(None),
             (CaChange::Signer, _) if current.is_some() => self.new_signer(state)?,
@@ -91,6 +92,7 @@ impl Manager {
                 return refuse("the new root is already in use: pass --finish to drop the old one");
             }
         };
+
         Ok(Some(CertAction::Replace(Box::new(Replacement { expected: version, ..new }))))
     }
 
@@ -149,6 +151,7 @@ impl Manager {
                 import(chain, key, self.wall_time().secs(), &entropy::source()).map_err(invalid)?;
             require_renewable(state, &imported, key, self.wall_time().secs()).map(|()| imported)
         };
+
         let (imported, id, keys) = match (key, state.workload().requested_key) {
             (Some(key), _) => {
                 let imported = check(key.expose())?;
@@ -165,6 +168,7 @@ impl Manager {
                 .into());
             }
         };
+
         let key_of = |pem: &str| Summary::from_pem(pem).map(|summary| summary.key);
         let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
         let next = cluster.roots.change.iter().map(|change| &change.certificate);
@@ -175,6 +179,7 @@ impl Manager {
             )
             .into());
         }
+
         let current = state.workload().authority.as_deref().map(Authority::root);
         let (root_id, root) = match current.filter(|root| root.certificate == imported.root) {
             Some(current) => (current.id, None),
@@ -183,6 +188,7 @@ impl Manager {
                 (id, Some(self.cross_sign_workload_root(state, parse_ca(id, id, imported.root)?)?))
             }
         };
+
         let signer =
             Ca { expiry_secs: imported.not_after_secs, ..parse_ca(id, root_id, imported.chain)? };
         Ok(Replacement { expected: 0, root, signer, keys, is_immediate: false })
@@ -222,18 +228,21 @@ impl Manager {
         let state = self.read_as(Freshness::Own).await?.state;
         let now = self.wall_time();
         let authority = require_authority(&state)?;
+
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
         if let Some((_, crls)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
         {
             return Ok(Arc::clone(crls));
         }
+
         let open_signer =
             |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
         // A CA that seems to have expired still signs its list, because the clocks may be wrong.
         let has_key = |ca: &&Ca| state.workload().keys.contains_key(&ca.id);
         let signers = authority.cas.iter().filter(has_key).map(open_signer);
         let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
+
         blocking_or_never(move || {
             let mut crls = Vec::new();
             for (id, path, key) in signers {

@@ -39,14 +39,17 @@ impl SigningRates {
             Holder::Acme { account, .. } => Some(account),
             Holder::User => None,
         };
+
         let profile = &request.profile;
         let holder = request.holder_name();
         let now_ns = now.nanos();
+
         let Allowances { full_at_ns, prune_at } = &mut *self.0.lock();
         if full_at_ns.len() >= *prune_at {
             full_at_ns.retain(|_, at_ns| *at_ns > now_ns);
             *prune_at = 2 * full_at_ns.len();
         }
+
         let at_ns = full_at_ns.entry((profile.clone(), holder.clone(), grant)).or_default();
         *at_ns = refill(*at_ns, now_ns);
         let next_ns = *at_ns + HOUR_NS / u64::from(per_hour.max(1));
@@ -55,6 +58,7 @@ impl SigningRates {
                 "{holder} has reached the limit of {per_hour} certificates per hour: try again later, or raise --per-hour in profile {profile}"
             )));
         }
+
         *at_ns = next_ns;
         Ok(())
     }
