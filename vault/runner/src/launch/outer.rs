@@ -202,6 +202,7 @@ impl Helper {
             self.init_socket = None;
             return Ok(());
         };
+
         let decode_error = |_| Failure::new(LaunchStep::Message, "report", Errno::BADMSG);
         match Report::decode(&message.bytes).map_err(decode_error)? {
             Report::MapIds { first, count } => self.map_ids(first, count),

@@ -262,6 +262,7 @@ fn open_segment<'a>(
         Some([Record::Open(opening)]) if opening.previous_tag == first.previous_tag => *opening,
         _ => return Err(damaged(SEGMENT_HEAD)),
     };
+
     let salt = head.salt;
     let key = segment_key;
     Ok(Segment { name, number, salt, generation, key, window, opening, first })
