@@ -74,6 +74,7 @@ impl Authority {
         let scratch = Scratch::new();
         std::fs::write(scratch.path("root.pem"), certificate.pem())
             .expect("the scratch directory should be writable");
+
         let mut server_params = params("an external CA", DAY);
         server_params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
@@ -82,8 +83,10 @@ impl Authority {
             server_params.signed_by(&key, &root).expect("signing should succeed").der().clone(),
         ];
         let acceptor = TlsAcceptor::from(Arc::new(config(chain, &key)));
+
         let signed = Arc::new(AtomicUsize::new(0));
         let signer = Arc::new(Signer { root, impostor, signed: Arc::clone(&signed) });
+
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime =
             runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
@@ -139,10 +142,12 @@ async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) ->
             break (head.to_owned(), body.to_owned());
         }
     };
+
     let path = head.split(' ').nth(1).unwrap_or_default();
     if path == "/slow" {
         return std::future::pending().await;
     }
+
     let status = if path == "/broken" { "500 Internal Server Error" } else { "200 OK" };
     let response = signer.respond(path, &serde_json::from_str(&body)?);
     let head = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n", response.len());
@@ -161,10 +166,12 @@ impl Signer {
             }
             _ => {}
         }
+
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let request =
             CertificateSigningRequestParams::from_pem(&text(&body["certificate_request"]));
         let request = request.expect("the CSR should be valid");
+
         let mut params = params("", 90 * DAY);
         params.distinguished_name = DistinguishedName::new();
         let subject = &body["subject"];
@@ -175,6 +182,7 @@ impl Signer {
         ] {
             params.distinguished_name.push(kind, text(value));
         }
+
         let hosts = body["hosts"].as_array().into_iter().flatten();
         let host_name = |host: &Value| {
             let is_node = *host == subject["CN"] && path == "/other-node";
@@ -186,14 +194,17 @@ impl Signer {
             )
         });
         params.subject_alt_names = hosts.collect();
+
         if body["profile"] == "CA" {
             return self.cross_sign(params, subject, &request.public_key);
         }
+
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages =
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         let other_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .expect("key generation should succeed");
         let (mut key, mut issuer): (&dyn PublicKeyData, _) = (&request.public_key, &self.root);
@@ -204,6 +215,7 @@ impl Signer {
             "/other-root" => issuer = &self.impostor,
             _ => {}
         }
+
         if path == "/sign" {
             self.signed.fetch_add(1, Ordering::Relaxed);
         }

@@ -136,12 +136,14 @@ impl BadDisk {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount(BAD_DISK, &mount_point, "fuse", flags, options.as_c_str())
             .expect("mounting as root should succeed");
+
         let shared = Arc::new(Shared {
             faults: Mutex::default(),
             files: Mutex::new(Files::with_root(backing_dir)),
             waiting: Mutex::default(),
             countdown: Mutex::default(),
         });
+
         let server = Server::new(Arc::clone(&shared));
         let mut config = Config::default();
         config.acl = SessionACL::All;

@@ -57,6 +57,7 @@ impl<'a> StartingDaemon<'a> {
         let Self { mut daemon, systemd } = self;
         let start = Instant::now();
         let mut message = [0; 64];
+
         loop {
             if systemd
                 .recv(&mut message)
@@ -64,11 +65,13 @@ impl<'a> StartingDaemon<'a> {
             {
                 return Ok(daemon);
             }
+
             if let Some(status) =
                 daemon.child.try_wait().expect("the child process should be waitable")
             {
                 return Err(ExitedDaemon { status, log: daemon.log() });
             }
+
             assert!(
                 start.elapsed() < WAIT_TIMEOUT,
                 "cofferd did not become ready:\n{}",

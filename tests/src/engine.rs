@@ -189,6 +189,7 @@ impl Engine {
         let root = self.scratch.path("image");
         let archive = self.scratch.path("image.tar");
         fs::create_dir_all(root.join("bin")).expect("the scratch directory should be writable");
+
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
         let busybox =
             busybox.iter().find(|path| path.exists()).expect("the package should contain busybox");
@@ -200,9 +201,11 @@ impl Engine {
             let link = root.join("bin").join(name);
             symlink("busybox", link).expect("the scratch directory should be writable");
         }
+
         let archive = archive.to_str().expect("test paths are UTF-8");
         Run::execute(Command::new("tar").args(["-cf", archive, "."]).current_dir(&root), b"")
             .assert_ok();
+
         let bytes = fs::read(archive).expect("the archive should exist");
         let response = self.send(
             "POST",
@@ -273,6 +276,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
         symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
             .expect("the scratch directory should be writable");
     }
+
     let mut path = OsString::from(links);
     for dir in ["usr/bin", "usr/sbin", "sbin"] {
         path.push(":");
@@ -280,6 +284,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
     }
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
+
     let log = File::create(scratch.path("log")).expect("the scratch directory should be writable");
     let mut command = command_on(host, Path::new("unshare"));
     command
@@ -302,6 +307,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
+
     if matches!(networks, Networks::None) {
         command.args(["--storage-driver", "vfs", "--bridge", "none"]);
         command.args(["--iptables=false", "--ip-masq=false", "--userland-proxy=false"]);

@@ -28,14 +28,17 @@ impl Hosts {
     pub fn for_test(count: usize) -> Self {
         needs::root();
         needs::programs(&["ip"]);
+
         let hosts = wait_for("an unused test network", || {
             let [first, second, ..] = random_number().to_le_bytes();
             Self::claim([first & 1, second], count)
         });
+
         let name = &hosts.name;
         let network = &hosts.network;
         ip(&format!("addr add {network}.254/24 dev {name}"));
         ip(&format!("link set {name} up"));
+
         for index in 0..count {
             let host = hosts.host(index);
             ip(&format!("netns add {host}"));
@@ -46,6 +49,7 @@ impl Hosts {
             ip(&format!("-n {host} link set eth0 up"));
             ip(&format!("-n {host} link set lo up"));
         }
+
         // The kernel brings up new links asynchronously.
         (0..count).for_each(|index| {
             wait_until("the simulated host is connected", || hosts.is_connected(index))

@@ -123,6 +123,7 @@ pub async fn flood_with_data(
     let (mut reader, mut writer) = split(stream);
     let initial = WINDOW_BYTES;
     let mut windows = Windows { initial, connection: initial, calls: vec![Some(initial); calls] };
+
     let stream_id = |call: usize| u32::try_from(call * 2 + 1).unwrap();
     let heads = (0..calls).map(|index| {
         let message = frame(0, 0, stream_id(index), &[&[0][..], &length.to_be_bytes()].concat());
@@ -132,8 +133,10 @@ pub async fn flood_with_data(
     if writer.write_all(&preamble).await.is_err() {
         return 0;
     }
+
     windows.connection -= 5 * i64::try_from(calls).unwrap();
     windows.calls.iter_mut().flatten().for_each(|window| *window -= 5);
+
     let mut sent = 0;
     let zeros = [0; FRAME_BYTES];
     while sent < max_bytes {
@@ -147,6 +150,7 @@ pub async fn flood_with_data(
             sent += length;
             continue;
         }
+
         let mut head = [0; 9];
         if reader.read_exact(&mut head).await.is_err() {
             break;
@@ -156,6 +160,7 @@ pub async fn flood_with_data(
         if reader.read_exact(&mut payload).await.is_err() {
             break;
         }
+
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
         let is_new = head[3] != 4 || head[4] == 0;
         if is_new {
@@ -165,5 +170,6 @@ pub async fn flood_with_data(
             break;
         }
     }
+
     sent
 }

@@ -168,14 +168,17 @@ fn cached_dir(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
     let mut hasher = DefaultHasher::new();
     (script, args, pins).hash(&mut hasher);
     let dir = downloads().join(format!("{name}-{:04x}", hasher.finish() >> 48));
+
     fs::create_dir_all(downloads()).unwrap();
     // Tests that need the same download wait for the first of them, even in other processes.
     let lock = File::create(downloads().join(format!("{name}.lock"))).unwrap();
     lock.lock().unwrap();
+
     if !dir.exists() {
         let partial_dir = downloads().join(format!("{name}.partial"));
         fs::remove_dir_all(&partial_dir).ok();
         fs::create_dir(&partial_dir).unwrap();
+
         let mut shell = command_with_network(Path::new("sh"));
         shell.args(["-ec", script, "sh"]).args(args).current_dir(&partial_dir);
         shell.env("PINS", source_tree().join("tests/downloads")).env("DOWNLOADS", downloads());
@@ -184,11 +187,13 @@ fn cached_dir(name: &str, script: &str, args: &[&str], pins: &str) -> PathBuf {
         {
             shell.env(variable, downloads().join("cache"));
         }
+
         let output = shell.output().unwrap();
         let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.success(), "cannot download {name}:\n{log}");
         fs::rename(&partial_dir, &dir).unwrap();
     }
+
     dir
 }
 

@@ -142,9 +142,11 @@ async fn serve(
             let current_pids = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from =
                 tokio::task::spawn_blocking(move || dialer(source, proxy, &current_pids)).await;
+
             // If the connecting manager cannot be identified, it has already disconnected.
             let Ok(Some(from)) = from else { return };
             let Ok(upstream) = TcpStream::connect(target).await else { return };
+
             stream.set_nodelay(true).ok();
             upstream.set_nodelay(true).ok();
             let (from_read, from_write) = stream.into_split();
@@ -229,12 +231,14 @@ fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(source), SocketAddr::V4(proxy)) = (source, proxy) else { return None };
     let family = 2;
     let protocol = 6;
+
     let mut request = Vec::with_capacity(72);
     // Build the netlink header: the length, `SOCK_DIAG_BY_FAMILY`, `NLM_F_REQUEST`, and zero for
     // the sequence number and port.
     request.extend([72_u32.to_ne_bytes(), [0; 4], [0; 4], [0; 4]].concat());
     request[4..6].copy_from_slice(&20_u16.to_ne_bytes());
     request[6..8].copy_from_slice(&1_u16.to_ne_bytes());
+
     // Match IPv4 TCP sockets in any state.
     request.extend([family, protocol, 0, 0, 0xff, 0xff, 0xff, 0xff]);
     request.extend([source.port().to_be_bytes(), proxy.port().to_be_bytes()].concat());
@@ -242,14 +246,17 @@ fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
         request.extend(ip.octets());
         request.extend([0; 12]);
     }
+
     // Match any interface, and do not filter by socket cookie.
     request.extend([0; 4]);
     request.extend([0xff; 8]);
+
     let diag_socket =
         socket(AddressFamily::NETLINK, SocketType::RAW, Some(netlink::SOCK_DIAG)).ok()?;
     rustix::net::send(&diag_socket, &request, SendFlags::empty()).ok()?;
     let mut response = [0; 1_024];
     let (length, _) = rustix::net::recv(&diag_socket, &mut response, RecvFlags::empty()).ok()?;
+
     let is_found = response[4..6] == 20_u16.to_ne_bytes();
     let inode = response[..length].get(84..88).filter(|_| is_found)?;
     Some(u32::from_ne_bytes(inode.try_into().ok()?)).filter(|inode| *inode != 0)

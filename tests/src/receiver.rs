@@ -94,23 +94,28 @@ async fn serve(tls: TlsAcceptor, stream: TcpStream, inbox: Arc<Mutex<Inbox>>) ->
     let mut lines = BufReader::new(tls.accept(stream).await?).lines();
     let request = lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof)?;
     assert_eq!(request, format!("POST {PATH} HTTP/1.1"));
+
     let mut headers = BTreeMap::new();
     while let Some((name, value)) = lines.next_line().await?.unwrap_or_default().split_once(": ") {
         headers.insert(name.to_owned(), value.to_owned());
     }
+
     let mut stream = lines.into_inner();
     let mut body = String::new();
     (&mut stream)
         .take(headers["content-length"].parse().unwrap())
         .read_to_string(&mut body)
         .await?;
+
     let id = headers["webhook-id"].clone();
     let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64.decode(KEY.as_bytes()).unwrap());
     let tag = hmac::sign(&key, format!("{id}.{}.{body}", headers["webhook-timestamp"]).as_bytes());
     assert_eq!(headers["webhook-signature"], format!("v1,{}", BASE64.encode(tag.as_ref())));
+
     let body = serde_json::from_str(&body)?;
     let status = inbox.lock().unwrap().status;
     inbox.lock().unwrap().deliveries.push(Delivery { id, body, status });
+
     if let Some(status) = status {
         // The announced body never arrives, so a client that waited for it would time out.
         let head = format!("HTTP/1.1 {status} X\r\nlocation: {PATH}\r\ncontent-length: 9\r\n\r\n");

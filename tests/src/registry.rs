@@ -37,6 +37,7 @@ impl Registry {
         let archive = scratch.path("image.tar");
         let dir = scratch.path("image");
         fs::create_dir(&dir).expect("the scratch directory should be writable");
+
         let archive = archive.to_str().expect("test paths are UTF-8");
         let socket = format!("unix://{}", engine.socket().display());
         let mut save = engine.client();
@@ -44,6 +45,7 @@ impl Registry {
         Run::execute(&mut save, b"").assert_ok();
         let status = Command::new("tar").args(["-xf", archive]).current_dir(&dir).status();
         assert!(status.expect("tar should be available").success());
+
         let read_file =
             |name: &str| fs::read(dir.join(name)).expect("the file should be in the archive");
         let contents: Value = serde_json::from_slice(&read_file("manifest.json"))
@@ -52,6 +54,7 @@ impl Registry {
         let layer = &contents[0]["Layers"][0];
         let config = read_file(config.as_str().expect("the manifest should name a config"));
         let layer = read_file(layer.as_str().expect("the manifest should name a layer"));
+
         let config_json: Value =
             serde_json::from_slice(&config).expect("the config should be JSON");
         let layer_digest =
@@ -61,6 +64,7 @@ impl Registry {
         let config_digest =
             config_digest.rsplit('/').next().expect("the config path should have a file name");
         let config_digest = format!("sha256:{}", config_digest.trim_end_matches(".json"));
+
         let manifest = json!({
             "schemaVersion": 2,
             "mediaType": MANIFEST,
@@ -75,6 +79,7 @@ impl Registry {
                 "digest": layer_digest,
             }],
         });
+
         let octet_stream = "application/octet-stream";
         let manifest = manifest.to_string().into_bytes();
         fs::write(scratch.path("manifest"), &manifest)
@@ -83,6 +88,7 @@ impl Registry {
         let stdout = String::from_utf8(output.expect("sha256sum should be available").stdout)
             .expect("the output should be UTF-8");
         let digest = stdout.split(' ').next().expect("the output should start with the digest");
+
         let pages = [
             ("/v2/".to_owned(), ("application/json", b"{}".to_vec())),
             ("/v2/private/box/manifests/1".to_owned(), (MANIFEST, manifest.clone())),
@@ -90,6 +96,7 @@ impl Registry {
             (format!("/v2/private/box/blobs/{config_digest}"), (octet_stream, config)),
             (format!("/v2/private/box/blobs/{layer_digest}"), (octet_stream, layer)),
         ];
+
         let listener = TcpListener::bind("0.0.0.0:0").expect("a port should be free");
         let port = listener.local_addr().expect("the listener should have an address").port();
         let pages: Arc<Pages> = Arc::new(pages.into());
@@ -120,6 +127,7 @@ fn respond(mut stream: TcpStream, pages: &Pages) {
         }
         head.push(byte[0]);
     }
+
     let head = String::from_utf8_lossy(&head).into_owned();
     let mut words = head.split(' ');
     let method = words.next().unwrap_or_default();
@@ -129,12 +137,14 @@ fn respond(mut stream: TcpStream, pages: &Pages) {
             name.eq_ignore_ascii_case("authorization") && value == BASIC
         })
     });
+
     let empty_page = ("application/json", b"{}".to_vec());
     let (status, (content_type, body)) = match pages.get(path).filter(|_| is_authorized) {
         Some(page) => ("200 OK", page),
         None if is_authorized => ("404 Not Found", &empty_page),
         None => ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"private\"", &empty_page),
     };
+
     let head = format!(
         "HTTP/1.1 {status}\r\nDocker-Distribution-Api-Version: registry/2.0\r\nContent-Type: {content_type}\r\n\
          Content-Length: {}\r\nConnection: close\r\n\r\n",

@@ -51,10 +51,12 @@ impl StolenRoot {
         let random = coffer_os::entropy::source();
         let root =
             SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
+
         let leaf_key = KeyDocument::generate(&random).expect("key generation should succeed");
         let public_key = SigningKey::parse(leaf_key.expose(), &random)
             .expect("a generated key should parse")
             .public_key();
+
         let plan = LeafPlan {
             cluster,
             node,
@@ -65,6 +67,7 @@ impl StolenRoot {
         };
         let chain = issue_leaf(&plan, &public_key, &self.certificate, &root)
             .expect("signing should succeed");
+
         Credentials {
             chain,
             key: leaf_key.expose().to_vec().into(),

@@ -79,12 +79,14 @@ pub async fn attack(addr: SocketAddr) {
             stream.read_u8().await
         }));
     }
+
     for number in 0..SILENT {
         attacks.spawn_local(repeat_forever(async move || {
             let mut stream = Stranger::new(number).handshake(addr).await?;
             stream.read_u8().await
         }));
     }
+
     for flood in 0..floods().len() {
         attacks.spawn_local(repeat_forever(async move || {
             let (_, first, next) = &floods()[flood];
@@ -96,13 +98,16 @@ pub async fn attack(addr: SocketAddr) {
             Ok(0)
         }));
     }
+
     attacks.spawn_local(repeat_forever(async move || {
         let stream = Stranger::new(2).handshake(addr).await?;
         Ok(flood_with_data(stream, ISSUE, 16, 16 << 20, usize::MAX).await)
     }));
+
     for path in UNAUTHENTICATED_CALLS {
         attacks.spawn_local(repeat_forever(async move || repeat_call(addr, path).await));
     }
+
     attacks.join_all().await;
 }
 

@@ -63,6 +63,7 @@ impl Wire {
         let mut roots = RootCertStore::empty();
         roots.add(to_der(root)).unwrap();
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+
         let config =
             ClientConfig::builder_with_provider(Arc::new(coffer_ciphers::classical_provider()));
         let config =
@@ -70,6 +71,7 @@ impl Wire {
         let tls = TlsConnector::from(Arc::new(
             config.with_client_auth_cert(vec![to_der(certificate)], key).unwrap(),
         ));
+
         let addr = addr.to_owned();
         let connector = tower::service_fn(move |_: Uri| {
             let addr = addr.clone();
@@ -82,6 +84,7 @@ impl Wire {
                     .map(TokioIo::new)
             }
         });
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()

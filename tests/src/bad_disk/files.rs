@@ -185,12 +185,14 @@ impl Files {
                 .simulate_power_loss(&file, rng)
                 .expect("the backing directory should be usable");
         }
+
         let mut surviving: BTreeMap<PathBuf, usize> = BTreeMap::new();
         for (dir, _) in &self.pending_changes {
             *surviving.entry(dir.clone()).or_default() += 1;
         }
         let mut remaining = surviving.clone();
         surviving.values_mut().for_each(|count| *count = rng.below(*count + 1));
+
         for (dir, change) in std::mem::take(&mut self.pending_changes).into_iter().rev() {
             let remaining = remaining.get_mut(&dir).expect("every directory was counted above");
             if *remaining > surviving[&dir] {
@@ -198,6 +200,7 @@ impl Files {
             }
             *remaining -= 1;
         }
+
         fs::remove_dir_all(&self.trash).expect("the scratch directory should be writable");
         fs::create_dir(&self.trash).expect("the scratch directory should be writable");
         self.reset_inode_numbers();

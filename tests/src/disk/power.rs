@@ -128,10 +128,12 @@ impl CrashReplay {
             images.push(self.image(&vec![CrashOutcome::Kept; count]));
             images.push(self.image(&vec![CrashOutcome::Lost; count]));
         }
+
         for _ in 0..random_count.min(count * random_count) {
             let outcomes: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
             images.push(self.image(&outcomes));
         }
+
         let last = self.pending.iter().rposition(|index| is_write(&self.operations[*index], None));
         if let Some(last) = last {
             for torn in self.torn_outcomes(self.pending[last], rng) {
@@ -140,6 +142,7 @@ impl CrashReplay {
                 images.push(self.image(&outcomes));
             }
         }
+
         images
     }
 
@@ -198,9 +201,11 @@ fn apply(image: &mut Image, operation: &Operation, outcome: CrashOutcome) {
         }
         return;
     };
+
     if matches!(outcome, CrashOutcome::Kept) {
         return image.write(*file, *offset, bytes);
     }
+
     let survives = |position: usize| match outcome {
         CrashOutcome::Kept => true,
         CrashOutcome::Lost | CrashOutcome::SizeOnly => false,
@@ -212,6 +217,7 @@ fn apply(image: &mut Image, operation: &Operation, outcome: CrashOutcome) {
             image.write(*file, offset + index * SECTOR, sector);
         }
     }
+
     if matches!(outcome, CrashOutcome::SizeOnly) {
         image.extend(*file, offset + bytes.len());
     }
