@@ -145,6 +145,7 @@ async fn exec_failures_are_reported() {
         let error = start(&spec(DYNAMIC, &[command])).await.err().unwrap();
         assert_eq!((error.exit_code(), error.to_string().as_str()), (code, text));
     }
+
     let with_path = LaunchSpec { env: vec!["PATH=/nowhere".into()], ..spec(DYNAMIC, &["true"]) };
     assert!(matches!(start(&with_path).await, Err(LaunchError::CommandNotFound { .. })));
     poll_until("the helpers are reaped", || child_count() == 0).await;

@@ -40,6 +40,7 @@ fn main() -> ExitCode {
 /// Lists, ignores or runs the tests that the arguments select, as the standard harness would.
 fn run_selected(arguments: &[String]) -> ExitCode {
     let has_flag = |flag: &str| arguments.iter().any(|argument| argument == flag);
+
     let mut filters = Vec::new();
     let mut skipped = Vec::new();
     let mut rest = arguments.iter().map(String::as_str);
@@ -51,6 +52,7 @@ fn run_selected(arguments: &[String]) -> ExitCode {
             _ => filters.push(argument),
         }
     }
+
     let mut selected = [cases::CASES, reach::CASES, stops::CASES].concat();
     selected.retain(|(name, _)| {
         let matches = |filter: &&str| {
@@ -58,10 +60,12 @@ fn run_selected(arguments: &[String]) -> ExitCode {
         };
         (filters.is_empty() || filters.iter().any(matches)) && !skipped.iter().any(matches)
     });
+
     if has_flag("--list") {
         selected.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
+
     if has_flag("--bench") || !needs::runs_ignored_tests() {
         println!("\nrunning {} tests", selected.len());
         for (name, _) in &selected {
@@ -70,6 +74,7 @@ fn run_selected(arguments: &[String]) -> ExitCode {
         println!("\ntest result: ok. 0 passed; 0 failed; {} ignored\n", selected.len());
         return ExitCode::SUCCESS;
     }
+
     needs::root();
     let _program = fixture::InstallGuard::new();
     run(&selected)
@@ -82,6 +87,7 @@ fn run(cases: &[(&str, Case)]) -> ExitCode {
     rustix::process::set_dumpable_behavior(behavior).unwrap();
     // Share one runtime, because shutting it down would cancel the task that reaps the last helper.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+
     println!("\nrunning {} tests", cases.len());
     let start = Instant::now();
     let mut failed = 0;
@@ -94,6 +100,7 @@ fn run(cases: &[(&str, Case)]) -> ExitCode {
         println!("test {name} ... {}", if outcome.is_ok() { "ok" } else { "FAILED" });
         failed += usize::from(outcome.is_err());
     }
+
     println!(
         "\ntest result: {}. {} passed; {failed} failed; 0 ignored; finished in {:.2}s\n",
         if failed == 0 { "ok" } else { "FAILED" },

@@ -189,15 +189,18 @@ async fn temporary_directories_are_private() {
 async fn hidden_directories_are_empty() {
     let directory = std::path::PathBuf::from(format!("{}-hidden", program()));
     std::fs::create_dir_all(directory.join("below")).unwrap();
+
     let script = format!("ls -A {0}; touch {0}/x 2>&1 || echo refused", directory.display());
     let hide = vec![directory.clone()];
     let out = task_stdout(LaunchSpec { hide: hide.clone(), ..shell(ROOT, &script) }).await;
     assert!(out.contains("Read-only") && out.ends_with("refused\n"), "{out}");
+
     for user in [DYNAMIC, ROOT] {
         let attack = spec(user, &[program(), "attack", directory.to_str().unwrap()]);
         let out = task_stdout(LaunchSpec { hide: hide.clone(), ..attack }).await;
         assert_eq!(out, format!("{REFUSED}umount {}: 22\n", directory.display()));
     }
+
     std::fs::remove_dir_all(&directory).unwrap();
     let result =
         start(&LaunchSpec { hide: vec![directory.clone()], ..shell(DYNAMIC, "true") }).await;

@@ -21,6 +21,7 @@ pub(crate) fn time_launches() -> ExitCode {
         }
         timings.sort();
         println!("p50 (started, reaped) {:?}, p99 {:?}", timings[100], timings[198]);
+
         let batch_start = Instant::now();
         let spec = spec(DYNAMIC, &["sleep", "1000"]);
         let tasks = (0..100).map(|_| {
@@ -33,12 +34,14 @@ pub(crate) fn time_launches() -> ExitCode {
             running.push(task.await.unwrap().unwrap());
         }
         println!("100 at once: {:?}", batch_start.elapsed());
+
         let init = running[0].init_pid();
         for pid in [parent_of(init), init] {
             let status = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
             let fields = ["Rss", "Pss", "Private_Dirty"].map(|name| field(&status, name));
             println!("{pid}: {fields:?}");
         }
+
         let batch_start = Instant::now();
         for task in &running {
             task.stop_handle().stop(9, Duration::from_secs(1)).await.unwrap();

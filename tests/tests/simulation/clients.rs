@@ -123,6 +123,7 @@ impl Client {
             ));
             calls.len() - 1
         };
+
         let random_id = || {
             [coffer_fate::next_random().to_le_bytes(), coffer_fate::next_random().to_le_bytes()]
                 .concat()
@@ -134,9 +135,11 @@ impl Client {
         } else {
             self.rotate(key, value, request).await
         };
+
         let Some(result) = result else { return };
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
         stage().record_event(|| format!("client {} wrote {value}: {result:?}", self.node));
+
         let mut calls = lock(&stage().calls);
         calls[index].kind = CallKind::Write { value, result: Some(result) };
         calls[index].end = stage().next_timestamp();
@@ -186,6 +189,7 @@ impl Client {
         let Ok(config) = view.state.configs().find(&name(key)) else {
             return stage().record_violation(format!("register {key} is gone"));
         };
+
         let version = config.current_version().expect("a register has a current version");
         let plaintext = match self.manager.open_version(Class::Config, config.id, version) {
             Ok(plaintext) => plaintext,
@@ -194,10 +198,12 @@ impl Client {
                 return stage().record_event(|| format!("client {}: {error}", self.node));
             }
         };
+
         let text = std::str::from_utf8(plaintext.expose()).expect("the value is UTF-8");
         let value = text.parse().expect("the value is a number");
         let result = CallResult { version: version.number, index: view.applied_index() };
         stage().record_event(|| format!("client {} read {value}: {result:?}", self.node));
+
         let kind = CallKind::Read { value, result };
         let call = Call { end: stage().next_timestamp(), ..self.call(key, start, kind) };
         lock(&stage().calls).push(call);

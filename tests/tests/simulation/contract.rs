@@ -25,6 +25,7 @@ pub fn check(world: &mut World<'_>) {
     // Stop any node that is in the middle of leaving. Otherwise it could erase its disk after the
     // majority has been chosen.
     world.operator.leaving_manager().into_iter().for_each(|node| stop(world, node));
+
     if one_in(3) {
         // Keep a majority running, so that those nodes retain their in-memory state.
         let survivors = majority(&[]).unwrap_or_default();
@@ -34,12 +35,14 @@ pub fn check(world: &mut World<'_>) {
         stage().nodes().for_each(|node| stop(world, node));
         stage().lossy_until_ms.store(0, Ordering::Relaxed);
     }
+
     let running: Vec<usize> = stage().nodes().filter(|node| is_up(world, *node)).collect();
     let Some(chosen) = majority(&running) else {
         let sets = lock(&stage().ledger).sets();
         return stage().record_violation(format!("no majority of {sets:?} still has its disks"));
     };
     start_slowly(world, &chosen);
+
     // Write twice, to check that no pending membership change breaks the majority after the first
     // write.
     for pause_ms in [node::UNLOCK_MS, 1_000] {
@@ -99,6 +102,7 @@ fn accepts_write(world: &mut World<'_>) -> bool {
         let calls = &lock(&stage().calls)[earlier_calls..];
         calls.iter().any(|call| call.start > since && call.is_write() && call.result().is_some())
     };
+
     let mut turn = 0;
     while now_ms() < connected_ms + WRITE_WITHIN_MS {
         // Start one write at a time, because the cost of the linearizability check grows
@@ -108,6 +112,7 @@ fn accepts_write(world: &mut World<'_>) -> bool {
         if let Some(&node) = managers.get(turn % managers.len().max(1)) {
             task::spawn(node, |_| clients::write_once(node)).ok();
         }
+
         if world.run_until(PROBE_EVERY, is_written) {
             return true;
         }

@@ -41,8 +41,10 @@ pub fn inject_faults(world: &mut World<'_>, duration: Duration) {
         if world.sim.elapsed() >= end {
             return;
         }
+
         inject_fault(world, random_below(KINDS), pick_victim());
         world.advance(Duration::from_millis(100 + random_below(FAULT_DURATION_MS)));
+
         // Sometimes skip healing, so that the next fault overlaps this one.
         if !one_in(3) {
             heal(world);
@@ -80,9 +82,11 @@ fn inject_fault(world: &mut World<'_>, kind: u64, victim: usize) {
     stage().record_event(|| format!("fault {kind} on {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
     let machine = &stage().machines[victim];
+
     if matches!(kind, 6..=8 | 11) {
         stage().lossy_until_ms.store(u64::MAX, Ordering::Relaxed);
     }
+
     match kind {
         0 | 1 if !stays_down(victim) => {
             kill(world, victim);

@@ -87,6 +87,7 @@ impl Operator {
     fn choose(&self) -> Option<Procedure> {
         let via_node = pick(&stage().managers())?;
         let state = stage().manager(via_node)?.consensus().view().state;
+
         let ids_with_role = |role| -> Vec<NodeId> {
             state.nodes().filter(|node| node.role == role).map(|node| node.id).collect()
         };
@@ -97,6 +98,7 @@ impl Operator {
         let worker = pick(&workers);
         // Occasionally pick a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || one_in(4));
+
         let shell = Shell::interruptible(via_node);
         let notes = self.notes.clone();
         let is_off = |node: usize| stage().machines[node].stays_down.load(Ordering::Relaxed);
@@ -104,6 +106,7 @@ impl Operator {
             // Renew keys while a manager is down, so that it misses the new ones.
             return Some(Box::pin(shell.renew(manager)));
         }
+
         Some(match random_below(30) {
             0..5 => {
                 let is_empty =
@@ -139,6 +142,7 @@ impl Operator {
         let remaining = state.managers().filter(|node| node.desired_role() == Role::Manager);
         let desired_voters: BTreeSet<u64> = remaining.filter_map(|node| node.raft_id).collect();
         let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
+
         let ledger = lock(&stage().ledger);
         let is_steady =
             self.is_idle() && desired_voters.len() > 1 && ledger.sets() == [desired_voters].into();
@@ -149,13 +153,16 @@ impl Operator {
                 let manager = ledger.machine_of(voter).and_then(|machine| stage().manager(machine));
                 manager.is_some_and(|manager| manager.consensus().raft_status().leader.is_some())
             });
+
         if !is_steady || !(is_spare || is_calm) {
             return None;
         }
+
         let notes = self.notes.clone();
         let shell = if is_spare { Shell::interruptible(node) } else { Shell::uninterrupted(node) };
         notes.0.borrow_mut().leaver = Some(node);
         stage().are_faults_paused.store(!is_spare, Ordering::Relaxed);
+
         Some(Box::pin(async move {
             let outcome = shell.leave(true).await;
             stage().are_faults_paused.store(false, Ordering::Relaxed);

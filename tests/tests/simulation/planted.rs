@@ -69,12 +69,14 @@ fn assert_finds(bugs: &[BugCase]) {
             Some((seed, line.to_owned()))
         };
         let failure = (*first_seed..=SEEDS).chain(1..*first_seed).find_map(find_failure);
+
         let elapsed = start.elapsed();
         let (seed, line) = failure
             .unwrap_or_else(|| panic!("{bug}: none of {SEEDS} seeds fails with {messages:?}"));
         println!("{bug}: found by seed {seed} after {elapsed:.1?}: {line}");
         highest_seed = highest_seed.max(seed);
     }
+
     // Check that the seed passes without a bug, unless `many_seeds_keep_every_invariant` already
     // runs it.
     if highest_seed > seeds::SEEDS {

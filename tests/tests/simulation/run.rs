@@ -217,6 +217,7 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
         stage().record_violation(format!("cannot form a cluster: {formed:?}"));
     }
     ensure_sound()?;
+
     let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
     let seconds = seconds
         .map_or(FAULT_PHASE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
@@ -225,18 +226,23 @@ fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     faults::inject_faults(world, Duration::from_secs(seconds));
     world.operator.is_active = false;
     ensure_sound()?;
+
     contract::check(world);
     ensure_sound()?;
+
     check_recovery(world);
     invariant_no_follower_introduces_a_key(world);
     invariant_a_repeated_request_acts_once(world);
     ensure_sound()?;
+
     // No planted bug needs the remaining phases, and the search for them runs many seeds.
     if std::env::var_os("COFFER_PLANTED").is_some() {
         return Some(());
     }
+
     clocks::check(world);
     ensure_sound()?;
+
     restores::check(world);
     ensure_sound()
 }
@@ -251,12 +257,15 @@ pub fn check_recovery(world: &mut World<'_>) {
         stage()
             .record_violation("a manager reports a conflict, but no disk was restored".to_owned());
     }
+
     if !lock(&stage().violations).is_empty() {
         return;
     }
+
     let since = stage().next_timestamp();
     stage().has_clients.store(true, Ordering::Relaxed);
     world.require("all clients make progress", RECOVERED_WITHIN, || all_made_progress(since));
+
     stage().has_clients.store(false, Ordering::Relaxed);
     world.require(
         "all managers have applied the same entries",
@@ -303,14 +312,17 @@ pub fn run(seed: u64) -> RunResult {
         usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;
     // Add one worker, and a spare machine if there is room.
     stage().set_count(NODES_MAX.min(managers + 2));
+
     let prints_logs = std::env::var_os("COFFER_SIM_TELL").is_some();
     tracing::subscriber::set_global_default(NodeSpanSubscriber { prints_logs })
         .expect("no other subscriber is set");
     coffer_os::simulation::simulate(Box::new(SimulatedOs));
     coffer_storage::home::simulate(disk::home);
     report_panics();
+
     let mut world = World::new(seed);
     run_phases(&mut world, managers);
+
     let calls = lock(&stage().calls).clone();
     invariant_history_is_linearizable(&calls);
     if !lock(&stage().violations).is_empty() {
@@ -320,6 +332,7 @@ pub fn run(seed: u64) -> RunResult {
             .expect("the history file is writable");
         println!("seed {seed}: the history is in {}", history_path.display());
     }
+
     let (digest, lines) = stage().digest();
     let violations = lock(&stage().violations).clone();
     let commands = format!("{:?}", lock(&stage().succeeded));

@@ -109,6 +109,7 @@ pub(crate) fn run_in_child(seed: u64, bug: Option<&str>) -> Result<String, Strin
         .envs(bug.map(|bug| ("COFFER_PLANTED", bug)))
         .output()
         .expect("the test binary starts");
+
     let stdout = String::from_utf8_lossy(&output.stdout);
     // With a single CPU, the harness prints the test name first, on the same line.
     let prefix = format!("seed {seed}: ");

@@ -34,6 +34,7 @@ pub fn check(world: &mut World<'_>) {
         stage().machines[node].stays_down.store(false, Ordering::Relaxed);
         faults::start(world, node);
     }
+
     let start_ms = now_ms();
     loop {
         world.advance(POLL_INTERVAL);
@@ -42,9 +43,11 @@ pub fn check(world: &mut World<'_>) {
         if pending.is_empty() {
             return;
         }
+
         if now_ms() > start_ms + SETTLED_WITHIN_MS {
             return stage().record_violation(format!("unsettled: {}", pending.join("; ")));
         }
+
         if world.operator.leaving_manager().is_none() {
             world.run_to_completion(REPAIR_WITHIN, repair(now_ms() > start_ms + HELP_AFTER_MS));
         }
@@ -75,11 +78,13 @@ fn pending_changes() -> Vec<String> {
             pending.push(format!("{} has not renewed its keys", label(record.id)));
         }
     }
+
     let is_removed =
         |node: &usize| lock(&stage().machines[*node].id).is_some_and(|id| state.node(id).is_none());
     pending.extend(stage().nodes().filter(is_removed).map(|node| format!("{node} has not left")));
     let is_starting = |node: &usize| stage().daemon(*node).is_none_or(|daemon| daemon.is_locked());
     pending.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
+
     let checks = [
         (raft.is_changing, "the voters are changing"),
         (raft.members.len() != state.managers().count(), "Raft's members differ from the managers"),
@@ -135,6 +140,7 @@ async fn repair(is_late: bool) -> Outcome {
             return Shell::uninterrupted(leader_node).reenroll(id).await;
         }
     }
+
     let live_managers =
         || state.managers().filter(|record| stage().machine_of(record.id).is_some());
     if live_managers().all(|record| record.desired_role() == Role::Worker) {
@@ -143,6 +149,7 @@ async fn repair(is_late: bool) -> Outcome {
         let leader_id = stage().manager(leader_node).ok_or("no leader")?.node_id();
         return Shell::uninterrupted(leader_node).set_role(leader_id, Role::Manager).await;
     }
+
     // Remove a node whose machine has left, was wiped, or gave up joining.
     let orphans = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
     let Some(orphan) = pick(&orphans.collect::<Vec<_>>()) else { return Ok(()) };
@@ -175,6 +182,7 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
             .iter()
             .all(|peer| find_voter(&peer.node_id, &peer.addr).is_none());
     }
+
     let Ok(manager) = daemon.manager() else { return false };
     let membership = manager.membership();
     if !state.has_removed(membership.node, membership.raft_id) {
@@ -184,6 +192,7 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
         peers.retain(|peer| manager.dialer().known_member(peer.id).is_some());
         return peers.iter().all(|peer| state.has_removed(peer.id, peer.raft_id));
     }
+
     // A manager that missed its demotion erases its state only if at least two peers, forming a
     // majority, confirm the demotion. A peer that was demoted and promoted again does not count,
     // because it is a new member with an unrelated peer key.

@@ -90,6 +90,7 @@ fn read_secrets_in_task(node: &Node) {
          echo done; exec sleep 1000; : {}",
         node.scratch().name()
     );
+
     // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
     let create_args =
@@ -98,11 +99,13 @@ fn read_secrets_in_task(node: &Node) {
         node.coffer(&[&create_args[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     assert!(output.contains("overall progress: 1 out of 1 tasks"), "{output}");
     assert!(output.trim_end().ends_with("converged"), "{output}");
+
     let (out, err) = node.wait_for_logs("web", "done");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
     let expected = ["by-file", "pw", "from a file", "from standard input", "404", "done"];
     assert_eq!((texts.as_slice(), err.as_str()), (&expected[..], ""));
+
     let services =
         node.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).assert_ok();
     assert_eq!(services, "web 1/1\n");

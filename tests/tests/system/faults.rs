@@ -94,6 +94,7 @@ fn check_history(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u6
             Verdict::Unknown => unknown += 1,
         }
     }
+
     let writes = calls.iter().filter(|call| call.is_write());
     let lost = writes.clone().filter(|call| call.result().is_none()).count();
     println!(
@@ -102,6 +103,7 @@ fn check_history(test: &str, calls: &[Call], mut problems: Vec<String>, seed: u6
         writes.count(),
         clients::KEYS
     );
+
     if !problems.is_empty() {
         let history_path: PathBuf =
             coffer_tests::scratch::failures_dir().join(format!("coffer-{test}-{seed}.txt"));

@@ -56,6 +56,7 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
         let limit = object.limit.versions();
         format!("{name} {} limit {limit}: {}", labels.join(","), versions.join(" "))
     };
+
     let mut descriptions: Vec<_> =
         view.state.of_class(class).iter().map(|object| describe(object)).collect();
     descriptions.sort();
@@ -126,6 +127,7 @@ fn the_newest_format_has_a_golden_directory() {
 fn fill(node: &Node, dir: &Path) {
     let daemon = node.start_cluster();
     let run = |args: &[&str], input: &[u8]| node.coffer_with_input(args, input).assert_ok();
+
     let create_args =
         ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
     run(&create_args, b"one");
@@ -136,16 +138,20 @@ fn fill(node: &Node, dir: &Path) {
     run(&["secret", "create", "late", "-"], b"before");
     run(&["config", "create", "motd", "-"], b"hello");
     run(&["secret", "create", "large", "-"], &[b'v'; 60_000]);
+
     let service_args = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
     run(&[&service_args[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
+
     // Rotating the data key also writes a snapshot.
     run(&["cluster", "rotate-keys"], b"");
     daemon.stop();
+
     let daemon = node.start();
     run(&["secret", "rotate", "late", "-"], b"behind the snapshot");
     run(&["secret", "activate", "db-password@3"], b"");
     run(&["secret", "rotate", "--activate=false", "db-password", "-"], b"four");
     daemon.stop();
+
     let mut lengths = String::new();
     for (path, mut bytes) in files_below(&node.state_dir()) {
         if path == "lock" {

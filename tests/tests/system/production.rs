@@ -99,11 +99,13 @@ fn run_phases(cluster: &mut Cluster, samples: &Samples, length: Duration) {
         if has_run_all && start.elapsed() >= length {
             break;
         }
+
         if !cluster.is_steady && has_run_all && start.elapsed() >= length / 6 {
             resources::fill_caches(cluster.manager());
             cluster.is_steady = true;
             samples.is_sampling_heaps.store(true, Relaxed);
         }
+
         let operation = draw(&mut operations, &Operation::ALL, &mut cluster.random);
         let fault = match draw(&mut faults, &Fault::ALL, &mut cluster.random) {
             Fault::RebootAll if cluster.is_steady => Fault::Pause,
@@ -113,6 +115,7 @@ fn run_phases(cluster: &mut Cluster, samples: &Samples, length: Duration) {
         if step % 4 == 0 {
             cluster.clients.run_programs();
         }
+
         if cluster.is_steady {
             thread::sleep(CALM);
         }
@@ -120,6 +123,7 @@ fn run_phases(cluster: &mut Cluster, samples: &Samples, length: Duration) {
         let usage = samples.sample_processes(cluster);
         cluster.journal.log(&format!("minute {minute}: {}; {usage}", cluster.clients.summary()));
     }
+
     cluster.is_steady = false;
     samples.is_sampling_heaps.store(false, Relaxed);
 }

@@ -79,6 +79,7 @@ impl Issuer {
         let scratch = Scratch::new();
         let identity = create_self_signed(address, &scratch);
         let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
+
         let config =
             ServerConfig::builder_with_provider(coffer_ciphers::classical_provider().into())
                 .with_safe_default_protocol_versions()
@@ -87,6 +88,7 @@ impl Issuer {
         let config =
             config.with_single_cert(vec![identity.cert.der().clone()], key.into()).unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config));
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -96,6 +98,7 @@ impl Issuer {
             .block_on(TcpListener::bind(SocketAddr::new(address.parse().unwrap(), 0)))
             .unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
+
         let key = new_key();
         let state = State {
             url,
@@ -106,6 +109,7 @@ impl Issuer {
             job: json!({}),
         };
         let state = Arc::new(Mutex::new(state));
+
         let shared = Arc::clone(&state);
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -167,8 +171,10 @@ impl State {
         let url = &self.url;
         let path = head.split(' ').nth(1).unwrap_or_default();
         self.discovery_requests += u64::from(path == "/.well-known/openid-configuration");
+
         let discovery =
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
+
         let body = match (self.behavior, path.strip_prefix("/job?api-version=2.0&audience=")) {
             (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
                 assert!(

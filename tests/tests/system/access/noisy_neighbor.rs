@@ -43,6 +43,7 @@ impl Attacker {
             .assert_success();
         self.run("config create shop-big -", &[], &vec![b'x'; 1_000_000]).assert_success();
         self.run("secret create shop-pw -", &[], b"value").assert_success();
+
         let grants: Vec<_> =
             (0..1_000).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
         for name_and_args in [

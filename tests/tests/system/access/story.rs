@@ -94,6 +94,7 @@ impl Team<'_> {
             self.lead.coffer("access grant shop-team developer shop-*").assert_ok(),
             "This applies to 3 identities. These names currently match 1 secret, 0 configs and 0 services.\nshop-team is now developer over shop-*.\n"
         );
+
         let lines = [
             "access grant lea admin *",
             "access grant dana reader prod-db",
@@ -107,6 +108,7 @@ impl Team<'_> {
         ];
         assert_all_refused(&lines, |line| self.lead.coffer(line));
         assert_refused(self.lead.coffer("access invite eve"), "Only root or an admin over '*'");
+
         let listing = self.lead.coffer("access ls").assert_ok();
         assert!(
             listing.contains("developer over shop-*") && !listing.contains("auditor"),
@@ -123,6 +125,7 @@ impl Team<'_> {
         let whoami = dana.coffer("whoami").assert_ok();
         assert!(whoami.contains("developer over shop-*, via group shop-team"), "{whoami}");
         assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "shop's own");
+
         dana.coffer_with_input("secret create shop-key -", b"one").assert_ok();
         let edited = Run::execute(
             dana.coffer_command("secret edit shop-key").env("EDITOR", "echo two >"),
@@ -134,14 +137,17 @@ impl Team<'_> {
             "two"
         );
         assert_eq!(self.omar.coffer("secret read shop-key@1").assert_ok(), "one");
+
         let run = dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key");
         assert_eq!((run.code, run.stdout.trim_end()), (Some(0), "two"), "{run:?}");
+
         let create_command =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
         dana.coffer(create_command).assert_ok();
         let explanation = dana.coffer("can-i write secret/shop-db --explain").assert_ok();
         assert!(explanation.contains("would reach these services: shop-web."), "{explanation}");
         assert!(dana.coffer("service ps shop-web").assert_ok().contains("Running"));
+
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
         assert_eq!(dana.coffer("complete -- secret read shop-d").assert_ok_trimmed(), "shop-db");
     }
@@ -155,8 +161,10 @@ impl Team<'_> {
             });
             assert_eq!(hidden, missing);
         }
+
         let add_secret = "service update -d --secret-add prod-db shop-web";
         assert_refused(self.dana.coffer(add_secret), "secret not found: prod-db");
+
         let lines = [
             "secret create prod-key -",
             "secret rotate prod-db -",
@@ -194,16 +202,19 @@ impl Team<'_> {
         for run in [auditor.coffer(NAMES), auditor.docker(NAMES, b"")] {
             assert_eq!(run.assert_ok(), "prod-db\nshop-db\nshop-key\n");
         }
+
         let changes = ["secret create shop-x -", "secret rm shop-key", "service rm shop-web"];
         assert_all_refused(&changes, |line| auditor.coffer_with_input(line, b"value"));
         assert_all_refused(&changes, |line| auditor.docker(line, b"value"));
         assert_all_refused(&["secret read shop-db", "service logs shop-web"], |line| {
             auditor.coffer(line)
         });
+
         let readers = auditor.coffer("access who read secret/shop-db -q").assert_ok();
         for (name, can_read) in [("dana", true), ("lea", true), ("aude", false)] {
             assert_eq!(readers.lines().any(|line| line == name), can_read, "{name}: {readers}");
         }
+
         // Dana's read went to the leader, but the auditor must also see it through the follower.
         let record = wait_for("the read appears in the audit log", || {
             let log = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
@@ -215,6 +226,7 @@ impl Team<'_> {
         });
         assert_eq!(record["Binding"], "shop-team developer shop-*");
         assert!(cluster::text(&record, "Login").starts_with("session "), "{record}");
+
         let table = auditor.coffer("audit tail -n 1000").assert_ok();
         let is_from_dana =
             |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
@@ -226,18 +238,21 @@ impl Team<'_> {
         let leaver = &self.leaver;
         let events_file = self.leaver.home().path("events");
         assert_eq!(leaver.coffer("secret read shop-db").assert_ok(), "shop's own");
+
         let mut events = leaver.coffer_command("events --since 1h");
         events.stdout(File::create(&events_file).unwrap()).stderr(Stdio::null());
         let mut events = Background(events.spawn().unwrap());
         wait_until("events arrive", || {
             fs::read_to_string(&events_file).unwrap().contains("shop-web")
         });
+
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
         assert_refused(leaver.coffer("login"), "is suspended");
         wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
         assert!(!fs::read_to_string(&events_file).unwrap().contains("prod-db"));
+
         // A new user with the same name inherits nothing from the old one.
         as_root(self.leader, "access rm leo");
         let namesake = Person::new("leo").invited(self.leader, "");

@@ -36,6 +36,7 @@ fn assert_all_calls_denied(impostor: &Impostor, node: &Node, raft_id: u64) {
     let envelope = Envelope { from: raft_id.to_string(), ..impostor.envelope(node) };
     let response = impostor.call_as(node, &envelope, HEARTBEAT, &leader_heartbeat(raft_id));
     assert_eq!(response.expect_err("the heartbeat is rejected").code(), Code::PermissionDenied);
+
     for path in [
         "/coffer.v1.Raft/Vote",
         "/coffer.v1.Raft/Append",

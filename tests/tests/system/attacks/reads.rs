@@ -43,16 +43,19 @@ fn count(node: &Node) -> usize {
 fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     let mut daemons: Vec<_> = form(nodes).into_iter().map(Some).collect();
     wait_settled(nodes);
+
     let offline = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[offline].take().unwrap().kill();
     let remaining = [(offline + 1) % 3, (offline + 2) % 3];
     for number in 0..SECRETS {
         nodes[remaining[0]].create_secret(&format!("secret-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
+
     let leader_index = remaining[leader(&remaining.map(|index| &nodes[index]))];
     let follower = (leader_index + offline) * 2 % 3;
     damage(&nodes[leader_index]);
     daemons[offline] = Some(nodes[offline].start());
+
     let damaged = daemons[leader_index].as_mut().unwrap();
     let mut has_exited = false;
     wait_until("the leader exits or is replaced", || {
@@ -63,15 +66,18 @@ fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     if !has_exited && !log.contains("Raft stopped unexpectedly") {
         return false;
     }
+
     wait_until("the damaged manager exits", || damaged.has_exited());
     assert!(log.contains(": damaged") && !log.contains("panicked"), "{log}");
     for node in [&nodes[offline], &nodes[follower]] {
         wait_until("all secrets are present", || count(node) == SECRETS);
     }
+
     // The damaged manager also refuses to restart.
     let refused = Daemon::try_start(&nodes[leader_index], nodes[leader_index].cofferd());
     let refused = refused.err().expect("the daemon refuses to start");
     assert!(refused.log.contains("offset"), "{}", refused.log);
+
     daemons.remove(leader_index);
     let mut running: Vec<_> = daemons.iter_mut().flatten().collect();
     assert_serving(&[&nodes[follower], &nodes[offline]], &mut running, "after");

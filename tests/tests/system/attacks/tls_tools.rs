@@ -174,6 +174,7 @@ fn check_with_sslyze(tls_tools: &TlsTools<'_>) {
     let address = tls_tools.node.address().expect("the node has an address");
     let args = [&versions[..], &checks, &target_args, &[address]].concat();
     let (_, text) = tls_tools.python(include_str!("scan.py"), &args);
+
     let report = read(&tls_tools.dir.join("sslyze.json"));
     let results = &report["server_scan_results"][0]["scan_result"];
     for protocol in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
@@ -181,9 +182,11 @@ fn check_with_sslyze(tls_tools: &TlsTools<'_>) {
         assert_eq!(version["is_tls_version_supported"], false, "{protocol}: {text}");
     }
     assert_eq!(results["tls_1_3_cipher_suites"]["result"]["is_tls_version_supported"], true);
+
     assert_eq!(results["tls_compression"]["result"]["supports_compression"], false);
     let renegotiation = &results["session_renegotiation"]["result"];
     assert_eq!(renegotiation["is_vulnerable_to_client_renegotiation_dos"], false);
+
     let deployment = &results["certificate_info"]["result"]["certificate_deployments"][0];
     assert_eq!(deployment["received_chain_has_valid_order"], true);
     let paths = deployment["path_validation_results"].as_array().expect("the results are a list");
@@ -225,6 +228,7 @@ fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
     scan.wait().expect("testssl.sh exits");
     let report = read(&tls_tools.dir.join("testssl.json"));
     let findings = report.as_array().expect("the report is a list");
+
     let text =
         |finding: &Value, field: &str| finding[field].as_str().unwrap_or_default().to_owned();
     for (version, expected) in [
@@ -239,6 +243,7 @@ fn end_scan(tls_tools: &TlsTools<'_>, mut scan: Child) {
         let finding = findings.iter().find(|finding| finding["id"] == version).expect(version);
         assert_eq!(text(finding, "finding"), expected, "{version}");
     }
+
     let is_acceptable = |finding: &&Value| {
         let is_accepted = ACCEPTED_BY_SCAN.iter().any(|(id, _)| finding["id"] == *id);
         is_accepted || ["OK", "INFO", "DEBUG"].contains(&text(finding, "severity").as_str())
@@ -268,6 +273,7 @@ fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
             "profiles":{"CA":{"expiry":"8760h","usages":["cert sign","crl sign"],
             "ca_constraint":{"is_ca":true}}}}}' > config.json
         "$0" gencert -ca ca.pem -ca-key ca.key server.json | "$0"json -bare server"#;
+
     let mut setup = tls_tools.command("cfssl");
     let cfssl = setup.get_program().to_owned();
     setup = Command::new("sh");
@@ -275,6 +281,7 @@ fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
     setup.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&tls_tools.dir);
     let outcome = combined_output(setup.output().expect("the shell starts"));
     assert!(outcome.0, "{}", outcome.1);
+
     // The port is free because no other test uses this address.
     let port = "8888";
     let mut server = tls_tools.command("cfssl");
@@ -288,6 +295,7 @@ fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
     wait_until("cfssl is listening", || {
         std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok()
     });
+
     let root = tls_tools.dir.join("ca.pem");
     let root = root.to_str().expect("test paths are UTF-8");
     let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
@@ -301,8 +309,10 @@ fn check_with_cfssl(tls_tools: &TlsTools<'_>) {
         &url,
     ]);
     assert_eq!(run.code, Some(0), "{run:?}");
+
     let bundle = tls_tools.node.coffer(&["cluster", "ca", "bundle"]).assert_ok();
     assert_eq!(bundle, fs::read_to_string(root).expect("ca.pem exists"));
+
     let rotation = tls_tools.node.coffer(&["cluster", "ca", "--rotate"]);
     let is_cross_signed = !rotation.stdout.contains("cannot be cross-signed");
     assert!(

@@ -56,11 +56,13 @@ fn assert_all_private(node: &Node) {
             () => &[0o600],
         };
         assert!(allowed.contains(&mode), "{}: {mode:04o}", path.display());
+
         count += 1;
         if kind.is_dir() {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         }
     }
+
     let expected: [PathBuf; 3] =
         ["disk.key", "node", "keyring"].map(|name| node.state_dir().join("cluster").join(name));
     assert!(expected.iter().all(|path| path.exists()) && count > expected.len());

@@ -27,6 +27,7 @@ fn rotated_and_rejected_values_do_not_leak() {
 fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     let daemon = start_with_trace_logs(node, "text");
     node.coffer(&["cluster", "init"]).assert_ok();
+
     let value = |index: usize| markers[index].text().as_bytes();
     let mut output = Vec::new();
     let mut run = |args: &[&str], index: usize| {
@@ -35,9 +36,11 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
         output.push(run.stderr);
         run.code
     };
+
     assert_eq!(run(&["secret", "create", "db", "-"], 0), Some(0));
     assert_eq!(run(&["secret", "rotate", "db", "-"], 1), Some(0));
     assert_eq!(run(&["secret", "rotate", "--activate=false", "db", "-"], 2), Some(0));
+
     for args in [
         &["secret", "create", "DB", "-"][..],
         &["secret", "create", "no//name", "-"],
@@ -46,27 +49,33 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     ] {
         assert_eq!(run(args, 3), Some(1), "{args:?}");
     }
+
     // Put the input file in a separate directory, which is not searched for leaks.
     let input_dir = Scratch::new();
     let file = format!("db={}", input_dir.file("value", value(4)).display());
     assert_eq!(run(&["secret", "rotate", &file], 4), Some(0));
+
     // A value passed as an argument is treated as a file name and echoed in the error, but only to
     // the user who typed it.
     assert_eq!(run(&["secret", "rotate", "db", "no-such-file"], 5), Some(1));
+
     for args in [&["secret", "inspect", "db"][..], &["secret", "versions", "db"], &["secret", "ls"]]
     {
         assert_eq!(run(args, 5), Some(0));
     }
+
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
     let combined = format!("{audit}{}{}", output.concat(), daemon.log());
     assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(combined.as_bytes())));
     assert_no_leaks(node, markers, "after rotating");
+
     node.coffer(&["cluster", "rotate-keys", "-d"]).assert_ok();
     let keyring = || KeyFiles::read(node).keyring;
     wait_until("one epoch is left", || keyring().epochs().map(|epoch| epoch.0).eq([2]));
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
     assert_no_leaks(node, markers, "after all values were re-encrypted");
+
     daemon.kill();
     assert_no_leaks(node, markers, "after a kill");
 }

@@ -132,8 +132,10 @@ impl Server {
         net::connect(&socket, &self.addr.parse::<SocketAddrV4>().unwrap()).ok()?;
         let socket = TcpStream::from(socket);
         socket.set_read_timeout(Some(WAIT_TIMEOUT)).and(socket.set_nodelay(true)).unwrap();
+
         let tls = ClientConnection::new(Arc::clone(&self.tls), name).unwrap();
         let mut stream = StreamOwned::new(tls, socket);
+
         let mut text = String::new();
         let path = path(resource);
         let host = &self.host;
@@ -143,6 +145,7 @@ impl Server {
              Content-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n{body}"
         );
         stream.write_all(request.as_bytes()).ok()?;
+
         stream.read_to_string(&mut text).ok();
         let (head, body) = text.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;

@@ -134,9 +134,11 @@ impl Server {
             socket.write_all(self.start_tls)?;
             socket.read_exact(&mut [0])?;
         }
+
         let mut stream = StreamOwned::new(client(bundle), socket);
         let mut response = Vec::new();
         stream.write_all(self.request)?;
+
         // Not every server closes TLS cleanly, so only the response counts.
         let read_result = stream.read_to_end(&mut response);
         if !response.starts_with(self.response) {
@@ -145,6 +147,7 @@ impl Server {
                 response.escape_ascii()
             )));
         }
+
         let leaf = Summary::from_der(&stream.conn.peer_certificates().unwrap()[0]).unwrap();
         Ok(leaf.serial.unwrap().to_string())
     }
@@ -211,10 +214,12 @@ fn assert_serves_during_renewal(server: &Server) {
     let daemon = start_with_mount(&node, root.to_str().unwrap());
     let address = unique_address();
     let _logs = LogsOnFailure(&node);
+
     node.coffer(&["cluster", "init"]).assert_ok();
     server.start(&node, &address);
     let bundle = node.coffer(&["cert", "roots"]).assert_ok();
     let first = wait_for("the server responds", || server.request(&address, &bundle).ok());
+
     let clients = [(); 2].map(|()| Load { bundle: bundle.clone().into(), ..Load::default() });
     let is_done = AtomicBool::new(false);
     let last = thread::scope(|scope| {
@@ -225,13 +230,16 @@ fn assert_serves_during_renewal(server: &Server) {
         renew_and_rotate(&node, &clients, first)
     });
     assert!(clients.iter().all(|client| client.has_seen(&last)));
+
     let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "web"]).assert_ok();
     assert!(tasks.starts_with("Running") && tasks.lines().count() == 1, "{tasks}");
+
     let logs = node.coffer(&["service", "logs", "web"]);
     let logs = logs.stdout + &logs.stderr;
     for rejection in ["mismatch", "[emerg]", "[ALERT]", "not reloaded", "Failed to load"] {
         assert!(!logs.contains(rejection), "{logs}");
     }
+
     daemon.stop();
 }
 
@@ -246,10 +254,12 @@ fn renew_and_rotate(node: &Node, clients: &[Load; 2], mut serial: String) -> Str
         wait_until("both clients see it", || clients.iter().all(|client| client.has_seen(&next)));
         next
     };
+
     for _ in 0..RENEWALS {
         node.coffer(&["cert", "renew", "web"]).assert_ok();
         serial = next_served(&serial);
     }
+
     let old = node.coffer(&["cert", "roots"]).assert_ok();
     node.coffer(&["cert", "ca", "rotate", "--root", "--detach"]).assert_ok();
     wait_until("the old root leaves the bundle", || {
@@ -257,6 +267,7 @@ fn renew_and_rotate(node: &Node, clients: &[Load; 2], mut serial: String) -> Str
         clients[1].bundle.lock().unwrap().clone_from(&newest);
         !newest.contains(old.trim())
     });
+
     // Make both clients complete a request after the rotation.
     clients.iter().for_each(|client| client.serials.lock().unwrap().clear());
     next_served(&serial)

@@ -85,17 +85,20 @@ impl<'a> Pair<'a> {
         let demoted = if is_leader_demoted { leader_index } else { 1 - leader_index };
         let remaining = &self.nodes[1 - demoted];
         let id = id(&self.nodes[demoted]);
+
         // Watch the event stream, because polling with a command would be too slow.
         let path = remaining.scratch().path("events");
         let mut events = self.nodes[leader_index].coffer_command(&["events", "--since", "1h"]);
         let events = events.stdout(File::create(&path).unwrap()).spawn().unwrap();
         let output = || fs::read_to_string(&path).unwrap();
         wait_until("events are printed", || !output().is_empty());
+
         self.change_rules(|rule| rule.delay_ms = DELAY_MS);
         let mut demote = remaining.coffer_command(&["node", "demote", &id]);
         let demote = demote.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let is_request = |line: &str| line.contains("node update") && line.contains("by=root");
         wait_until("the record changes", || output().lines().any(is_request));
+
         self.change_rules(|rule| rule.is_held = true);
         for mut child in [events, demote] {
             child.kill().unwrap();

@@ -106,6 +106,7 @@ fn slow_join<T: Send>(
 ) -> T {
     // The proxies identify each manager by inspecting its file descriptors.
     needs::root();
+
     let nodes = nodes::<2>().map(|node| node.behind_proxy(&unique_address()));
     let route = |node: &Node| (node.advertised().unwrap().into(), node.address().unwrap().into());
     let proxies = Proxies::start(&nodes.each_ref().map(route));
@@ -113,10 +114,12 @@ fn slow_join<T: Send>(
     for (index, daemon) in daemons.iter().enumerate() {
         proxies.set_pid(index, Some(daemon.pid()));
     }
+
     let [first, second] = &nodes;
     init_with_secrets(first, transfer, secrets);
     proxies.change(|rules| rules[0][1].kib_per_sec = KIB_PER_SEC);
     let token = token(first, "manager");
+
     thread::scope(|scope| {
         let join_thread = scope.spawn(|| join(second, first, &token));
         assert_holds_for("the join is waiting", PAST_JOIN_TIMEOUT, || !join_thread.is_finished());

@@ -146,9 +146,11 @@ fn check_haproxy(node: &Node, client: &Client, dig: &Dig<'_>) {
         socket.display(),
         dig.server
     );
+
     let mut command = Command::new("haproxy");
     command.arg("-f").arg(node.scratch().file("haproxy.cfg", config.as_bytes()));
     let _haproxy = Haproxy(command.env("PATH", dig.path).stderr(Stdio::null()).spawn().unwrap());
+
     let active_ports = || -> Option<BTreeSet<u16>> {
         let mut stream = UnixStream::connect(&socket).ok()?;
         stream.write_all(b"show servers state web\n").ok()?;
@@ -159,6 +161,7 @@ fn check_haproxy(node: &Node, client: &Client, dig: &Dig<'_>) {
         active.map(|row| row[18].parse().ok()).collect()
     };
     wait_until("HAProxy uses the healthy instances", || active_ports() == Some([81, 82].into()));
+
     for change in ["fail/service:Web-82", "pass/service:Web-83"] {
         assert_eq!(client.put(&format!("agent/check/{change}"), "").status, 200);
     }

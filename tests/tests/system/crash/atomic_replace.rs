@@ -23,23 +23,27 @@ fn check_every_crash_point<T: PartialEq + std::fmt::Debug>(
 ) {
     let mut rng = SeededRng::new(SeededRng::seed());
     let mut states = 0;
+
     let disk = FaultyDisk::default();
     put(&disk, &old);
     disk.mark(0);
     put(&disk, &new);
     disk.mark(1);
+
     let mut outage = CrashReplay::new(&disk);
     let mut is_old = false;
     let mut is_new = false;
     while let Some(operation) = outage.step() {
         is_old |= matches!(operation, Operation::Mark(0));
         is_new |= matches!(operation, Operation::Mark(1));
+
         for image in outage.images(&mut rng, 20).iter().filter(|_| is_old) {
             let contents = read(image);
             assert!(
                 contents == new || !is_new && contents == old,
                 "after {operation:?}: {contents:?}"
             );
+
             let retry_disk = FaultyDisk::from(image.clone());
             put(&retry_disk, &new);
             let mut second_outage = CrashReplay::new(&retry_disk);
@@ -47,6 +51,7 @@ fn check_every_crash_point<T: PartialEq + std::fmt::Debug>(
             assert_eq!(read(&second_outage.image(&[])), new, "after {operation:?}");
             states += 1;
         }
+
         if is_old {
             let killed = outage.disk_after_kill();
             put(&killed, &new);
@@ -55,6 +60,7 @@ fn check_every_crash_point<T: PartialEq + std::fmt::Debug>(
             assert_eq!(read(&second_outage.image(&[])), new, "killed after {operation:?}");
         }
     }
+
     println!("{states} states");
 }
 

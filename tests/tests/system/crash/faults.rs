@@ -107,6 +107,7 @@ fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, context: &str) -> Outcom
         Err(LogError::Io { .. }) => return outcome,
         Err(other) => panic!("{context}: {other}"),
     };
+
     let mut has_failed = false;
     for records in submissions() {
         let receiver = submit(&log.writer, records);
@@ -117,6 +118,7 @@ fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, context: &str) -> Outcom
             usize::from(!has_failed || outcome.submitted_count == outcome.acknowledged);
         outcome.acknowledged += usize::from(result.is_ok());
     }
+
     drop(log.writer);
     let reported = log.faults.try_iter().count();
     assert!(

@@ -32,6 +32,7 @@ async fn start_manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static
     let ring = Keyring::with_first_key(|key| key.fill(3)).unwrap();
     let healthy_disk = Arc::new(FaultyDisk::default());
     let keys = Keys::new(ring, healthy_disk.clone(), Arc::clone(&disk_key), Vec::new());
+
     let (sender, lost_receiver) = mpsc::channel();
     let consensus = Consensus::start(ConsensusOptions {
         election_timeout: ElectionTimeout::default(),
@@ -52,6 +53,7 @@ async fn start_manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static
         }),
     });
     let consensus = consensus.await.unwrap();
+
     let id = NodeId::from_entropy([2; 17]);
     let addr = "127.0.0.1:1".to_owned();
     consensus.bootstrap(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();

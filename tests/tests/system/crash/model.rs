@@ -231,6 +231,7 @@ pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
     for step in 0..steps {
         let next = history.last().next_index();
         let term = u64::try_from(step).unwrap();
+
         match step % 14 {
             0 => history.write(vec![vote(term + 1)]),
             3 | 9 => history.wait_for_seal(),
@@ -265,6 +266,7 @@ pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
             }
         }
     }
+
     history.end();
     history
 }

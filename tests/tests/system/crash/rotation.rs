@@ -136,6 +136,7 @@ pub(crate) async fn create_cluster_image(scratch: &Scratch) -> Image {
         ..ClusterInitOptions::default()
     };
     let manager = init_cluster(scratch.dir(), options, limits(scratch)).await.unwrap();
+
     let draft = |index| NewSecret {
         name: SecretName::parse(&format!("s{index}")).unwrap(),
         labels: Labels::default(),
@@ -147,6 +148,7 @@ pub(crate) async fn create_cluster_image(scratch: &Scratch) -> Image {
     };
     let drafts = (0..SIZES.len()).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();
+
     manager.consensus().stop().await;
     drop(manager);
     let mut image = Image::default();

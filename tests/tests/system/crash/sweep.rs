@@ -142,6 +142,7 @@ fn crash_during_recovery(
         Ok(opened) => opened,
         Err(failure) => return sweep.record(context, Err(failure)),
     };
+
     // From this point on, other nodes may have seen the recovered state, so it must not be lost.
     disk.mark(0);
     let records = vec![entry(log.contents.next_index(), 5_000)];
@@ -149,6 +150,7 @@ fn crash_during_recovery(
     write(&log.writer, records);
     disk.mark(1);
     drop(log);
+
     let mut outage = CrashReplay::new(disk);
     let mut is_open = false;
     let mut is_acked = false;
@@ -158,6 +160,7 @@ fn crash_during_recovery(
         if outage.position() <= before {
             continue;
         }
+
         let images = outage.images(rng, 1);
         let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
         let result = match (is_open, is_acked) {

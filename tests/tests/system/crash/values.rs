@@ -44,6 +44,7 @@ impl SeenNonces {
 async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces) {
     let running = RunningManager::start(disk, scratch).await;
     let manager = &running.manager;
+
     let draft = |index| NewSecret {
         name: SecretName::parse(&format!("n{index}")).unwrap(),
         labels: coffer_core::labels::Labels::default(),
@@ -55,6 +56,7 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces)
     };
     let drafts = (0..VALUES).map(draft).collect();
     manager.create_secrets(RequestContext::default(), Class::Secret, drafts).await.unwrap();
+
     let next_version = |index| NextVersion {
         reference: format!("n{index}"),
         value: Plaintext::new(b"the same value".to_vec()),
@@ -68,15 +70,18 @@ async fn run_once(disk: &FaultyDisk, scratch: &Scratch, nonces: &mut SeenNonces)
         .await
         .unwrap();
     record_values(&running, nonces);
+
     manager.rotate_keys(Default::default()).await.unwrap();
     running.read_until_rotated().await;
     record_values(&running, nonces);
+
     let view = manager.consensus().view();
     // Record the nonces of the cluster's own encrypted values. This cluster has no unlock key or
     // API root key, so those are skipped.
     let cluster_values =
         Kind::IN_CLUSTER_RECORD.into_iter().filter_map(|kind| view.state.cluster()?.sealed(kind));
     cluster_values.for_each(|sealed| nonces.record(&sealed.nonce));
+
     running.stop().await;
     nonces.record_disk(disk);
 }

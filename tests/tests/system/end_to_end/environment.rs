@@ -22,16 +22,19 @@ fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
         let text = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
         String::from_utf8_lossy(&text).contains(value)
     };
+
     let daemon_exe = program(daemon.pid()).expect("the daemon is running");
     let pids: Vec<u32> = daemon.process_tree().iter().map(|process| process.pid).collect();
     let leaking: Vec<_> = pids.iter().filter(|pid| contains_value(**pid, "cmdline")).collect();
     assert!(leaking.is_empty(), "the value is in the arguments of {leaking:?}");
+
     let (coffer_pids, commands): (Vec<u32>, Vec<u32>) =
         pids.into_iter().partition(|pid| program(*pid).as_ref() == Some(&daemon_exe));
     assert!(
         coffer_pids.len() > 2,
         "expected the daemon and the task's two helpers: {coffer_pids:?}"
     );
+
     let leaking: Vec<_> =
         coffer_pids.into_iter().filter(|pid| contains_value(*pid, "environ")).collect();
     assert!(leaking.is_empty(), "the value is in the environment of {leaking:?}");

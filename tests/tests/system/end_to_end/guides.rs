@@ -182,6 +182,7 @@ impl Drop for GuideRunner {
         if thread::panicking() {
             eprintln!("{}:\n{}", self.name, self.screen());
         }
+
         // Kill every process on these hosts, no matter what started it.
         for index in 0..self.shells.len() {
             let pids = format!("ip netns pids {}", self.hosts.host(index));
@@ -196,6 +197,7 @@ impl Drop for GuideRunner {
                 thread::sleep(Duration::from_millis(10));
             }
         }
+
         for shell in &mut self.shells {
             shell.wait().ok();
         }
@@ -213,10 +215,12 @@ fn run_guides(kind: GuideKind, engine: Option<&Engine>) {
         else {
             continue;
         };
+
         let needs: Vec<&str> = steps.iter().flat_map(GuideStep::programs).collect();
         let runner = GuideRunner::new(name, count, &needs, engine);
         runners.push((runner, steps));
     }
+
     let count_min = if kind == GuideKind::Clients { 1 } else { 3 };
     assert!(runners.len() >= count_min, "too few guides were found");
     thread::scope(|scope| {

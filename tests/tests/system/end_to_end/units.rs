@@ -104,6 +104,7 @@ fn renewal_restarts_only_units_with_the_certificate(machine: &Machine) {
         machine.run(&format!("systemctl start proxy@{name}"));
         wait_until("the unit has started", || reads(machine, name) == "x");
     }
+
     machine.run("coffer cert renew -d proxy");
     wait_until("the unit is restarted", || reads(machine, "tls") == "xx");
     wait_until("only the unit that did not opt in is outdated", || {

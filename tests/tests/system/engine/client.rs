@@ -24,6 +24,7 @@ struct Comparison<'a> {
 /// Masks IDs, tokens, times and addresses, which differ between the daemons.
 fn mask_variable_fields(text: &str) -> String {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || "-:.+/=".contains(c);
+
     let mask = |word: &str| {
         let is_id = |word: &str| {
             word.len() == 25 && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
@@ -41,6 +42,7 @@ fn mask_variable_fields(text: &str) -> String {
                 .join("."),
         }
     };
+
     let mut masked_text = String::new();
     let mut word = String::new();
     for c in text.chars().chain(['\n']) {
@@ -70,6 +72,7 @@ impl Comparison<'_> {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let [mut coffer, mut swarm] =
             self.sockets.each_ref().map(|socket| self.run(socket, &args, input));
+
         // A stack's objects are processed in random order.
         for run in [&mut coffer, &mut swarm] {
             if args[0] == "stack" {
@@ -78,11 +81,13 @@ impl Comparison<'_> {
                 run.stdout = lines.join("\n");
             }
         }
+
         // An unset field may either be shown with its default or be omitted.
         for run in [&mut coffer, &mut swarm] {
             run.stdout =
                 DEFAULTS.iter().fold(run.stdout.clone(), |text, default| text.replace(default, ""));
         }
+
         if coffer != swarm {
             let coffer = format!("{coffer:?}");
             let swarm = format!("{swarm:?}");

@@ -160,6 +160,7 @@ impl Machine<'_> {
         let dir = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
         let run = |line: &str| self.run(&dir, line);
         let page = format!("GET {}", stack.page);
+
         stack.write(&dir, "alpha");
         run("stack deploy -c compose.yml shop");
         if stack.name == "wordpress" {
@@ -169,10 +170,12 @@ impl Machine<'_> {
         if stack.name == "nginx" {
             self.assert_logging(&dir);
         }
+
         stack.write(&dir, "beta");
         run("stack deploy -c compose.yml shop");
         wait_empty("old databases", || docker(self.engine, "ps -q -f label=release=alpha"));
         self.wait_for_response(&page, "", stack.expected_texts[1]);
+
         run("stack rm shop");
         for list_command in
             ["ps -a --format {{.Names}}", "network ls -f type=custom --format {{.Name}}"]
@@ -182,6 +185,7 @@ impl Machine<'_> {
         for kind in ["service", "secret", "config"] {
             wait_empty(kind, || run(&format!("{kind} ls --format {{{{.Name}}}}")));
         }
+
         // As in Docker, data outlives its stack.
         let volumes = docker(self.engine, "volume ls -q");
         assert_eq!(volumes.lines().count(), usize::from(stack.name != "nginx"), "{volumes}");

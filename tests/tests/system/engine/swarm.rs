@@ -30,12 +30,14 @@ impl Machines {
             let plugins = node.scratch().path("plugins");
             fs::create_dir(&plugins).unwrap();
             let plugins = plugins.display().to_string();
+
             // The engine lists only plugins whose sockets are in this directory. It ignores
             // symlinks.
             let mount_point = "/run/docker/plugins";
             engine.run_inside(&format!(
                 "mkdir -p {mount_point} && mount --bind {plugins} {mount_point}"
             ));
+
             let environment = [
                 ("COFFERD_PLUGIN_DIR", plugins),
                 ("COFFERD_DOCKER_HOST", format!("unix://{}", engine.socket().display())),
@@ -44,6 +46,7 @@ impl Machines {
             let node = node.listening_at(&format!("{}:{PORT}", engine.address()));
             machines.push((engine, node.with_environment(environment)));
         }
+
         let dir = machines[0].1.scratch().path("shared");
         fs::create_dir(&dir).unwrap();
         Self { hosts: machines, dir }
@@ -93,6 +96,7 @@ impl Machines {
             .replace("10.0.0.1", &self.hosts[0].0.address())
             .replace("service create", "service create --detach --no-resolve-image")
             .replace("nginx:1.27", "box:1 sleep 1000");
+
         // All test machines share this host's name.
         let normalize = |line: &String| {
             let line = ["host-1", "host-2", "host-3"]
@@ -101,6 +105,7 @@ impl Machines {
             collapse_whitespace(&line)
         };
         let expected: Vec<String> = expected.iter().map(normalize).collect();
+
         let run_line = || {
             let run = self.run(host - 1, &line);
             let stdout = run.stdout.lines().map(collapse_whitespace).collect::<Vec<_>>().join("\n");
@@ -109,6 +114,7 @@ impl Machines {
         if READ_ONLY_COMMANDS.iter().any(|command| line.contains(command)) {
             return wait_until(&line, || output_matches(&run_line(), &expected));
         }
+
         let run = run_line();
         assert!(run.code == Some(0) && output_matches(&run, &expected), "{line}: {run:?}");
     }

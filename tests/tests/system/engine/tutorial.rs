@@ -189,6 +189,7 @@ fn run_tutorial(is_docker: bool) {
     engine.image();
     let response = engine.call("POST", "/images/box:1/tag?repo=busybox&tag=1.37", "").unwrap();
     assert_eq!(response.status, 201, "{response:?}");
+
     let hosts = Hosts::for_test(3);
     let socket = format!("unix://{}", engine.socket().display());
     let environment = [("COFFERD_RUNNER", "docker"), ("COFFERD_DOCKER_HOST", &socket)];
@@ -200,15 +201,18 @@ fn run_tutorial(is_docker: bool) {
     let nodes: Vec<Node> = (0..3).map(node).collect();
     let mut daemons: Vec<Option<Daemon<'_>>> =
         nodes.iter().map(|node| Some(node.start())).collect();
+
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/services.md")).unwrap();
     let (lines, stack) = parse_guide(&text);
     assert!(lines.len() > 30 && stack.contains("services:"), "{lines:?}");
     let dir = nodes[0].scratch().path("tutorial");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("stack.yml"), stack).unwrap();
+
     let client = engine.client().get_program().to_owned();
     let client = Path::new(&client);
     let shell = Shell { nodes: &nodes, hosts: &hosts, dir: &dir, client, is_docker };
+
     for command in
         lines.iter().filter(|command| !(is_docker && command.line.ends_with(COFFER_ONLY_MARKER)))
     {
@@ -228,10 +232,12 @@ fn run_tutorial(is_docker: bool) {
             wait_until("every disk is locked", || nodes.iter().all(is_locked));
         }
     }
+
     for file in fs::read_dir(&dir).unwrap().flatten() {
         let text = fs::read_to_string(file.path()).unwrap_or_default();
         assert!(!text.contains("SWMKEY-"), "the unlock key is left in {:?}", file.file_name());
     }
+
     daemons.into_iter().flatten().for_each(Daemon::kill);
 }
 

@@ -36,6 +36,7 @@ pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<Stri
     let next_value = AtomicU64::new(1);
     let start = setup_client.start;
     let calls = Mutex::new((0..KEYS).map(|key| setup_client.create(key)).collect::<Vec<_>>());
+
     thread::scope(|scope| {
         for number in 0..CLIENTS {
             let is_over = &is_over;
@@ -49,6 +50,7 @@ pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<Stri
         let _stop_guard = StopOnDrop(&is_over);
         action();
     });
+
     let mut calls = calls.into_inner().expect("no client panics");
     let mut stuck = Vec::new();
     let final_client = Client::new(nodes, CLIENTS, start);
@@ -68,6 +70,7 @@ pub fn run_during(nodes: &[Node], action: impl FnOnce()) -> (Vec<Call>, Vec<Stri
             }
         }
     }
+
     stuck.extend((0..KEYS).filter_map(|key| final_client.find_disagreement(key)));
     (calls, stuck)
 }
@@ -143,6 +146,7 @@ impl Client {
             label: String::new(),
             request_id: request_id.to_vec(),
         };
+
         let start = micros(self.start);
         let send = |manager: usize| {
             let path = "/coffer.v1.Configs/Rotate";
@@ -153,6 +157,7 @@ impl Client {
         };
         let resend = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
         let result = send(manager).or_else(resend);
+
         let end = if result.is_some() { micros(self.start) } else { u64::MAX };
         let kind = CallKind::Write { value, result };
         Call { client: self.number, manager, key, start, end, kind }

@@ -50,12 +50,14 @@ fn run_fault_rounds(
             kinds = (0..KINDS).collect();
         }
         let kind = kinds.swap_remove(rng.below(kinds.len()));
+
         let victim = pick_victim(cluster, rng);
         let description = inject_fault(cluster, rng, kind, victim);
         println!("{:>6} ms: {description}", start.elapsed().as_millis());
         sleep(Duration::from_millis(
             u64::try_from(500 + rng.below(FAULT_DURATION_MS)).expect("the duration fits in u64"),
         ));
+
         round += 1;
         // Sometimes skip healing, so that the next fault overlaps this one.
         if round % 3 != 0 {
@@ -197,16 +199,19 @@ pub fn cycle_guest(cluster: &FaultyCluster, is_over: &AtomicBool, start: Instant
             cluster.guest.coffer(&["cluster", "leave", "--force"]);
             continue;
         }
+
         visits += 1;
         let id = wait_for("the guest reports its node ID", || status(cluster.guest));
         let id = text(&id, "NodeID");
         println!("{:>6} ms: the guest joined as {id}", start.elapsed().as_millis());
         sleep(Duration::from_millis(1_500));
+
         let manager = &cluster.nodes[visits % cluster.nodes.len()];
         if visits % 2 == 0 {
             manager.coffer(&["node", "demote", &id]);
         }
         cluster.guest.coffer(&["cluster", "leave", "--force"]);
+
         // The guest leaves even without a majority, and then remains a member until it is removed.
         while should_continue() && manager.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
             manager.coffer(&["node", "demote", &id]);

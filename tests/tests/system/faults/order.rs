@@ -90,6 +90,7 @@ fn check_values(key: usize, calls: &[&Call], violations: &mut Violations) {
                 result.version
             ));
         }
+
         let first_version = *version_by_value.entry(value).or_insert(result.version);
         if first_version != result.version {
             violations.push(format!(
@@ -97,6 +98,7 @@ fn check_values(key: usize, calls: &[&Call], violations: &mut Violations) {
             ));
         }
     }
+
     let writes: BTreeMap<u64, &Call> =
         calls.iter().filter(|call| call.is_write()).map(|call| (call.value(), *call)).collect();
     for (value, version) in &version_by_value {
@@ -111,6 +113,7 @@ fn check_values(key: usize, calls: &[&Call], violations: &mut Violations) {
             }
         }
     }
+
     // A version that appears in no response must come from a write with an unknown outcome.
     let newest = value_by_version.keys().last().copied().unwrap_or(0);
     let missing = (1..=newest).filter(|version| !value_by_version.contains_key(version)).count();

@@ -45,12 +45,14 @@ impl<'a> FaultyCluster<'a> {
         });
         let proxies = Proxies::start(&routes.collect::<Vec<_>>());
         let daemons = nodes.iter().map(|_| Mutex::new(None)).collect();
+
         let (guest, nodes) = nodes.split_last().expect("there is a guest");
         let mut rng = SeededRng::new(seed);
         let faulty_index = rng.below(nodes.len());
         let disk = (faulty_index, BadDisk::mount_for(&nodes[faulty_index]));
         let rng = Mutex::new(rng);
         let cluster = Self { nodes, guest, daemons, proxies, disk, rng };
+
         for (index, node) in nodes.iter().enumerate() {
             cluster.start(index);
             if index == 0 {

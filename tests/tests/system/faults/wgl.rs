@@ -56,6 +56,7 @@ impl Search<'_> {
             if self.is_complete(&ordered) {
                 return Verdict::Linearizable;
             }
+
             if let Some(call) = self.next(&ordered, value, from) {
                 path.push(OrderedCall { call, value_before: value });
                 set(&mut ordered, call, true);
@@ -63,6 +64,7 @@ impl Search<'_> {
                 from = 0;
                 continue;
             }
+
             let Some(OrderedCall { call, value_before }) = path.pop() else {
                 return Verdict::NotLinearizable;
             };

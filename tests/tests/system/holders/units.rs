@@ -28,6 +28,7 @@ fn machine_with_units() -> Machine {
         touch /run/allowed
         systemctl start shop@a shop@b",
     );
+
     wait_until("both units run", || {
         logs(&machine) == ["1", "1"]
             && machine.run("coffer volume ps --format {{.State}}") == "opened\nopened\n"

@@ -92,9 +92,11 @@ impl Api<'_> {
                 .with_root_certificates(roots)
                 .with_client_auth_cert(chain, key.into())
                 .unwrap();
+
         let stream = TcpStream::connect((self.ip, 2376)).await?;
         let name = ServerName::IpAddress(self.ip.into());
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+
         let length = body.len();
         let request = format!(
             "{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\n\

@@ -241,10 +241,12 @@ impl Evaluator<'_> {
         let matchers = self.matchers();
         assert!(self.words.pop().is_some_and(|range| range.starts_with('[')));
         assert!(self.consume(")"));
+
         let scrapes: Vec<_> =
             (0..self.pages.0.len()).map(|i| self.pages.samples(i, &name, &matchers)).collect();
         let newest = scrapes.last().expect("there is a page");
         let elapsed_secs = (self.pages.now() - self.pages.0[0].0).max(1.0);
+
         let evaluate = |labels: &Labels| {
             let values: Vec<f64> =
                 scrapes.iter().filter_map(|scrape| scrape.get(labels).copied()).collect();

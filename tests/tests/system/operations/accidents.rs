@@ -58,14 +58,17 @@ impl Cluster<'_> {
         let managers = self.shuffled(|machine| machine.vote == Vote::Yes);
         let [restored, witness, _, ..] = managers[..] else { return };
         self.record_fault("restored disk", restored);
+
         let node = self.machines[restored].node;
         self.machines[restored].kill();
         let copy = node.copy_disk();
         self.start(restored);
         wait_for_write(node);
+
         self.pause(2_000);
         self.machines[restored].kill();
         node.restore_disk(&copy);
+
         // Wait until all others have the writes that the restored manager is about to forget.
         let marker = random_name();
         wait_for_write(self.machines[witness].node);
@@ -76,6 +79,7 @@ impl Cluster<'_> {
                 node.coffer(&["secret", "inspect", &marker]).code == Some(0)
             });
         }
+
         self.settle();
     }
 }

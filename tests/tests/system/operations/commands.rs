@@ -97,9 +97,11 @@ impl Cluster<'_> {
                 break plan;
             }
         };
+
         if plan.operation == Operation::Move {
             return self.move_machine(plan.target);
         }
+
         let is_interrupted = self.random.below(8) == 0;
         self.execute(&plan, |cluster| {
             if has_fault || is_interrupted {
@@ -130,6 +132,7 @@ impl Cluster<'_> {
         let manager = self.pick(|machine| machine.is_running() && machine.vote != Vote::No)?;
         let target = self.pick_target(operation)?;
         let id = self.machines[target].id.clone().unwrap_or_default();
+
         let (runner, line) = match operation {
             Operation::JoinManager => (target, self.join_line(manager, "manager")?),
             Operation::JoinWorker => (target, self.join_line(manager, "worker")?),
@@ -206,9 +209,11 @@ impl Cluster<'_> {
         if operation == Operation::ForceLeave {
             self.check_majority_serves();
         }
+
         let vote = self.machines[target].vote;
         self.assume_any_outcome(plan);
         self.journal.log(&format!("command on {runner}: {operation:?} ({target})"));
+
         let stdout = if matches!(operation, Operation::LockOn | Operation::RotateUnlockKey) {
             File::options().append(true).open(&self.printed_keys).unwrap().into()
         } else {
@@ -218,6 +223,7 @@ impl Cluster<'_> {
             self.machines[runner].spawn_into(&plan.line.split(' ').collect::<Vec<_>>(), stdout);
         let timeout = meanwhile(self);
         let run = call.finish(timeout);
+
         let outcome = match run.code {
             Some(0) => "succeeded",
             Some(_) => "failed",
@@ -226,6 +232,7 @@ impl Cluster<'_> {
         self.journal.count("command", &format!("{operation:?} {outcome}"));
         let error = run.stderr.lines().last().unwrap_or_default();
         self.journal.log(&format!("{operation:?} {outcome} {error}"));
+
         // Trust the result only if no earlier command could still take effect after this one.
         if run.code == Some(0) && vote != Vote::Unknown && !self.episode.has_compromised_root {
             self.learn_from_success(plan, &run);

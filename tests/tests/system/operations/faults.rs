@@ -18,6 +18,7 @@ impl Cluster<'_> {
         let Some(victim) = manager.filter(|_| self.random.next_bool()).or(fallback) else {
             return self.start_all();
         };
+
         match self.random.below(20) {
             0..5 => {
                 self.record_fault("kill -9", victim);
@@ -39,6 +40,7 @@ impl Cluster<'_> {
             }
             _ => return self.lose_majority(victim),
         }
+
         // Leave a third of the affected nodes down until they are needed for a majority.
         if self.random.below(3) > 0 || !self.has_majority() {
             self.start(victim);

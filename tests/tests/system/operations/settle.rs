@@ -56,6 +56,7 @@ impl Cluster<'_> {
     pub(super) fn settle(&mut self) {
         self.start_all();
         self.check_majority_serves();
+
         let start = Instant::now();
         let mut healthy_at = [start; NODES];
         let survey = loop {
@@ -73,6 +74,7 @@ impl Cluster<'_> {
             thread::sleep(PAUSE);
         };
         self.journal.measure("settled", start.elapsed());
+
         self.episode = Episode::default();
         for (index, machine) in self.machines.iter_mut().enumerate() {
             machine.assert_no_panic();
@@ -86,6 +88,7 @@ impl Cluster<'_> {
             );
             self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
         }
+
         let roles: Vec<_> =
             self.machines.iter().map(|machine| (&machine.id, machine.vote)).collect();
         self.journal.log(&format!("leader {}, nodes {roles:?}", survey.leader));
@@ -100,6 +103,7 @@ impl Cluster<'_> {
                 *healthy_at = Instant::now();
             }
         }
+
         if self.episode.may_be_ahead {
             let leader = self.machines[survey.leader].node;
             if leader.coffer(&["status"]).stdout.contains("cluster time --set-back") {
@@ -108,10 +112,12 @@ impl Cluster<'_> {
                 return Err(format!("the time was ahead: {run:?}"));
             }
         }
+
         let has_removed = self.remove_orphaned_records(&survey);
         if self.reset_stranded_nodes(&survey, healthy_at) || has_removed {
             return Err("the operator is still cleaning up".to_owned());
         }
+
         for index in 0..NODES {
             self.check_node(&survey, index).map_err(|reason| format!("node {index}: {reason}"))?;
         }
@@ -197,6 +203,7 @@ impl Cluster<'_> {
         if since.elapsed() < RESET_AFTER {
             return None;
         }
+
         let is_unchanged = |(id, address): &&(String, String)| {
             survey.voter(id).is_some_and(|voter| voter["Addr"] == *address)
         };
@@ -206,6 +213,7 @@ impl Cluster<'_> {
         // them to confirm its demotion.
         let is_worker = status["ConnectedManager"].is_string();
         let has_too_few = if is_worker { unchanged == 0 } else { unchanged * 2 <= original.len() };
+
         if list(status, "Warnings")
             .iter()
             .any(|warning| text(warning, "Hint").contains("cluster leave"))
@@ -227,17 +235,20 @@ impl Cluster<'_> {
         };
         let id = text(status, "NodeID");
         let record = survey.record(&id).ok_or("has no record")?;
+
         require(status["Healthy"] == true, "not healthy")?;
         require(record["Status"]["State"] == "ready", "not listed as ready")?;
         require(record["RenewalPending"] != true, "has not renewed its certificate")?;
         for warning in list(status, "Warnings").iter().map(|warning| text(warning, "Text")) {
             require(LASTING_WARNINGS.iter().any(|part| warning.contains(part)), &warning)?;
         }
+
         let is_worker = status["ConnectedManager"].is_string();
         if record["Spec"]["Role"] == "worker" {
             require(survey.voter(&id).is_none(), "demoted, but still a voter")?;
             return require(is_worker, "demoted, but running as a manager");
         }
+
         require(!is_worker, "promoted, but running as a worker")?;
         let voter = survey.voter(&id).ok_or("promoted, but not a voter")?;
         require(voter["Addr"] == machine.address, "the leader has its old address")?;

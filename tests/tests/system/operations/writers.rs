@@ -83,10 +83,12 @@ impl WriteTracker {
             let lost: Vec<_> =
                 names.iter().filter(|name| !listed.contains(name.as_str())).collect();
             assert!(lost.is_empty(), "acknowledged writes are lost: {lost:?}");
+
             for name in names.first().into_iter().chain(names.last()) {
                 assert_eq!(read(manager, name), name.as_bytes());
             }
         }
+
         // Keep the very first write, so that one value goes through every key rotation.
         let old = names.get(1..names.len().saturating_sub(KEPT)).unwrap_or_default();
         if !old.is_empty() {

@@ -68,6 +68,7 @@ fn check_partitioned_manager(planted: &NodeFactory, is_leader: bool) -> Verdict 
         (unwrap_address(node.advertised()), unwrap_address(node.address()))
     });
     let proxies = Proxies::start(&routes);
+
     let mut daemons = Vec::new();
     for (index, node) in nodes.iter().enumerate() {
         let spawned = Daemon::spawn(node, node.cofferd());
@@ -81,17 +82,20 @@ fn check_partitioned_manager(planted: &NodeFactory, is_leader: bool) -> Verdict 
         let proxy_addr = nodes[0].advertised().expect("the node has an address");
         node.coffer(&["cluster", "join", "--token", &token, proxy_addr]).assert_ok();
     }
+
     nodes[0].coffer_with_input(&["config", "create", "c", "-"], b"one").assert_ok();
     for node in &nodes {
         wait_until("every manager has the config", || version(node, CALL_TIMEOUT) == Some(1));
         wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
     }
+
     let leader_index = leader(&nodes.each_ref());
     let (isolated, connected) = if is_leader {
         (leader_index, (leader_index + 1) % 3)
     } else {
         ((leader_index + 1) % 3, leader_index)
     };
+
     proxies.change(|rules| {
         for other in (0..3).filter(|other| *other != isolated) {
             rules[isolated][other].is_held = true;
@@ -101,6 +105,7 @@ fn check_partitioned_manager(planted: &NodeFactory, is_leader: bool) -> Verdict 
     rotate(&nodes[connected]);
     let read_version = version(&nodes[isolated], CALL_TIMEOUT);
     proxies.heal();
+
     match read_version {
         Some(1) => Err(format!(
             "stale read from the partitioned {}",

@@ -67,12 +67,14 @@ fn write(slots: &[ManagerSlot<'_>], writer_id: usize, is_over: &AtomicBool) -> W
         if is_over.load(Ordering::Relaxed) {
             return stats;
         }
+
         let slot = &slots[round % slots.len()];
         let Ok(_guard) = slot.restart_lock.try_read() else { continue };
         let version =
             NewVersion { reference: format!("w{writer_id}"), value: b"next".to_vec(), expected: 0 };
         let request =
             RotateSecretsRequest { versions: vec![version], ..RotateSecretsRequest::default() };
+
         let wire = Wire::lazy(slot.node);
         let start = Instant::now();
         match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())

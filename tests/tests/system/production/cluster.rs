@@ -63,15 +63,18 @@ impl<'a> Cluster<'a> {
             random: SeededRng::new(seed),
             journal: Journal::new(seed),
         };
+
         (0..NODES).for_each(|index| cluster.power_on(index));
         let first = cluster.manager();
         query(first, "cluster init --autolock").unwrap();
+
         for index in (0..NODES).filter(|index| *index != MANAGER) {
             let role = if cluster.managers.contains(&index) { "manager" } else { "worker" };
             let run = join(&nodes[index], first, &token(first, role));
             // On a busy machine, the join may time out and finish in the background.
             assert!(run.code == Some(0) || run.stderr.contains("in the background"), "{run:?}");
         }
+
         cluster.check_nodes();
         cluster.ids = nodes.iter().map(id).collect();
         cluster.journal.log(&format!("nodes {:?}", cluster.ids));

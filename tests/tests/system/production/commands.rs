@@ -48,20 +48,24 @@ impl Cluster<'_> {
         let line = self.plan(operation, target);
         let id = self.ids[target].clone();
         let victims = self.prepare(fault);
+
         if operation == Operation::Drain {
             // A drained node empties its volumes, so an operator stops their containers first.
             self.remove_container(target);
         }
+
         self.journal.count("command", &format!("{operation:?}"));
         self.journal.log(&format!("command on {runner}: {line}"));
         let call = self.spawn(runner, &line);
         self.pause(600);
         self.inject(fault, &victims);
+
         if let Err(error) = finish(call) {
             self.journal.count("repeated", &format!("{operation:?}"));
             self.journal.log(&format!("repeating the command after: {error}"));
             self.wait(&line, || finish(self.spawn(super::MANAGER, &line)));
         }
+
         if operation == Operation::Drain {
             self.finish_drain(&id);
         }

@@ -67,6 +67,7 @@ impl Cluster<'_> {
     pub fn inject(&mut self, fault: Fault, victims: &[usize]) {
         self.journal.count("fault", &format!("{fault:?}"));
         self.journal.log(&format!("fault: {fault:?} {victims:?}"));
+
         let victim = victims[0];
         let daemon = supervisor::wait_for_daemon(&self.nodes[victim]);
         match fault {
@@ -98,6 +99,7 @@ impl Cluster<'_> {
             }
             Fault::Reboot | Fault::RebootMajority | Fault::RebootAll => self.reboot(victims),
         }
+
         self.journal.log("the fault is over");
     }
 

@@ -69,6 +69,7 @@ impl Samples {
         let mut line = format!(
             "{certificates} certificates; heap bytes {heaps:?}; [KiB, descriptors, threads]:"
         );
+
         for (index, role) in STEADY.into_iter().zip(ROLES) {
             let daemon = supervisor::wait_for_daemon(&cluster.nodes[index]).pid;
             let supervisor = cluster.supervisors[index].as_ref().unwrap().pid();
@@ -103,6 +104,7 @@ impl Samples {
         if steps < SAMPLES_MIN {
             return println!("{steps} steps are too few to detect leaks");
         }
+
         let mut growing = Vec::new();
         for (name, (_, samples)) in processes.iter() {
             for (column, (unit, allowance)) in ALLOWANCES.into_iter().enumerate() {
@@ -112,11 +114,13 @@ impl Samples {
                 growing.extend((medians[3] > medians[1] + allowance).then_some(line));
             }
         }
+
         for (role, heap) in ROLES.into_iter().zip(&self.heaps) {
             print!("{role}: ");
             growing
                 .extend(heap.lock().unwrap().check().err().map(|leak| format!("{role}: {leak}")));
         }
+
         assert!(growing.is_empty(), "resource use keeps growing: {growing:?}");
     }
 }
@@ -137,6 +141,7 @@ pub fn fill_caches(manager: &Node) {
         manager.coffer_with_input(&rotate, number.to_string().as_bytes()).assert_success();
     }
     query(manager, "service rm filler").unwrap();
+
     let wire = Wire::of(manager);
     for _ in 0..REQUESTS_KEPT {
         let request_id = random_name().into_bytes();
@@ -147,6 +152,7 @@ pub fn fill_caches(manager: &Node) {
         let send = || wire.call("/coffer.v1.Configs/Rotate", request.encode_to_vec()).ok();
         wait_for("a rotation", send);
     }
+
     wait_for("the removal", || query(manager, "config rm filler").ok());
 }
 

@@ -49,6 +49,7 @@ impl Cluster<'_> {
         let manager = self.manager();
         let backups = self.manager().scratch().path("backups");
         let run = |line: &str| query(manager, line).unwrap();
+
         run(&format!(
             "cluster update --api-addr 2376 --consul-addr 8500 --dns-addr 8600 \
              --backup-every {interval} --backup-keep 3 --backup-recipient {RECIPIENT} \
@@ -57,9 +58,11 @@ impl Cluster<'_> {
         ));
         self.clients.connect(&self.manager_nodes());
         self.clients.create_objects();
+
         run(&format!("secret create db --generate --rotate-every {interval} --rotate-job rotator"));
         run("service create -d --name rotator --mode replicated-job --restart-condition none \
              --secret source=db@standby,target=standby -- grep -q . /run/secrets/standby");
+
         // Tasks that come and go would hide a trend in the steady nodes' descriptors.
         let constraints =
             STEADY.map(|index| format!("--constraint node.id!={}", self.ids[index])).join(" ");
@@ -67,12 +70,14 @@ impl Cluster<'_> {
             "service create -d --name batch --replicas 2 --restart-delay 1s {constraints} \
              --config source=consul/app/counter,target=counter -- sleep infinity"
         ));
+
         let create_web = format!(
             "service create -d --name web --mode global --restart-delay 1s {GRANTS} \
              --label consul.port=80 --label consul.drain=1s \
              --cert web,per=task,ttl=1h,exec=true -- sh -c"
         );
         manager.coffer(&[words(&create_web), vec![READER]].concat()).assert_success();
+
         run(&format!("volume create shop --all-nodes {GRANTS} --cert web,ttl=1h"));
         import(manager, "prod/", "RELEASE=0\nFLAG_0=0");
         run("volume create app --all-nodes --folder prod/ --env");
@@ -84,6 +89,7 @@ impl Cluster<'_> {
         let start = Instant::now();
         let clients = self.clients;
         let manager = self.manager();
+
         let rounds = self.wait("the manager serves", || self.rotation("Rounds"));
         let index = self.applied_index();
         let vault = self.check_clients();
@@ -91,18 +97,22 @@ impl Cluster<'_> {
             require(self.rotation("Rounds")? != rounds, &rounds)
         });
         self.wait_for_backup(index);
+
         self.check_nodes();
         self.check_volumes(vault);
         self.check_variables(vault);
+
         self.wait("the tasks", || self.check_tasks(manager, NODES, vault));
         self.wait("the catalog", || self.check_catalog("web", NODES));
         for index in &self.managers {
             self.wait(&format!("DNS on {index}"), || check_dns(&self.hosts.address(*index)));
         }
+
         self.wait("the rotation of the nodes' root", || {
             let run = manager.coffer(&["cluster", "ca", "--status"]);
             require(run.stderr.contains("no root CA rotation"), &run.stdout)
         });
+
         clients.writes.check(&self.manager_nodes());
         self.journal.measure("all workloads progressed", start.elapsed());
     }
@@ -146,11 +156,13 @@ impl Cluster<'_> {
         require(expected.iter().all(|replicas| services.contains(replicas)), &services)?;
         let tasks = query(manager, "service ps web -f desired-state=running --format {{.ID}}")?;
         require(tasks.lines().count() == count, &tasks)?;
+
         let serials = query(manager, "cert ps web --format {{.Serial}}")?;
         let logs = query(manager, "service logs --tail 1 web")?;
         assert!(!logs.contains("| older "), "a task read an older version:\n{logs}");
         for task in tasks.lines() {
             let line = logs.lines().find(|line| line.contains(task)).ok_or("no task output")?;
+
             // Unless the kernel can resend FUSE requests, a read in progress fails when the daemon
             // dies.
             let may_fail = |log: String| log.contains("cannot resend FUSE requests");
@@ -192,6 +204,7 @@ impl Cluster<'_> {
                 docker(engine, &[words(command), vec![APP_SCRIPT]].concat()).assert_success();
             }
         }
+
         // The second setting alternates between two names.
         let flag = format!("FLAG_{}", release % 2);
         let editor = format!("sed -i 's/=.*/={release}/; s/^FLAG_./{flag}/'");
@@ -200,8 +213,10 @@ impl Cluster<'_> {
             let run = Run::execute(edit.env("EDITOR", &editor), b"");
             require(run.code == Some(0), &run.stderr)
         });
+
         // Purge the old flag so that deleted secrets do not accumulate. It may not exist.
         query(self.manager(), &format!("secret rm --purge prod/FLAG_{}", 1 - release % 2)).ok();
+
         for engine in self.engines {
             self.wait("the container's variables", || {
                 let line = docker(engine, &["logs", "--tail", "1", "app"]).stdout;
@@ -217,11 +232,13 @@ impl Cluster<'_> {
             let expiry_secs = self.nodes.iter().try_fold(0, |_, node| start_unit(node, counter))?;
             require(ca.contains(r#""Phase":"none""#), &ca).map(|()| expiry_secs)
         });
+
         let before = std::mem::replace(&mut self.certificate_expiry_secs, expiry_secs);
         if self.is_steady && before != expiry_secs {
             self.journal.count("check", "the volume's certificate renewed itself");
             self.journal.log("the volume's certificate renewed itself");
         }
+
         for engine in self.engines {
             start_container(engine);
             self.wait("the container", || {

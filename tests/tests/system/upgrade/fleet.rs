@@ -91,6 +91,7 @@ impl<'a> Fleet<'a> {
             build,
             reloads: 0,
         });
+
         let first = &nodes[0];
         build.coffer(first, "cluster init", "").assert_ok();
         for (node, role) in nodes[1..].iter().zip(["manager", "manager", "worker"]) {
@@ -103,6 +104,7 @@ impl<'a> Fleet<'a> {
             }
         }
         wait_until("all managers are voters", || cluster::voters(first) == MANAGERS);
+
         let fleet = Self { members };
         (0..nodes.len()).for_each(|index| fleet.wait_healthy(index));
         fleet.rotate_data_key();

@@ -79,10 +79,12 @@ impl<'a> Load<'a> {
             let round = self.round.fetch_add(1, Ordering::Relaxed) + 1;
             let client = clients[round % 2];
             let manager = self.managers[round % MANAGERS];
+
             if let Ok(value) = client.coffer(manager, "secret read a", "").stdout.parse::<usize>() {
                 let is_kept = value == acknowledged || uncertain.contains(&value);
                 assert!(is_kept, "rotation {acknowledged} is lost: the value is {value}");
             }
+
             let file = manager.scratch().file("round", round.to_string().as_bytes());
             let command = format!("secret rotate a={0} b={0}", file.display());
             if client.coffer(manager, &command, "").code == Some(0) {
@@ -92,6 +94,7 @@ impl<'a> Load<'a> {
             }
             thread::sleep(ROTATION_PAUSE);
         }
+
         println!("{} rotations were not acknowledged", uncertain.len());
     }
 

@@ -57,6 +57,7 @@ impl Server {
         });
         let profile =
             json!({"allowed_domains": "example", "allow_subdomains": true, "max_ttl": "720h"});
+
         for (path, body) in [
             ("sys/policies/acl/app", json!({"policy": POLICY})),
             ("sys/auth/approle", json!({"type": "approle"})),
@@ -72,6 +73,7 @@ impl Server {
             let reply = root.post(path, &body);
             assert!(reply.status < 300, "{path}: {reply:?}");
         }
+
         let response = root.post("auth/approle/role/app/secret-id", &json!({})).data();
         let secret_id = response["secret_id"].as_str().unwrap().to_owned();
         Self { client: root.without_token(), secret_id }

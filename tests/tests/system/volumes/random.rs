@@ -64,8 +64,10 @@ fn make_random_changes(host: &mut impl Host) {
         coffer volume create shop --secret a --secret b --secret pw --config app --config pair"#
     );
     host.shell(&setup).assert_success();
+
     host.start_holder();
     wait_until("the holder is reading", || host.output() == "0\n");
+
     let rotation = |value| format!("echo {value} >value; coffer secret rotate a=value b=value");
     // systemd loads a unit's files one by one, so it starts only once a rotation has arrived.
     let restart_holder = |host: &dyn Host| {
@@ -74,6 +76,7 @@ fn make_random_changes(host: &mut impl Host) {
         });
         host.restart_holder();
     };
+
     let mut rng = SeededRng::new(SeededRng::seed());
     let count = std::env::var("COFFER_VOLUME_CHANGES").map_or(60, |text| text.parse().unwrap());
     for step in 1..count {
@@ -87,6 +90,7 @@ fn make_random_changes(host: &mut impl Host) {
             }
         }
     }
+
     let repair = "printf good | coffer secret rotate pw -; coffer volume update shop --all-nodes";
     host.shell(&format!("{}; {repair}", rotation(count))).assert_success();
     restart_holder(host);

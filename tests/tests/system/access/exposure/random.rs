@@ -102,6 +102,7 @@ impl World<'_> {
             self.secrets.get(&name).into_iter().flatten().map(|(number, _)| *number).collect(),
         );
         let version = version.unwrap_or(1);
+
         let choice = self.rng.below(12);
         println!("step {step}: choice {choice} for {name}, {new} and {value}");
         match choice {
@@ -136,6 +137,7 @@ impl World<'_> {
                     .inspect(|name| assert!(self.attempt(&format!("secret {verb} {name}"))));
             }
         }
+
         let names = as_root(self.node, "secret ls --format {{.Name}}");
         let secrets = names.lines().map(|name| {
             let metadata = self.vault.get(&vault_path("metadata", name)).data();
@@ -156,6 +158,7 @@ impl World<'_> {
             }
             return;
         }
+
         let Some(secret) = self.pick(self.secrets.keys().cloned().collect()) else { return };
         let prefix = secret.split_inclusive(['-', '/']).next().unwrap();
         let team = format!("{prefix}*");
@@ -163,6 +166,7 @@ impl World<'_> {
         let index = self.rng.below(self.thieves.len());
         let subject = &self.thieves[index].subject;
         let subject = if subject.starts_with("token:") { "vault" } else { subject };
+
         let binding =
             |text: String| [format!("access grant {text}"), format!("access revoke {text}")];
         let [give, take] = match (&self.thieves[index].way, self.rng.below(6)) {
@@ -187,6 +191,7 @@ impl World<'_> {
             }
             _ => binding(format!("{subject} reader {names}")),
         };
+
         assert!(self.attempt(&give));
         self.revocations.push(take);
     }

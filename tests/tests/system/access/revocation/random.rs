@@ -31,6 +31,7 @@ impl<'a> Attacker<'a> {
         let service_probe = |name: String| -> Probe<'a> {
             Box::new(move |value| node.coffer(&["service", "logs", &name]).stdout.contains(value))
         };
+
         match way {
             0 => {
                 let child = self.vault.post("auth/token/create", &json!({})).expect(200);

@@ -86,6 +86,7 @@ fn populate(node: &Node, count: usize) {
     }
     node.coffer_with_input(&["config", "create", "shop-site", "-"], b"x").assert_success();
     node.create_service("shop-web", &["shop-db"], "exec sleep 3600");
+
     let name = |index: usize| match index % 3 {
         0 => format!("shop-{index}"),
         1 => format!("prod/flat/api-key-{index}"),
@@ -94,10 +95,12 @@ fn populate(node: &Node, count: usize) {
     for first in (0..count).step_by(BATCH) {
         create_secrets(node, (first..count).take(BATCH).map(name));
     }
+
     for folder in 0..3 {
         let settings = (10 * folder..).take(BATCH);
         create_secrets(node, settings.map(|index| format!("prod/env-{folder}/SETTING_{index}")));
     }
+
     let wire = Wire::of(node);
     for index in 0..count {
         wire.call("/coffer.v1.Secrets/Inspect", field(1, name(index).as_bytes())).unwrap();
@@ -111,17 +114,20 @@ fn crawl(console: &Console, loads: usize) -> Vec<(String, u16, Duration)> {
     queue.extend(FOLDER_PAGES.map(String::from));
     let mut seen = BTreeSet::new();
     let mut results = Vec::new();
+
     while let Some(path) = queue.pop_front() {
         let load = |_| {
             let start = Instant::now();
             (console.get(&path), start.elapsed())
         };
         let (page, elapsed) = (0..loads).map(load).max_by_key(|(_, elapsed)| *elapsed).unwrap();
+
         let is_folder = FOLDER_PAGES.contains(&path.as_str());
         assert!(!is_folder || page.body.contains("SETTING_499"), "{path}: {}", page.text());
         let bytes_max = if is_folder { FOLDER_PAGE_BYTES_MAX } else { PAGE_BYTES_MAX };
         assert!(page.body.len() <= bytes_max, "{path} has {} bytes", page.body.len());
         assert!(!page.body.contains("Cluster unavailable"), "{path}: {}", page.text());
+
         for link in attributes(&page.body, " href=") {
             let link = link.split('#').next().unwrap();
             let shape: String = link.split('&').filter_map(|pair| pair.split('=').next()).collect();

@@ -82,6 +82,7 @@ fn populate(node: &Node) {
     };
     let label = format!("--label {MARKUP}={MARKUP}");
     let object = serde_json::json!({ MARKUP: VALUE }).to_string();
+
     for team in ["shop", FOREIGN] {
         let dir = node.scratch().path(team);
         run(format!("secret create {label} --json {team}-app/login -"), &object);
@@ -100,6 +101,7 @@ fn populate(node: &Node) {
             run(line, VALUE);
         }
     }
+
     run("secret rotate shop-db -".to_owned(), &format!("{VALUE}-2"));
     run(
         format!(
@@ -110,6 +112,7 @@ fn populate(node: &Node) {
     wait_until("the task's error", || {
         as_root(node, "service ps --no-trunc shop-broken").contains("Rejected")
     });
+
     let requester = Person::new("requester").invited(node, "--role reader --names zebra-conf");
     for team in ["shop", FOREIGN] {
         requester
@@ -126,6 +129,7 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
     let mut queue: VecDeque<_> = SCREENS.iter().map(|(path, ..)| (*path).to_owned()).collect();
     let mut seen: BTreeSet<_> = queue.iter().map(|path| link_pattern(path)).collect();
     let mut pages = BTreeMap::new();
+
     while let Some(path) = queue.pop_front() {
         let page = console.get(&path);
         let is_dead = page.body.contains("no such page");
@@ -135,6 +139,7 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
             page.text()
         );
         assert_harmless(&path, &format!("{}{}", page.head, page.body), hidden);
+
         for link in attributes(&page.body, "href") {
             let link = link.split('#').next().unwrap();
             assert!(
@@ -145,6 +150,7 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
                 queue.push_back(link.to_owned());
             }
         }
+
         for feed in attributes(&page.body, "data-feed") {
             if feed.starts_with("live-") && seen.insert(link_pattern(&feed)) {
                 let mut stream = console.stream(&feed);
@@ -152,6 +158,7 @@ fn crawl(console: &Console, hidden: &[&str]) -> BTreeMap<String, Response> {
                 assert_harmless(&feed, &stream.received, hidden);
             }
         }
+
         pages.insert(path, page);
     }
     pages

@@ -32,6 +32,7 @@ impl Clients {
         let server = consul_api::addr(shell.node);
         let scratch = shell.node.scratch();
         scratch.file("api.pem", as_root(shell.node, "cluster api --ca").as_bytes());
+
         let endpoint = json!({"address": server, "scheme": "https", "tls": {"ca": "api.pem"}});
         let provider = json!({"watch": true, "exposedByDefault": false, "endpoint": endpoint});
         let config = json!({
@@ -41,6 +42,7 @@ impl Clients {
             "providers": {"consulCatalog": provider},
         });
         scratch.file("traefik.yml", config.to_string().as_bytes());
+
         let config = json!({"scrape_configs": [{
             "job_name": "web",
             "scrape_interval": "2s",
@@ -52,6 +54,7 @@ impl Clients {
             }],
         }]});
         scratch.file("prometheus.yml", config.to_string().as_bytes());
+
         let processes = [
             shell.spawn("traefik --configFile traefik.yml"),
             shell.spawn(&format!("prometheus --log.level warn --web.listen-address {prometheus}")),

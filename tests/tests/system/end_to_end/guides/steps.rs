@@ -62,6 +62,7 @@ pub(crate) fn parse_guide(text: &str) -> Vec<GuideStep> {
             let rest = lines.by_ref().map(|(_, line)| line);
             rest.take_while(|line| line.trim() != end).map(|line| format!("{line}\n")).collect()
         };
+
         if let Some(kind) = content.trim().strip_prefix("```") {
             steps.extend(directives.step_for_block(kind, line, read_until("```")));
         } else if let Some(comment) = content.strip_prefix("<!-- ") {
