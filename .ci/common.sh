@@ -67,11 +67,23 @@ tests_of() {
   echo 'none()'
 }
 
+# Fails if a test command selects no test, which the harness would report as a success. The command
+# must end with arguments for the harness.
+require_tests() {
+  local listed
+  listed=$("$@" --list) || return
+  grep -q ': test$' <<<"$listed" || { echo "this selects no test: $*" >&2 && return 1; }
+}
+
+# Runs a test command that selects its tests by name.
+run_selected() { require_tests "$@" && "$@"; }
+
 # Runs the tests that match a nextest filter, and then lists the slowest and the failures.
 run_tests() {
   local log=$target/ci/last-run.log status=0
   .ci/sandbox cargo nextest run "${workspace[@]}" "${planted[@]}" --cargo-profile ci --offline \
-    --run-ignored all --hide-progress-bar --filterset "$1" 2>&1 | tee "$log" || status=$?
+    --run-ignored all --no-tests fail --hide-progress-bar --filterset "$1" 2>&1 |
+    tee "$log" || status=$?
   step 'the twenty slowest tests'
   sed -nE 's/^ +(PASS|LEAK|FAIL) \[ *([0-9]+)\.[0-9]+s\] +(\([ 0-9/]+\) )?/\2 s  /p' "$log" |
     sort -urk 1,1n -k 3 | tail -n 20 | tac
