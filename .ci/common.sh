@@ -12,18 +12,18 @@ planted=(--features coffer-tests/planted)
 # The areas of `.ci/interop`, with the programs that each one downloads.
 areas() {
   cat <<'END'
-ansible       Ansible and Debian 13
-certificates  nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL, lego, Pebble and scanners
-company       nginx, HAProxy, tinyproxy, OpenSSL 4, rsyslog, Prometheus, Kubernetes and Nomad
-console       Chromium, Playwright and axe
-consul        Consul, py-consul, Traefik, Prometheus, Docker Engine and OpenBao
-databases     PostgreSQL, MariaDB and Redis
-docker        Docker Engine, Compose, docker-py and bollard
-guides        the ACME, Consul and Vault clients, databases and unlock tools that the guides use
-packaging     cargo-deny and actionlint
-podman        Debian 13, with its Podman and Docker Engine
-unlock        swtpm, Tang, clevis and systemd
-vault         OpenBao, hvac, Ansible, node-vault and OpenTofu
+ansible         Ansible and Debian 13
+certificates    nginx, HAProxy, Redis, GnuTLS, NSS, CFSSL, lego, Pebble and scanners
+console         Chromium, Playwright and axe
+consul          Consul, py-consul, Traefik, Prometheus, Docker Engine and OpenBao
+databases       PostgreSQL, MariaDB and Redis
+docker          Docker Engine, Compose, docker-py and bollard
+guides          the ACME, Consul and Vault clients, databases and unlock tools that the guides use
+infrastructure  nginx, HAProxy, tinyproxy, OpenSSL 4, rsyslog, Prometheus, Kubernetes and Nomad
+packaging       cargo-deny and actionlint
+podman          Debian 13, with its Podman and Docker Engine
+unlock          swtpm, Tang, clevis and systemd
+vault           OpenBao, hvac, Ansible, node-vault and OpenTofu
 END
 }
 

@@ -125,8 +125,11 @@ impl Client {
         };
 
         let random_id = || {
-            [coffer_fate::next_random().to_le_bytes(), coffer_fate::next_random().to_le_bytes()]
-                .concat()
+            [
+                coffer_determinism::next_random().to_le_bytes(),
+                coffer_determinism::next_random().to_le_bytes(),
+            ]
+            .concat()
         };
         let request = one_in(2)
             .then(|| RequestId(random_id().try_into().expect("two u64 values are 16 bytes")));

@@ -52,7 +52,10 @@ impl Disk {
         let outage = self.outage();
         let dirs = lock(&self.dirs);
         let (image, surviving_dirs) = if keeps_any {
-            (outage.random_image(&mut SeededRng::new(coffer_fate::next_random() | 1)), pick(&dirs))
+            (
+                outage.random_image(&mut SeededRng::new(coffer_determinism::next_random() | 1)),
+                pick(&dirs),
+            )
         } else {
             (outage.image(&[]), dirs.first().cloned())
         };

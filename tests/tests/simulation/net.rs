@@ -113,7 +113,7 @@ impl Simulation for SimulatedOs {
     }
 
     fn steady(&self) -> Duration {
-        Duration::from_nanos(coffer_fate::now())
+        Duration::from_nanos(coffer_determinism::now())
     }
 
     fn flush_latency(&self) -> Duration {
@@ -196,7 +196,7 @@ impl Subscriber for NodeSpanSubscriber {
         event.record(&mut text_visitor);
         stage().print(&format!(
             "{:>9} {} {}{}",
-            coffer_fate::now() / 1_000,
+            coffer_determinism::now() / 1_000,
             stage().current().unwrap_or(NODES_MAX),
             event.metadata().level(),
             text_visitor.text

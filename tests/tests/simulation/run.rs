@@ -66,7 +66,7 @@ impl World<'_> {
 
     /// Advances simulated time by one tick.
     fn step(&mut self) {
-        coffer_fate::set_now(
+        coffer_determinism::set_now(
             u64::try_from(self.sim.elapsed().as_nanos()).expect("the elapsed time fits in u64"),
         );
         self.sim.step().expect("no node's software fails");
@@ -305,7 +305,7 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
 /// Runs the simulation for one seed. Must be called on a new thread that has not drawn any random
 /// numbers.
 pub fn run(seed: u64) -> RunResult {
-    coffer_fate::make_deterministic(seed);
+    coffer_determinism::make_deterministic(seed);
     #[cfg(feature = "planted")]
     enable_planted_bug();
     let managers =

@@ -140,7 +140,7 @@ impl Stage {
         self.current.store(node.unwrap_or(NO_NODE), Ordering::Relaxed);
         let clock_skew =
             node.map_or(0, |node| self.machines[node].clock_skew.load(Ordering::Relaxed));
-        coffer_fate::set_clock_skew(clock_skew);
+        coffer_determinism::set_clock_skew(clock_skew);
     }
 
     /// Sets the number of machines.
@@ -178,7 +178,7 @@ impl Stage {
     pub fn record_event(&self, describe: impl FnOnce() -> String) {
         let line = format!(
             "{:>9} {} {}",
-            coffer_fate::now() / 1_000,
+            coffer_determinism::now() / 1_000,
             self.current().map_or_else(|| "-".to_owned(), |node| node.to_string()),
             describe()
         );
@@ -210,7 +210,7 @@ impl Stage {
     /// Counts a connection attempt. If the node is reconnecting too often, records a violation and
     /// returns `false`.
     pub fn may_dial(&self, addr: SocketAddr) -> bool {
-        let second = coffer_fate::now() / 1_000_000_000;
+        let second = coffer_determinism::now() / 1_000_000_000;
         let mut dials = lock(&self.dials);
         if dials.0 != second {
             *dials = (second, BTreeMap::new());
@@ -268,25 +268,25 @@ impl Stage {
 
 /// Returns a random number less than `bound`.
 pub fn random_below(bound: u64) -> u64 {
-    coffer_fate::next_random() % bound
+    coffer_determinism::next_random() % bound
 }
 
 /// Returns a random item.
 pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
-    let index = coffer_fate::next_random().checked_rem(items.len() as u64)?;
+    let index = coffer_determinism::next_random().checked_rem(items.len() as u64)?;
     Some(items[usize::try_from(index).expect("the index fits in usize")].clone())
 }
 
 /// Returns the items in a random order.
 pub fn shuffled<T>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut items: Vec<T> = items.into_iter().collect();
-    items.sort_by_cached_key(|_| coffer_fate::next_random());
+    items.sort_by_cached_key(|_| coffer_determinism::next_random());
     items
 }
 
 /// Returns the simulated time in milliseconds.
 pub fn now_ms() -> u64 {
-    coffer_fate::now() / 1_000_000
+    coffer_determinism::now() / 1_000_000
 }
 
 /// Returns `true` with a probability of `1 / times`.

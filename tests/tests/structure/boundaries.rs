@@ -78,8 +78,8 @@ fn unsafe_code_is_confined_to_one_product_package() {
     let is_unsafe = |_: &File, line: &str| {
         forms.iter().any(|form| line.contains(form)) || line.contains(&attribute)
     };
-    // `tests/fate` is for tests only. No product package may depend on it.
-    let allowed = ["vault/memory/", "tests/fate/"];
+    // `tests/determinism` is for tests only. No product package may depend on it.
+    let allowed = ["vault/memory/", "tests/determinism/"];
     assert_none("unsafe code belongs in vault/memory", matches_outside(&allowed, is_unsafe));
 }
 

@@ -2,7 +2,6 @@
 //! Docker's client.
 
 mod calls;
-mod company;
 pub(crate) mod exposure;
 pub(crate) mod issuer;
 mod lifecycle;

@@ -1,6 +1,7 @@
-//! The numbered attacks on managers from `docs/attacks.md`. The attacker either has a manager's
-//! files or can reach the node port.
+//! The attacks from `docs/attacks.md`. The attacker has a manager's files or can reach the node
+//! port, except in `api`, where it is a client, and in `symlinks` and `tasks`, where it is local.
 
+pub(crate) mod api;
 mod audit;
 mod certificates;
 mod copied_disks;
@@ -18,7 +19,9 @@ mod reads;
 mod rights;
 mod serials;
 mod snapshots;
-pub mod tls_tools;
+mod symlinks;
+mod tasks;
+pub(crate) mod tls_tools;
 mod tokens;
 
 use coffer_tests::cluster::{id, listed_status, voters};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use coffer_tests::{Node, Run, binaries, wait_until};
 use rustix::process::Signal;
 
-use crate::hostile::proc_status_kib;
+use crate::attacks::api::proc_status_kib;
 
 /// Throwaway age keys, used only by tests.
 pub(crate) const IDENTITY: &str =

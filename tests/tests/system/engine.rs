@@ -1,10 +1,7 @@
 //! Tests an unmodified Docker Engine as a worker for managers that run `cofferd`.
 
-mod accidents;
 mod client;
-mod compose_apps;
 mod failures;
-pub(crate) mod holders;
 mod images;
 mod import;
 mod managers;
@@ -13,9 +10,8 @@ mod real_stacks;
 mod stacks;
 mod suites;
 mod swarm;
-mod tutorial;
-pub(crate) mod variables;
-pub(crate) mod volumes;
+pub(crate) mod tutorial;
+mod unavailable;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::{Node, cluster, faketime, wait_for, wait_until};

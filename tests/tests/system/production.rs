@@ -25,7 +25,7 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, faketime, programs};
 
-use crate::engine::volumes::node_for_engine;
+use crate::volumes::compose::node_for_engine;
 use clients::Clients;
 use cluster::Cluster;
 use commands::Operation;

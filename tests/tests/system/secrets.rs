@@ -1,9 +1,11 @@
-//! Path names, folders, fields and undeletion.
+//! Tests secrets: their versions, paths, folders, fields, canaries, imports and undeletion.
 
+mod canaries;
 pub(crate) mod environments;
 mod fields;
-mod folders;
-mod import;
+mod import_history;
+mod import_vault;
 mod moves;
 mod paths;
+mod store;
 mod undelete;

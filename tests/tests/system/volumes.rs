@@ -1,17 +1,29 @@
-//! Tests that changes to volumes are checked, and that their files do not vanish by accident.
+//! Tests volumes, which deliver secrets to containers and units that Coffer does not run. The tests
+//! in this file check that changes to volumes are validated, and that no file vanishes by accident.
 
+mod accidents;
+mod certificates;
+pub(crate) mod compose;
+mod compose_apps;
+pub(crate) mod credentials;
+mod folders;
+mod holders;
 mod isolation;
+pub(crate) mod notifications;
+mod podman;
 mod random;
 pub(crate) mod restore;
+mod systemd;
+pub(crate) mod variables;
 
 use coffer_tests::engine::Engine;
 use coffer_tests::warnings::Warning;
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
+use self::compose::node_for_engine;
+use self::credentials::{read_credential, request_credential};
+use self::notifications::docker;
 use crate::access::people::{Person, serving_nodes, words};
-use crate::end_to_end::credentials::{self, read_credential, request_credential};
-use crate::engine::holders::docker;
-use crate::engine::volumes::node_for_engine;
 
 /// A template that cannot be rendered while the secret `pw` is "bad".
 pub(crate) const FRAGILE: &str =

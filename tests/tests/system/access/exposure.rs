@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::people::{as_root, assert_refused, serving_nodes, words};
 use super::revocation::program;
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::end_to_end::credentials::{read_credential, request_credential};
+use crate::volumes::credentials::{read_credential, request_credential};
 use crate::volumes::warning;
 
 /// Returns a report as JSON, and checks that its exit code says whether items are open.

@@ -157,7 +157,7 @@ fn confidential_client_logs_in_through_a_follower_and_keeps_its_secret() {
 }
 
 #[test]
-#[ignore = "needs Chromium: run .ci/interop company"]
+#[ignore = "needs Chromium: run .ci/interop infrastructure"]
 fn both_flows_work_in_a_real_browser() {
     let hosts = Hosts::for_test(2);
     let mut office = Office::start(&hosts, "thin");

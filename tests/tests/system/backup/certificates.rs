@@ -6,7 +6,7 @@ use coffer_tests::Node;
 
 use super::{IDENTITY, save, text, write_file};
 use crate::access::people::{as_root, words};
-use crate::canary::search::{Marker, files_with};
+use crate::leaks::search::{Marker, files_with};
 
 #[test]
 fn restore_recovers_the_workload_ca_and_its_records() {

@@ -25,19 +25,19 @@ const GATED: &str = "web,per=task,exec=test -e /dev/shm/open && kill -HUP $(cat 
 const GATE: &str = "echo $$ >/dev/shm/pid; trap 'touch /dev/shm/open' USR1; trap show HUP; show";
 
 /// Returns a script that runs `setup` and then waits for signals.
-pub(super) fn program(setup: &str) -> String {
+pub(crate) fn program(setup: &str) -> String {
     format!("{SHOW}; {setup}; sleep 9999 & while :; do wait; done")
 }
 
 /// Returns the serial of a PEM certificate, after checking that the key matches it.
 #[track_caller]
-pub(super) fn serial_of(key: &str, chain: &str) -> String {
+pub(crate) fn serial_of(key: &str, chain: &str) -> String {
     assert!(key_matches(key, chain, &entropy::source()), "the key does not match: {chain}");
     Summary::from_pem(chain).unwrap().serial.unwrap().to_string()
 }
 
 /// Returns the serial of each pair that `show` printed.
-pub(super) fn parse_serials(log: &str) -> Vec<String> {
+pub(crate) fn parse_serials(log: &str) -> Vec<String> {
     let to_serial = |(_, pair): (&str, &str)| {
         let pair = pair.replace('|', "\n");
         let (key, chain) = pair.split_at(pair.find("-----BEGIN CERTIFICATE").expect(log));
@@ -59,7 +59,7 @@ fn wait_for_reads(node: &Node, service: &str, count: usize) -> Vec<String> {
 
 /// Waits until all of a service's certificates meet a condition, and returns them.
 #[track_caller]
-pub(super) fn wait_for_status(
+pub(crate) fn wait_for_status(
     node: &Node,
     service: &str,
     condition: impl Fn(&v1::TaskCert) -> bool,
@@ -72,11 +72,11 @@ pub(super) fn wait_for_status(
     })
 }
 
-pub(super) fn is_settled(cert: &v1::TaskCert) -> bool {
+pub(crate) fn is_settled(cert: &v1::TaskCert) -> bool {
     cert.is_current && cert.is_loaded && cert.error.is_empty()
 }
 
-pub(super) fn renew(node: &Node, service: &str) {
+pub(crate) fn renew(node: &Node, service: &str) {
     node.coffer(&["cert", "renew", "-d", service]).assert_ok();
 }
 

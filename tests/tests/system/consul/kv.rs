@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use crate::access::people::{as_root, assert_refused, words};
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::end_to_end::credentials::{read_credential, request_credential};
-use crate::engine::holders::{docker, remove};
-use crate::engine::volumes::node_for_engine;
+use crate::volumes::compose::node_for_engine;
+use crate::volumes::credentials::{read_credential, request_credential};
+use crate::volumes::notifications::{docker, remove};
 
 #[track_caller]
 fn put(client: &Client, key: &str, value: &str) -> bool {

@@ -7,7 +7,7 @@ use coffer_tests::binaries::{programs, source_tree};
 use coffer_tests::engine::{Engine, docker};
 use coffer_tests::{Run, Scratch, wait_until_none};
 
-use super::volumes::{new_compose, node_for_engine};
+use crate::volumes::compose::{new_compose, node_for_engine};
 
 #[test]
 #[ignore = "needs Compose 2: run .ci/interop docker"]

@@ -13,9 +13,9 @@ use coffer_tests::packages::debian_image;
 use coffer_tests::scratch::random_name;
 use coffer_tests::{Node, Run, binaries, http, wait_until_none};
 
-use super::variables::{assert_not_on_disk, set_up_runtime};
-use super::volumes::{new_compose, node_for_engine, run_script};
 use crate::secrets::environments::import_and_wait;
+use crate::volumes::compose::{new_compose, node_for_engine, run_script};
+use crate::volumes::variables::{assert_not_on_disk, set_up_runtime};
 
 /// The packages that the entry point scripts need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];

@@ -16,14 +16,14 @@ const COFFER_ONLY_MARKER: &str = " # coffer only";
 
 /// One command and its expected output.
 #[derive(Debug, Default)]
-pub(super) struct TutorialCommand {
+pub(crate) struct TutorialCommand {
     pub(super) host: usize,
-    pub(super) line: String,
-    pub(super) expected: Vec<String>,
+    pub(crate) line: String,
+    pub(crate) expected: Vec<String>,
 }
 
 /// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
-pub(super) fn parse_guide(text: &str) -> (Vec<TutorialCommand>, String) {
+pub(crate) fn parse_guide(text: &str) -> (Vec<TutorialCommand>, String) {
     let mut commands = Vec::<TutorialCommand>::new();
     let mut stack = String::new();
     for (index, block) in text.split("```").enumerate().filter(|(index, _)| index % 2 == 1) {
@@ -59,7 +59,7 @@ fn line_matches(output: &str, expected: &str) -> bool {
     rest.trim_end().ends_with(last)
 }
 
-pub(super) fn output_matches(run: &Run, expected: &[String]) -> bool {
+pub(crate) fn output_matches(run: &Run, expected: &[String]) -> bool {
     let output = format!("{}{}", run.stdout, run.stderr);
     // Accept any order, because lists are sorted by hostname and all test hosts have the same one.
     let mut lines: Vec<&str> = output.lines().collect();

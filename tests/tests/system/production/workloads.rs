@@ -15,11 +15,11 @@ use super::cluster::{Cluster, query};
 use super::{NODES, STEADY};
 use crate::access::people::words;
 use crate::backup::RECIPIENT;
-use crate::end_to_end::credentials::{read_credential, request_credential};
-use crate::engine::holders::docker;
-use crate::engine::variables::set_up_runtime;
 use crate::operations::settle::require;
 use crate::secrets::environments::import;
+use crate::volumes::credentials::{read_credential, request_credential};
+use crate::volumes::notifications::docker;
+use crate::volumes::variables::set_up_runtime;
 
 /// The script that the tasks and containers run. After each change, it prints a verdict on all its
 /// reads so far, Vault's counter, and the line of its certificate that contains the serial number.

@@ -10,7 +10,7 @@ use coffer_tests::wire::{Wire, field, varint_field};
 use coffer_tests::{Node, Run, binaries, cluster, wait_until};
 
 use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
-use crate::end_to_end::screens::type_in_terminal;
+use crate::cli::screens::type_in_terminal;
 
 /// A `.env` file with every kind of quoting, and no variable references.
 pub(crate) const QUOTED_FILE: &str = concat!(
@@ -33,7 +33,7 @@ PYTHONUNBUFFERED=1
 );
 
 /// Runs a shell script in the node's scratch directory.
-pub(super) fn shell(node: &Node, script: &str) -> Run {
+pub(crate) fn shell(node: &Node, script: &str) -> Run {
     let mut shell = clean_command(Path::new("sh"));
     shell.args(["-ec", script]).current_dir(node.scratch().dir()).env_clear();
     shell.env("PATH", format!("{}:/usr/bin:/bin", binaries::programs().display()));

@@ -6,7 +6,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::trace::{Trace, random_text};
 use coffer_tests::{Node, Run, cluster, needs, wait_until};
 
-use crate::end_to_end::credentials::{read_credential, request_credential};
+use crate::volumes::credentials::{read_credential, request_credential};
 
 const DB: &str = r#"{"user": "shop", "password": "one", "port": 5432.0, "empty": ""}"#;
 /// A script that keeps printing the password.

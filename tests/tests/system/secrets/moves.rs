@@ -3,7 +3,7 @@
 use coffer_tests::{cluster, needs, wait_until};
 
 use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
-use crate::end_to_end::credentials::{read_credential, request_credential};
+use crate::volumes::credentials::{read_credential, request_credential};
 
 #[test]
 fn grants_follow_a_rename_without_a_restart() {

@@ -7,7 +7,7 @@ use std::process::Command;
 use coffer_tests::engine::Engine;
 use coffer_tests::{Node, Run, cluster, needs, vault_api, wait_until};
 
-use crate::end_to_end::credentials::{read_credential, request_credential};
+use crate::volumes::credentials::{read_credential, request_credential};
 
 /// A path with every special character.
 const ODD: &str = "Prod/a@b/\u{e4} cn=x,dc:y+~@example.com";

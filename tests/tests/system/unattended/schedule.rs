@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::access::people::{Person, as_root, assert_refused, serving_nodes, words};
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::canary::search::{Marker, files_with};
+use crate::leaks::search::{Marker, files_with};
 
 const ROUND: &str = "secret rotate db --generate --wait --timeout 90s";
 const HANG: &str = "echo hanging; exec sleep 1000";

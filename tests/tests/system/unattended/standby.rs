@@ -6,9 +6,9 @@ use coffer_tests::engine::Engine;
 use coffer_tests::wait::assert_holds_for;
 use coffer_tests::{Node, Run, cluster, wait_until};
 
-use crate::end_to_end::clean_root::Machine;
-use crate::engine::holders::{docker, remove, wait_for_holders};
-use crate::engine::volumes::node_for_engine;
+use crate::packaging::clean_root::Machine;
+use crate::volumes::compose::node_for_engine;
+use crate::volumes::notifications::{docker, remove, wait_for_holders};
 
 const BOTH: &str = "--secret source=key,target=current --secret source=key@standby,target=standby";
 const SCHEDULED: &str = "secret create key --generate --rotate-every 30d";

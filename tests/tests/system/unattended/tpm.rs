@@ -11,7 +11,7 @@ use coffer_tests::scratch::random_name;
 use coffer_tests::unlock_tools::UnlockTools;
 use coffer_tests::{Daemon, Node, Run, Trace, wait_until, wait_until_none};
 
-use crate::end_to_end::clean_root::Machine;
+use crate::packaging::clean_root::Machine;
 use devices::{Device, SWTPM};
 
 fn create_locked_cluster(node: &Node) {

@@ -10,7 +10,7 @@ use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::disk_key::DiskKey;
 use coffer_tests::{Daemon, Node, Run, cluster, needs, processes, wait_until};
 
-use crate::canary::search::{Marker, files_with, processes_with};
+use crate::leaks::search::{Marker, files_with, processes_with};
 use crate::lock::run_with_closed_stdout;
 
 /// Two working ciphers, which stand for two different TPMs.

@@ -9,10 +9,10 @@ use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::Signal;
 
 use super::FRAGILE;
+use super::compose::node_for_engine;
+use super::notifications::docker;
 use crate::access::people::words;
-use crate::end_to_end::clean_root::Machine;
-use crate::engine::holders::docker;
-use crate::engine::volumes::node_for_engine;
+use crate::packaging::clean_root::Machine;
 
 /// Prints each new value of `a`, and a line that starts with "wrong" for each bad read. `a` and `b`
 /// are rotated together, to rising numbers, so `b` lies between two reads of `a`.

@@ -7,10 +7,10 @@ use coffer_tests::engine::Engine;
 use coffer_tests::{Daemon, Node, cluster, needs, wait_until};
 use rustix::mount::{UnmountFlags, unmount};
 
+use super::compose::{link_driver, node_for_engine};
+use super::notifications::docker;
 use super::{assert_refused, create_shop, load, reads, run, start_reader, try_run, warning, write};
 use crate::backup::{IDENTITY, RECIPIENT};
-use crate::engine::holders::docker;
-use crate::engine::volumes::{link_driver, node_for_engine};
 
 const DORMANT: &str = "these workers have not returned since the restore";
 const NEWER: &str = "these files are newer than the cluster's";
