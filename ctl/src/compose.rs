@@ -109,28 +109,19 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
     let root = YamlNode::root(document);
     root.check_keys(PARTS)?;
 
+    let secrets = root.or_default("secrets", |part| value::read_all(part, context))?;
+    let configs = root.or_default("configs", |part| value::read_all(part, context))?;
+
     let mut warnings = Vec::new();
-    let values = |part: &str| -> Result<Vec<StackValue>, ComposeError> {
-        let members = root.member(part).map(|part| part.members()).transpose()?;
-        let members = members.unwrap_or_default().into_iter();
-        members.map(|(key, node)| value::read(key, &node, context)).collect()
-    };
-    let secrets = values("secrets")?;
-    let configs = values("configs")?;
-
-    let members = |part: &str| {
-        let members = root.member(part).map(|part| part.members()).transpose()?;
-        Ok::<_, ComposeError>(members.unwrap_or_default())
-    };
-
-    let networks = Networks::read(members("networks")?, context.stack, &mut warnings)?;
+    let networks = root.or_default("networks", YamlNode::members)?;
+    let networks = Networks::read(networks, context.stack, &mut warnings)?;
     let mut top_level = TopLevelResources { volumes: BTreeMap::new(), networks };
-    for (key, node) in members("volumes")? {
+    for (key, node) in root.or_default("volumes", YamlNode::members)? {
         top_level.volumes.insert(key.to_owned(), container::volume(key, &node, context)?);
     }
 
     let mut services = Vec::new();
-    for (key, node) in members("services")? {
+    for (key, node) in root.or_default("services", YamlNode::members)? {
         let declared = [&secrets[..], &configs[..]];
         services.push(service::read(key, &node, (declared, &top_level), context, &mut warnings)?);
     }
@@ -140,9 +131,7 @@ pub(crate) fn read(document: &Value, context: &StackContext<'_>) -> Result<Stack
 
 /// Parses an object's labels and adds the stack label.
 fn stack_labels(labels: Option<YamlNode<'_>>, stack: &str) -> Result<Labels, ComposeError> {
-    let pairs = labels.map(|labels| labels.pairs()).transpose()?.unwrap_or_default();
-    let mut labels: Labels =
-        pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect();
+    let mut labels = labels.as_ref().map(YamlNode::text_map).transpose()?.unwrap_or_default();
     labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
     Ok(labels)
 }

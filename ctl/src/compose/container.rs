@@ -42,14 +42,6 @@ pub(super) struct TopLevelResources {
     pub(super) networks: Networks,
 }
 
-fn read_optional<'a, T>(
-    node: &YamlNode<'a>,
-    name: &str,
-    read: impl FnOnce(YamlNode<'a>) -> Result<T, ComposeError>,
-) -> Result<Option<T>, ComposeError> {
-    node.member(name).map(read).transpose()
-}
-
 /// Parses a top-level volume. For an external volume, only the name is used.
 pub(super) fn volume(
     key: &str,
@@ -67,28 +59,23 @@ pub(super) fn volume(
     }
 
     node.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
-    let name = read_optional(node, "name", |name| name.text())?;
+    let name = node.optional("name", YamlNode::text)?;
     if let Some(external) = node.member("external") {
-        let legacy_name = read_optional(&external, "name", |name| name.text())?;
+        let legacy_name = external.optional("name", YamlNode::text)?;
         if legacy_name.is_some() || external.boolean()? {
             let name = legacy_name.or(name).unwrap_or_else(|| key.to_owned());
             return Ok(Volume { name, ..Volume::default() });
         }
     }
 
-    let options =
-        read_optional(node, "driver_opts", |options| options.pairs())?.unwrap_or_default();
+    let options = node.or_default("driver_opts", YamlNode::text_map)?;
     Ok(Volume {
         name: name.unwrap_or(default_name),
         skips_copy: false,
         labels: checked_labels(node.member("labels"), context.stack)?,
-        driver: read_optional(node, "driver", |driver| driver.text())?.unwrap_or_default(),
-        options: pairs_to_map(options),
+        driver: node.or_default("driver", YamlNode::text)?,
+        options,
     })
-}
-
-fn pairs_to_map(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
-    pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect()
 }
 
 pub(super) fn read(
@@ -97,41 +84,26 @@ pub(super) fn read(
     context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
-    let texts =
-        |name: &str| Ok(read_optional(node, name, |member| member.texts())?.unwrap_or_default());
-
-    let resources = node.member("deploy").and_then(|deploy| deploy.member("resources"));
-    let (limits, reserved) = match &resources {
-        Some(resources) => read_resources(resources)?,
-        None => Default::default(),
-    };
+    let (limits, reserved) =
+        node.or_default("deploy", |deploy| deploy.or_default("resources", read_resources))?;
 
     let mut mounts = Vec::new();
-    for mount in read_optional(node, "volumes", |list| list.list())?.unwrap_or_default() {
+    for mount in node.or_default("volumes", YamlNode::list)? {
         mounts.push(read_mount(&mount, top_level)?);
     }
     if let Some(tmpfs) = node.member("tmpfs") {
         for text in tmpfs.texts()? {
-            mounts.push(
-                parse_tmpfs(&text).ok_or_else(|| tmpfs.type_error("PATH[:size=64m,mode=1777]"))?,
-            );
+            let mount = parse_tmpfs(&text);
+            mounts.push(mount.ok_or_else(|| tmpfs.type_error("PATH[:size=64m,mode=1777]"))?);
         }
     }
 
     let mut ports = Vec::new();
-    for port in read_optional(node, "ports", |list| list.list())?.unwrap_or_default() {
+    for port in node.or_default("ports", YamlNode::list)? {
         ports.push(read_port(&port, warnings)?);
     }
 
-    let hosts = match node.member("extra_hosts") {
-        Some(hosts) if hosts.is_mapping() => {
-            let pairs = hosts.pairs()?.into_iter();
-            pairs.map(|(name, address)| format!("{name}:{}", address.unwrap_or_default())).collect()
-        }
-        Some(hosts) => hosts.texts()?.iter().map(|host| host.replacen('=', ":", 1)).collect(),
-        None => Vec::new(),
-    };
-
+    let hosts = node.or_default("extra_hosts", read_hosts)?;
     Ok(ContainerOptions {
         labels: checked_labels(node.member("labels"), context.stack)?,
         mounts,
@@ -139,30 +111,40 @@ pub(super) fn read(
         limits,
         reserved: Reserved { nano_cpus: reserved.nano_cpus, memory_bytes: reserved.memory_bytes },
         privileges: Privileges {
-            added: texts("cap_add")?.iter().map(|name| normalize_capability(name)).collect(),
-            dropped: texts("cap_drop")?.iter().map(|name| normalize_capability(name)).collect(),
-            groups: texts("group_add")?,
+            added: node.or_default("cap_add", read_capabilities)?,
+            dropped: node.or_default("cap_drop", read_capabilities)?,
+            groups: node.or_default("group_add", YamlNode::texts)?,
         },
         dns: DnsConfig {
             hosts,
-            servers: texts("dns")?,
-            search: texts("dns_search")?,
-            options: texts("dns_opt")?,
+            servers: node.or_default("dns", YamlNode::texts)?,
+            search: node.or_default("dns_search", YamlNode::texts)?,
+            options: node.or_default("dns_opt", YamlNode::texts)?,
         },
-        sysctls: pairs_to_map(
-            read_optional(node, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default(),
-        ),
-        ulimits: read_optional(node, "ulimits", |ulimits| read_ulimits(&ulimits))?
-            .unwrap_or_default(),
-        is_read_only: read_optional(node, "read_only", |flag| flag.boolean())?.unwrap_or(false),
-        init: read_optional(node, "init", |flag| flag.boolean())?,
+        sysctls: node.or_default("sysctls", YamlNode::text_map)?,
+        ulimits: node.or_default("ulimits", read_ulimits)?,
+        is_read_only: node.or_default("read_only", YamlNode::boolean)?,
+        init: node.optional("init", YamlNode::boolean)?,
         has_no_health_check: has_no_health_check(node)?,
-        oom_score_adj: read_optional(node, "oom_score_adj", |score| {
+        oom_score_adj: node.or_default("oom_score_adj", |score| {
             score.text()?.parse().map_err(|_| score.type_error("a whole number from -1000 to 1000"))
-        })?
-        .unwrap_or(0),
+        })?,
         ..ContainerOptions::default()
     })
+}
+
+/// Parses `extra_hosts` into `NAME:ADDRESS` entries.
+fn read_hosts(node: &YamlNode<'_>) -> Result<Vec<String>, ComposeError> {
+    if !node.is_mapping() {
+        return Ok(node.texts()?.iter().map(|host| host.replacen('=', ":", 1)).collect());
+    }
+
+    let pairs = node.pairs()?.into_iter();
+    Ok(pairs.map(|(name, address)| format!("{name}:{}", address.unwrap_or_default())).collect())
+}
+
+fn read_capabilities(node: &YamlNode<'_>) -> Result<Vec<String>, ComposeError> {
+    Ok(node.texts()?.iter().map(|name| normalize_capability(name)).collect())
 }
 
 /// Parses a tmpfs mount such as `/cache:size=64m,mode=1777`.
@@ -187,15 +169,12 @@ pub(super) fn read_streams(
     node: &YamlNode<'_>,
     options: &mut ContainerOptions,
 ) -> Result<(), ComposeError> {
-    options.has_tty = read_optional(node, "tty", |flag| flag.boolean())?.unwrap_or(false);
-    options.is_stdin_open =
-        read_optional(node, "stdin_open", |flag| flag.boolean())?.unwrap_or(false);
+    options.has_tty = node.or_default("tty", YamlNode::boolean)?;
+    options.is_stdin_open = node.or_default("stdin_open", YamlNode::boolean)?;
     if let Some(log) = node.member("logging") {
         log.check_keys(&["driver", "options"])?;
-        options.log.name = read_optional(&log, "driver", |name| name.text())?.unwrap_or_default();
-        options.log.options = pairs_to_map(
-            read_optional(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default(),
-        );
+        options.log.name = log.or_default("driver", YamlNode::text)?;
+        options.log.options = log.or_default("options", YamlNode::text_map)?;
     }
     Ok(())
 }
@@ -203,52 +182,44 @@ pub(super) fn read_streams(
 /// Returns the resource limits and reservations.
 pub(super) fn read_resources(node: &YamlNode<'_>) -> Result<(Limits, Limits), ComposeError> {
     node.check_keys(&["limits", "reservations"])?;
-    let read = |limits: YamlNode<'_>| {
-        for name in ["generic_resources", "devices"] {
-            if let Some(unsupported) = limits.member(name) {
-                let path = unsupported.path().to_owned();
-                return Err(ComposeError::Unsupported { path, instead: GENERIC });
-            }
-        }
-        limits.check_keys(&["cpus", "memory", "pids"])?;
-        let cpus = read_optional(&limits, "cpus", |cpus| {
-            parse_cpus(&cpus.text()?).map_err(|_| cpus.type_error("a number of CPUs such as 0.5"))
-        });
-        let memory = read_optional(&limits, "memory", |memory| memory.bytes());
-        let pids = read_optional(&limits, "pids", |pids| pids.number());
-        let nano_cpus = cpus?;
-        let memory = memory?;
-        let pids = pids?;
-        Ok(Limits {
-            nano_cpus: nano_cpus.unwrap_or(0),
-            memory_bytes: memory.unwrap_or(0),
-            pids: pids.unwrap_or(0),
-        })
-    };
+    Ok((node.or_default("limits", read_limits)?, node.or_default("reservations", read_limits)?))
+}
 
-    let limits = read_optional(node, "limits", read)?.unwrap_or_default();
-    Ok((limits, read_optional(node, "reservations", read)?.unwrap_or_default()))
+fn read_limits(node: &YamlNode<'_>) -> Result<Limits, ComposeError> {
+    if let Some(generic) = node.member("generic_resources").or_else(|| node.member("devices")) {
+        return Err(generic.unsupported_error(GENERIC));
+    }
+    node.check_keys(&["cpus", "memory", "pids"])?;
+
+    Ok(Limits {
+        nano_cpus: node.or_default("cpus", |cpus| {
+            parse_cpus(&cpus.text()?).map_err(|_| cpus.type_error("a number of CPUs such as 0.5"))
+        })?,
+        memory_bytes: node.or_default("memory", YamlNode::bytes)?,
+        pids: node.or_default("pids", YamlNode::number)?,
+    })
 }
 
 fn read_ulimits(node: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
-    let number = |node: &YamlNode<'_>| {
-        node.text()?.parse::<i64>().map_err(|_| node.type_error("a whole number"))
+    node.members()?.iter().map(|(name, limit)| read_ulimit(name, limit)).collect()
+}
+
+fn read_ulimit(name: &str, node: &YamlNode<'_>) -> Result<Ulimit, ComposeError> {
+    let name = name.to_owned();
+    if !node.is_mapping() {
+        let limit = signed_number(node)?;
+        return Ok(Ulimit { name, soft: limit, hard: limit });
+    }
+
+    node.check_keys(&["soft", "hard"])?;
+    let (Some(soft), Some(hard)) = (node.member("soft"), node.member("hard")) else {
+        return Err(node.type_error("a number, or a mapping with soft and hard"));
     };
-    let read = |(name, node): (&str, YamlNode<'_>)| {
-        let name = name.to_owned();
-        if !node.is_mapping() {
-            let limit = number(&node)?;
-            return Ok(Ulimit { name, soft: limit, hard: limit });
-        }
-        node.check_keys(&["soft", "hard"])?;
-        match (node.member("soft"), node.member("hard")) {
-            (Some(soft), Some(hard)) => {
-                Ok(Ulimit { name, soft: number(&soft)?, hard: number(&hard)? })
-            }
-            _ => Err(node.type_error("a number, or a mapping with soft and hard")),
-        }
-    };
-    node.members()?.into_iter().map(read).collect()
+    Ok(Ulimit { name, soft: signed_number(&soft)?, hard: signed_number(&hard)? })
+}
+
+fn signed_number(node: &YamlNode<'_>) -> Result<i64, ComposeError> {
+    node.text()?.parse().map_err(|_| node.type_error("a whole number"))
 }
 
 /// Looks up a top-level volume by name.
@@ -311,43 +282,39 @@ fn read_mount(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Moun
         "tmpfs",
         "consistency",
     ])?;
+
     let source = read_source(node, top_level)?;
-    let target = read_optional(node, "target", |target| target.text())?;
+    let target = node.optional("target", YamlNode::text)?;
     let target = target.ok_or_else(|| node.type_error("a mapping with a target"))?;
-    let is_read_only = read_optional(node, "read_only", |flag| flag.boolean())?.unwrap_or(false);
+    let is_read_only = node.or_default("read_only", YamlNode::boolean)?;
     Ok(Mount { target, is_read_only, source })
 }
 
 fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Source, ComposeError> {
-    let source = read_optional(node, "source", |source| source.text())?;
-    match read_optional(node, "type", |kind| kind.text())?.as_deref() {
+    let source = node.optional("source", YamlNode::text)?;
+    match node.optional("type", YamlNode::text)?.as_deref() {
         Some("bind") => {
             let path = source.ok_or_else(|| node.type_error("a mapping with a source"))?;
-            let propagation = node.member("bind").map(|bind| {
+            let propagation = node.or_default("bind", |bind| {
                 bind.check_keys(&["propagation"])?;
-                read_optional(&bind, "propagation", |member| member.text())
-            });
-            let propagation = propagation.transpose()?.flatten().unwrap_or_default();
+                bind.or_default("propagation", YamlNode::text)
+            })?;
             Ok(Source::Bind { path, propagation })
         }
         Some("volume") => {
-            let skips_copy = node.member("volume").map(|volume| {
+            let skips_copy = node.or_default("volume", |volume| {
                 volume.check_keys(&["nocopy"])?;
-                read_optional(&volume, "nocopy", |member| member.boolean())
-            });
-            let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
+                volume.or_default("nocopy", YamlNode::boolean)
+            })?;
             let volume = source.map(|name| find_volume(&name, node, top_level)).transpose()?;
             Ok(Source::Volume(Volume { skips_copy, ..volume.unwrap_or_default() }))
         }
         Some("tmpfs") => {
-            let tmpfs = node.member("tmpfs");
-            let bytes =
-                tmpfs.as_ref().map(|tmpfs| read_optional(tmpfs, "size", |member| member.bytes()));
-            let mode = tmpfs
-                .as_ref()
-                .map(|tmpfs| read_optional(tmpfs, "mode", |member| member.small_number()));
-            let bytes = bytes.transpose()?.flatten().unwrap_or(0);
-            let mode = mode.transpose()?.flatten().unwrap_or(0);
+            let Some(tmpfs) = node.member("tmpfs") else {
+                return Ok(Source::Tmpfs { bytes: 0, mode: 0 });
+            };
+            let bytes = tmpfs.or_default("size", YamlNode::bytes)?;
+            let mode = tmpfs.or_default("mode", YamlNode::small_number)?;
             Ok(Source::Tmpfs { bytes, mode })
         }
         _ => Err(node.type_error("a mapping with a type: bind, volume or tmpfs")),
@@ -357,34 +324,30 @@ fn read_source(node: &YamlNode<'_>, top_level: &TopLevelResources) -> Result<Sou
 /// Returns whether health checks are disabled, including the image's own.
 fn has_no_health_check(node: &YamlNode<'_>) -> Result<bool, ComposeError> {
     let Some(check) = node.member("healthcheck") else { return Ok(false) };
-    let is_off = check.member("disable").map(|flag| flag.boolean()).transpose()?;
+    let is_off = check.or_default("disable", YamlNode::boolean)?;
     let words = check.member("test").filter(|test| !test.is_text());
     let words = words.map(|words| words.texts()).transpose()?.unwrap_or_default();
-    Ok(is_off.unwrap_or(false) || words == ["NONE"])
+    Ok(is_off || words == ["NONE"])
 }
 
 /// Parses a port given as `8080:80`, `80` or a mapping.
 fn read_port(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
-    let invalid_port = || node.type_error("a port such as 8080:80, without an address or a range");
-    let mut has_mesh = true;
-    let text = if node.is_mapping() {
+    let (text, is_mesh) = if node.is_mapping() {
         node.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
-        let text = |name: &str, default: &str| {
-            read_optional(node, name, |member| member.text())
-                .map(|text| text.unwrap_or_else(|| default.to_owned()))
-        };
-        has_mesh = text("mode", "ingress")? == "ingress";
-        let published = text("published", "0")?;
-        let protocol = text("protocol", "tcp")?;
-        format!("{published}:{}/{protocol}", text("target", "")?)
+        let is_mesh = node.optional("mode", YamlNode::text)?.is_none_or(|mode| mode == "ingress");
+        let published = node.optional("published", YamlNode::text)?.unwrap_or_else(|| "0".into());
+        let protocol = node.optional("protocol", YamlNode::text)?.unwrap_or_else(|| "tcp".into());
+        let target = node.or_default("target", YamlNode::text)?;
+        (format!("{published}:{target}/{protocol}"), is_mesh)
     } else {
-        node.text()?
+        (node.text()?, true)
     };
 
-    if has_mesh && !warnings.iter().any(|warning| warning == MESH) {
+    if is_mesh && !warnings.iter().any(|warning| warning == MESH) {
         warnings.push(MESH.to_owned());
     }
 
-    let port = parse_port(&text).map_err(|_| invalid_port())?;
-    Ok(Port { is_mesh: has_mesh, ..port })
+    let port = parse_port(&text)
+        .map_err(|_| node.type_error("a port such as 8080:80, without an address or a range"))?;
+    Ok(Port { is_mesh, ..port })
 }

@@ -38,28 +38,12 @@ impl Networks {
         warnings: &mut Vec<String>,
     ) -> Result<(Network, Vec<Attachment>), ComposeError> {
         if let Some(mode) = service.member("network_mode") {
-            let network = Network::predefined(&mode.text()?);
-            return Ok((
-                network.ok_or_else(|| mode.type_error("host, none or bridge"))?,
-                Vec::new(),
-            ));
+            let network = Network::predefined(&mode.text()?)
+                .ok_or_else(|| mode.type_error("host, none or bridge"))?;
+            return Ok((network, Vec::new()));
         }
 
-        let mut joined = Vec::new();
-        match service.member("networks") {
-            Some(networks) if networks.is_mapping() => {
-                for (name, node) in networks.members()? {
-                    warn_about_ignored_keys(&node, &["aliases"], warnings)?;
-                    let aliases = node.member("aliases").map(|list| list.texts()).transpose()?;
-                    joined.push((name.to_owned(), aliases.unwrap_or_default()));
-                }
-            }
-            Some(networks) => {
-                joined.extend(networks.texts()?.into_iter().map(|name| (name, Vec::new())));
-            }
-            None => {}
-        }
-
+        let mut joined = service.or_default("networks", |list| read_joined(list, warnings))?;
         if joined.is_empty() {
             joined.push((DEFAULT.to_owned(), Vec::new()));
         }
@@ -70,14 +54,15 @@ impl Networks {
         let mut network = Network::default();
         let mut attachments = Vec::new();
         for (network_key, mut aliases) in joined {
-            let name = self.0.get(&network_key).ok_or_else(|| {
-                service
-                    .value_error(format_args!("network {network_key} is not defined in the file"))
-            })?;
+            let Some(name) = self.0.get(&network_key) else {
+                let reason = format!("network {network_key} is not defined in the file");
+                return Err(service.value_error(reason));
+            };
             if let Some(predefined) = Network::predefined(name) {
                 network = predefined;
                 continue;
             }
+
             aliases.push(key.to_owned());
             let attachment = Attachment::parse(name.clone(), aliases);
             attachments.push(attachment.map_err(|error| service.value_error(error))?);
@@ -86,12 +71,28 @@ impl Networks {
     }
 }
 
+/// Returns the key of each network that a service lists, with the service's aliases in it.
+fn read_joined(
+    list: &YamlNode<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(String, Vec<String>)>, ComposeError> {
+    if !list.is_mapping() {
+        return Ok(list.texts()?.into_iter().map(|key| (key, Vec::new())).collect());
+    }
+
+    let mut joined = Vec::new();
+    for (key, node) in list.members()? {
+        warn_about_ignored_keys(&node, &["aliases"], warnings)?;
+        joined.push((key.to_owned(), node.or_default("aliases", YamlNode::texts)?));
+    }
+    Ok(joined)
+}
+
 fn network_name(key: &str, node: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
-    let name_in = |node: &YamlNode<'_>| node.member("name").map(|name| name.text()).transpose();
     // Treat an empty name as missing, because an unset variable expands to an empty string.
-    let name = name_in(node)?.filter(|name| !name.is_empty());
+    let name = node.optional("name", YamlNode::text)?.filter(|name| !name.is_empty());
     if let Some(external) = node.member("external") {
-        let legacy_name = name_in(&external)?;
+        let legacy_name = external.optional("name", YamlNode::text)?;
         if legacy_name.is_some() || external.boolean()? {
             return Ok(legacy_name.or(name).unwrap_or_else(|| key.to_owned()));
         }

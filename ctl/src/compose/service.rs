@@ -84,38 +84,8 @@ pub(super) fn read(
 ) -> Result<StackService, ComposeError> {
     check_service_keys(node, warnings)?;
 
-    let default = Stop::default();
-    let mut task = TaskSpec {
-        command: words(node, "command")?,
-        env: environment(node, context)?,
-        hostname: parse_optional(node, "hostname", Hostname::parse)?,
-        workdir: parse_optional(node, "working_dir", Workdir::parse)?.unwrap_or_default(),
-        stop: Stop {
-            signal: parse_optional(node, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
-            grace_ns: node
-                .member("stop_grace_period")
-                .map(|time| time.duration_ns())
-                .transpose()?
-                .unwrap_or(default.grace_ns),
-        },
-        health: node.member("healthcheck").map(|check| health(&check)).transpose()?.flatten(),
-        ..TaskSpec::default()
-    };
-
-    let mut start = read_image_and_options(key, node, top_level, context, warnings)?;
-    if start.image.is_empty() {
-        // Without an image, the entrypoint is just the start of the command.
-        let entrypoint = std::mem::take(&mut start.entrypoint);
-        task.command.splice(..0, entrypoint);
-        if task.command.is_empty() {
-            return Err(node.type_error("a service with an image or a command"));
-        }
-    }
-    task.set_launch_settings(start).map_err(|error| node.value_error(error))?;
-
-    let extension = node.member("x-coffer");
-    let registry =
-        extension.map(|extension| read_extension(&extension, &mut task)).transpose()?.flatten();
+    let mut task = read_task(key, node, top_level, context, warnings)?;
+    let registry = node.or_default("x-coffer", |extension| read_extension(extension, &mut task))?;
 
     let name = ServiceName::parse(&format!("{}_{key}", context.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| node.value_error(error))?, task);
@@ -136,8 +106,46 @@ pub(super) fn read(
     })
 }
 
-fn words(node: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
-    Ok(node.member(name).map(|member| member.words()).transpose()?.unwrap_or_default())
+fn read_task(
+    key: &str,
+    node: &YamlNode<'_>,
+    top_level: &TopLevelResources,
+    context: &StackContext<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<TaskSpec, ComposeError> {
+    let mut task = TaskSpec {
+        command: node.or_default("command", YamlNode::words)?,
+        env: environment(node, context)?,
+        hostname: parse_optional(node, "hostname", Hostname::parse)?,
+        workdir: parse_optional(node, "working_dir", Workdir::parse)?.unwrap_or_default(),
+        stop: read_stop(node)?,
+        health: node.or_default("healthcheck", health)?,
+        ..TaskSpec::default()
+    };
+
+    let mut start = read_image_and_options(key, node, top_level, context, warnings)?;
+    if start.image.is_empty() {
+        // Without an image, the entrypoint is just the start of the command.
+        let entrypoint = std::mem::take(&mut start.entrypoint);
+        task.command.splice(..0, entrypoint);
+        if task.command.is_empty() {
+            return Err(node.type_error("a service with an image or a command"));
+        }
+    }
+
+    task.set_launch_settings(start).map_err(|error| node.value_error(error))?;
+    Ok(task)
+}
+
+fn read_stop(node: &YamlNode<'_>) -> Result<Stop, ComposeError> {
+    let signal = parse_optional(node, "stop_signal", Signal::parse)?;
+    let grace_ns = node.optional("stop_grace_period", YamlNode::duration_ns)?;
+
+    let default = Stop::default();
+    Ok(Stop {
+        signal: signal.unwrap_or(default.signal),
+        grace_ns: grace_ns.unwrap_or(default.grace_ns),
+    })
 }
 
 /// Parses a service's image and container options. For a service without an image, only the
@@ -149,13 +157,10 @@ fn read_image_and_options(
     context: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<LaunchSettings, ComposeError> {
-    let text = |name: &str| {
-        Ok(node.member(name).map(|member| member.text()).transpose()?.unwrap_or_default())
-    };
     let mut start = LaunchSettings {
-        image: text("image")?,
-        entrypoint: words(node, "entrypoint")?,
-        user: text("user")?,
+        image: node.or_default("image", YamlNode::text)?,
+        entrypoint: node.or_default("entrypoint", YamlNode::words)?,
+        user: node.or_default("user", YamlNode::text)?,
         ..LaunchSettings::default()
     };
 
@@ -165,17 +170,17 @@ fn read_image_and_options(
         if let Some(resources) = &resources {
             options.limits = container::read_resources(resources)?.0;
         }
+
         let reserved = resources.and_then(|resources| resources.member("reservations"));
         let image_only = container::KEYS.iter().find_map(|name| node.member(name)).or(reserved);
         if let Some(member) = image_only {
-            let path = member.path().to_owned();
-            let instead = "it only applies to services with an image";
-            return Err(ComposeError::Unsupported { path, instead });
+            return Err(member.unsupported_error("it only applies to services with an image"));
         }
-        let ignored = |member: YamlNode<'_>| {
-            format!("{} is ignored: commands use the node's network", member.path())
-        };
-        warnings.extend(node.member("networks").map(ignored));
+
+        if let Some(networks) = node.member("networks") {
+            let path = networks.path();
+            warnings.push(format!("{path} is ignored: commands use the node's network"));
+        }
     } else {
         *options = container::read(node, top_level, context, warnings)?;
         (options.network, options.networks) =
@@ -202,7 +207,7 @@ fn check_service_keys(node: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result
     for (name, member) in node.members()? {
         let unsupported = UNSUPPORTED.iter().find(|(names, _)| names.contains(&name));
         if let Some((_, instead)) = unsupported {
-            return Err(ComposeError::Unsupported { path: member.path().to_owned(), instead });
+            return Err(member.unsupported_error(instead));
         }
         if IGNORED.contains(&name) {
             warnings.push(format!("{} is ignored", member.path()));
@@ -223,16 +228,12 @@ fn environment(
     let mut pairs = Vec::new();
     if let Some(files) = node.member("env_file") {
         for file in files.texts()? {
-            let result = environment::read(Path::new(&file));
-            pairs.extend(result.map_err(|error| {
-                let path = files.path().to_owned();
-                ComposeError::Refused { path, reason: error.to_string() }
-            })?);
+            let variables = environment::read(Path::new(&file));
+            pairs.extend(variables.map_err(|error| files.value_error(error))?);
         }
     }
-    if let Some(environment) = node.member("environment") {
-        pairs.extend(environment.pairs()?);
-    }
+    pairs.extend(node.or_default("environment", YamlNode::pairs)?);
+
     let mut env = environment::resolve(pairs, context.variables);
     // Sort the variables, so that merely reordering them in the file does not change the spec and
     // restart every task.
@@ -251,30 +252,16 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         "disable",
     ])?;
 
-    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
-    let is_off = node.member("disable").map(|flag| flag.boolean()).transpose()?.unwrap_or(false);
-    let shell_command = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
+    let is_off = node.or_default("disable", YamlNode::boolean)?;
     let test = match node.member("test") {
-        Some(line) if line.is_text() => shell_command(line.text()?),
-        Some(words) => {
-            let mut words = words.texts()?;
-            let kind = if words.is_empty() { String::new() } else { words.remove(0) };
-            match (kind.as_str(), words.first()) {
-                ("NONE", None) => return Ok(None),
-                ("CMD", Some(_)) => words,
-                ("CMD-SHELL", Some(line)) => shell_command(line.clone()),
-                _ => return Err(node.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
-            }
-        }
-        None => Vec::new(),
+        Some(test) => health_command(node, &test)?,
+        None => Some(Vec::new()),
     };
+    let Some(test) = test.filter(|_| !is_off) else { return Ok(None) };
 
-    if is_off {
-        return Ok(None);
-    }
-
+    let time = |name| node.optional(name, YamlNode::duration_ns);
     let default = Health::new(test);
-    let retries = node.member("retries").map(|retries| retries.small_number()).transpose()?;
+    let retries = node.optional("retries", YamlNode::small_number)?;
     Ok(Some(Health {
         interval_ns: time("interval")?.unwrap_or(default.interval_ns),
         timeout_ns: time("timeout")?.unwrap_or(default.timeout_ns),
@@ -283,6 +270,24 @@ fn health(node: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
         start_interval_ns: time("start_interval")?.unwrap_or(default.start_interval_ns),
         ..default
     }))
+}
+
+/// Parses the `test` of a health check. Returns `None` for `NONE`.
+fn health_command(
+    check: &YamlNode<'_>,
+    test: &YamlNode<'_>,
+) -> Result<Option<Vec<String>>, ComposeError> {
+    let shell_command = |line| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
+    if test.is_text() {
+        return Ok(Some(shell_command(test.text()?)));
+    }
+
+    match test.texts()?.as_slice() {
+        [kind] if kind == "NONE" => Ok(None),
+        [kind, words @ ..] if kind == "CMD" && !words.is_empty() => Ok(Some(words.to_vec())),
+        [kind, line, ..] if kind == "CMD-SHELL" => Ok(Some(shell_command(line.clone()))),
+        _ => Err(check.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
+    }
 }
 
 fn read_deploy(
@@ -304,22 +309,17 @@ fn read_deploy(
     ])?;
 
     spec.labels = checked_labels(node.member("labels"), stack)?;
-    let mode = node.member("mode");
-    let mode = mode.map(|mode| mode.word("replicated, global, replicated-job or global-job"));
-    spec.mode = mode.transpose()?.unwrap_or_default();
+    spec.mode = node
+        .or_default("mode", |mode| mode.word("replicated, global, replicated-job or global-job"))?;
 
-    let replicas = node.member("replicas");
-    if spec.is_global() && replicas.is_some() {
+    if spec.is_global() && node.member("replicas").is_some() {
         return Err(node.type_error("specified without replicas when its mode is global"));
     }
-    let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
+    let replicas = node.optional("replicas", YamlNode::number)?.unwrap_or(1);
     spec.replicas = if spec.is_global() { 0 } else { replicas };
 
-    let rules = |name: &str| {
-        node.member(name).map(|rules| read_rules(&rules)).transpose().map(Option::unwrap_or_default)
-    };
-    spec.update = rules("update_config")?;
-    spec.rollback = rules("rollback_config")?;
+    spec.update = node.or_default("update_config", read_rules)?;
+    spec.rollback = node.or_default("rollback_config", read_rules)?;
     if let Some(policy) = node.member("restart_policy") {
         spec.restart = read_restart_policy(&policy)?;
     }
@@ -340,22 +340,20 @@ fn read_rules(node: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
         "order",
     ])?;
 
-    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
-    let action = node.member("failure_action");
-    let action = action.map(|action| action.word("pause, continue or rollback")).transpose()?;
-    let order = node.member("order");
-    let order = order.map(|order| order.word("stop-first or start-first")).transpose()?;
-    let ratio = node.member("max_failure_ratio").map(|ratio| ratio.permille()).transpose()?;
-    let parallelism = node.member("parallelism").map(|number| number.number()).transpose()?;
+    let on_failure =
+        node.or_default("failure_action", |action| action.word("pause, continue or rollback"))?;
+    let order = node.or_default("order", |order| order.word("stop-first or start-first"))?;
+    let ratio = node.optional("max_failure_ratio", YamlNode::permille)?;
+    let parallelism = node.optional("parallelism", YamlNode::number)?;
 
     let default = UpdateRules::default();
     Ok(UpdateRules {
         parallelism: parallelism.unwrap_or(default.parallelism),
-        delay_ns: time("delay")?.unwrap_or(default.delay_ns),
-        monitor_ns: time("monitor")?.unwrap_or(default.monitor_ns),
+        delay_ns: node.optional("delay", YamlNode::duration_ns)?.unwrap_or(default.delay_ns),
+        monitor_ns: node.optional("monitor", YamlNode::duration_ns)?.unwrap_or(default.monitor_ns),
         failures_permille: ratio.unwrap_or(default.failures_permille),
-        on_failure: action.unwrap_or_default(),
-        order: order.unwrap_or_default(),
+        on_failure,
+        order,
     })
 }
 
@@ -377,35 +375,36 @@ fn read_short_restart(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError
 
 fn read_restart_policy(node: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     node.check_keys(&["condition", "delay", "max_attempts", "window"])?;
-    let time = |name: &str| node.member(name).map(|time| time.duration_ns()).transpose();
-    let condition = node.member("condition");
-    let condition = condition.map(|member| member.word("none, on-failure or any")).transpose()?;
-    let attempts = node.member("max_attempts").map(|number| number.small_number()).transpose()?;
+
+    let condition = node.optional("condition", |member| member.word("none, on-failure or any"))?;
+    let attempts = node.optional("max_attempts", YamlNode::small_number)?;
+
     let default = RestartPolicy::default();
     Ok(RestartPolicy {
         condition: condition.unwrap_or(default.condition),
-        delay_ns: time("delay")?.unwrap_or(default.delay_ns),
+        delay_ns: node.optional("delay", YamlNode::duration_ns)?.unwrap_or(default.delay_ns),
         attempts_max: attempts.unwrap_or(default.attempts_max),
-        window_ns: time("window")?.unwrap_or(default.window_ns),
+        window_ns: node.optional("window", YamlNode::duration_ns)?.unwrap_or(default.window_ns),
     })
 }
 
 fn read_placement(node: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
     node.check_keys(&["constraints", "preferences", "max_replicas_per_node"])?;
-    let max = node.member("max_replicas_per_node").map(|max| max.number()).transpose()?;
-    let constraints = node.member("constraints").map(|list| list.texts()).transpose()?;
+    let max_per_node = node.or_default("max_replicas_per_node", YamlNode::number)?;
+    let constraints = node.or_default("constraints", YamlNode::texts)?;
+
     let mut preferences = Vec::new();
-    let spreads = node.member("preferences").map(|list| list.list()).transpose()?;
-    for preference in spreads.unwrap_or_default() {
+    for preference in node.or_default("preferences", YamlNode::list)? {
         preference.check_keys(&["spread"])?;
         let spread = preference
             .member("spread")
             .ok_or_else(|| preference.type_error("a mapping with 'spread'"))?;
         preferences.push(format!("spread={}", spread.text()?));
     }
-    let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
-    let placement = placement.map_err(|error| node.value_error(error))?;
-    spec.placement = Placement { max_per_node: max.unwrap_or(0), ..placement };
+
+    let placement =
+        Placement::parse(&constraints, &preferences).map_err(|error| node.value_error(error))?;
+    spec.placement = Placement { max_per_node, ..placement };
     Ok(())
 }
 
@@ -416,11 +415,10 @@ fn read_extension(
 ) -> Result<Option<GrantRequest>, ComposeError> {
     node.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret", "certs"])?;
 
-    let update = node.member("secret_update");
-    let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
+    let update =
+        node.or_default("secret_update", |update| update.word("live, restart or pinned"))?;
     let signal = parse_optional(node, "secret_signal", Signal::parse)?;
-    task.follow =
-        Follow::new(update.unwrap_or_default(), signal).map_err(|error| node.value_error(error))?;
+    task.follow = Follow::new(update, signal).map_err(|error| node.value_error(error))?;
 
     if let Some(isolation) = node.member("isolation") {
         task.delivery = isolation.word("shared, strict or memory")?;
@@ -431,12 +429,11 @@ fn read_extension(
         task.certificates.sort_by(|a, b| a.target.cmp(&b.target));
     }
 
-    let registry = node.member("registry_secret").map(|secret| {
-        // The registry secret is not mounted, so it is referenced by its name in the cluster rather
-        // than by a key in the Compose file.
+    // The registry secret is not mounted, so it is referenced by its name in the cluster rather
+    // than by a key in the Compose file.
+    node.optional("registry_secret", |secret| {
         grant::parse(&secret.text()?).map_err(|_| secret.type_error("the name of a secret"))
-    });
-    registry.transpose()
+    })
 }
 
 /// Parses a certificate, given as a `--cert` value or as a mapping with the same fields.
@@ -459,52 +456,56 @@ fn grants(
     node: &YamlNode<'_>,
     declared: &[StackValue],
 ) -> Result<Vec<GrantRequest>, ComposeError> {
-    let Some(list) = node.member(&format!("{class}s")) else { return Ok(Vec::new()) };
-    let parse_grant = |node: &YamlNode<'_>| {
-        let text = |name: &str| node.member(name).map(|member| member.text()).transpose();
-        let key = if node.is_text() {
-            node.text()?
-        } else {
-            node.check_keys(&["source", "target", "uid", "gid", "mode", "field"])?;
-            text("source")?.ok_or_else(|| node.type_error("a mapping with a source"))?
-        };
+    let mut grants = Vec::new();
+    for entry in node.or_default(&format!("{class}s"), YamlNode::list)? {
+        grants.push(read_grant(class, &entry, declared)?);
+    }
 
-        let definition = declared.iter().find(|value| value.key == key);
-        let value = definition.ok_or_else(|| {
-            let path = node.path().to_owned();
-            ComposeError::Undefined { path, class, name: key.clone() }
-        })?;
-
-        let mode = node.member("mode").map(|mode| {
-            if mode.is_text() {
-                parse_mode(&mode.text()?).map_err(|_| mode.type_error("a mode such as 0440"))
-            } else {
-                mode.small_number()
-            }
-        });
-        let field =
-            node.member("field").map(|member| member.parse_with(FieldName::parse)).transpose()?;
-        let target = match (text("target")?, &field) {
-            (None, Some(field)) => {
-                grant::default_field_target(field).map_err(|error| node.value_error(error))?
-            }
-            (target, _) => target.unwrap_or_else(|| grant::last_segment(&key)),
-        };
-
-        Ok(GrantRequest {
-            is_delivery_only: false,
-            source: value.name.clone(),
-            target,
-            field,
-            uid: text("uid")?.unwrap_or_default(),
-            gid: text("gid")?.unwrap_or_default(),
-            mode: mode.transpose()?.unwrap_or(MODE_DEFAULT),
-            version: String::new(),
-            variable: None,
-        })
-    };
-
-    let mut grants: Vec<_> = list.list()?.iter().map(parse_grant).collect::<Result<_, _>>()?;
     grants.sort_by(|a, b| (&a.source, &a.target).cmp(&(&b.source, &b.target)));
     Ok(grants)
+}
+
+fn read_grant(
+    class: Class,
+    node: &YamlNode<'_>,
+    declared: &[StackValue],
+) -> Result<GrantRequest, ComposeError> {
+    let key = if node.is_text() {
+        node.text()?
+    } else {
+        node.check_keys(&["source", "target", "uid", "gid", "mode", "field"])?;
+        let source = node.optional("source", YamlNode::text)?;
+        source.ok_or_else(|| node.type_error("a mapping with a source"))?
+    };
+    let Some(value) = declared.iter().find(|value| value.key == key) else {
+        return Err(ComposeError::Undefined { path: node.path().to_owned(), class, name: key });
+    };
+
+    let field = node.optional("field", |field| field.parse_with(FieldName::parse))?;
+    let target = match (node.optional("target", YamlNode::text)?, &field) {
+        (Some(target), _) => target,
+        (None, Some(field)) => {
+            grant::default_field_target(field).map_err(|error| node.value_error(error))?
+        }
+        (None, None) => grant::last_segment(&key),
+    };
+
+    Ok(GrantRequest {
+        is_delivery_only: false,
+        source: value.name.clone(),
+        target,
+        field,
+        uid: node.or_default("uid", YamlNode::text)?,
+        gid: node.or_default("gid", YamlNode::text)?,
+        mode: node.optional("mode", read_mode)?.unwrap_or(MODE_DEFAULT),
+        version: String::new(),
+        variable: None,
+    })
+}
+
+fn read_mode(node: &YamlNode<'_>) -> Result<u32, ComposeError> {
+    if !node.is_text() {
+        return node.small_number();
+    }
+    parse_mode(&node.text()?).map_err(|_| node.type_error("a mode such as 0440"))
 }

@@ -1,11 +1,13 @@
 //! Typed access to the nodes of a Compose document. Errors include the path to the node.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use coffer_core::service::Keyword;
 use serde_json::Value;
 
 use crate::args::{Words, parse_bytes, parse_duration, parse_ratio, parse_words};
+use crate::environment::parse_variable;
 
 /// An error in a Compose file. Messages never include secret values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +61,24 @@ impl<'a> YamlNode<'a> {
     pub(super) fn member(&self, name: &str) -> Option<Self> {
         let value = self.value.get(name).filter(|value| !value.is_null())?;
         Some(self.child(name, value))
+    }
+
+    /// Parses the named member with `parse`, or returns `None` if it is missing or null.
+    pub(super) fn optional<T>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&Self) -> Result<T, ComposeError>,
+    ) -> Result<Option<T>, ComposeError> {
+        self.member(name).as_ref().map(parse).transpose()
+    }
+
+    /// Like `optional`, but a missing member has its type's default value.
+    pub(super) fn or_default<T: Default>(
+        &self,
+        name: &str,
+        parse: impl FnOnce(&Self) -> Result<T, ComposeError>,
+    ) -> Result<T, ComposeError> {
+        Ok(self.optional(name, parse)?.unwrap_or_default())
     }
 
     /// Returns all members except `x-` extensions.
@@ -153,6 +173,10 @@ impl<'a> YamlNode<'a> {
         ComposeError::Refused { path: self.path().to_owned(), reason: reason.to_string() }
     }
 
+    pub(super) fn unsupported_error(&self, instead: &'static str) -> ComposeError {
+        ComposeError::Unsupported { path: self.path().to_owned(), instead }
+    }
+
     pub(super) fn list(&self) -> Result<Vec<Self>, ComposeError> {
         let list = self.value.as_array().ok_or_else(|| self.type_error("a list"))?;
         let node = |(index, value)| self.child(&format!("[{index}]"), value);
@@ -179,19 +203,16 @@ impl<'a> YamlNode<'a> {
     /// Parses a mapping or a list of `NAME=VALUE` entries.
     pub(super) fn pairs(&self) -> Result<Vec<(String, Option<String>)>, ComposeError> {
         if self.value.is_array() {
-            let pair = |text: String| match text.split_once('=') {
-                Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-                None => (text, None),
-            };
-            return Ok(self.texts()?.into_iter().map(pair).collect());
+            return Ok(self.texts()?.iter().map(|text| parse_variable(text)).collect());
         }
+
         let members =
             self.value.as_object().ok_or_else(|| self.type_error("a mapping or a list"))?;
-        let pair = |(name, value): (&String, &'a Value)| {
-            let node = self.child(name, value);
-            let value = (!value.is_null()).then(|| node.text()).transpose()?;
-            Ok((name.clone(), value))
-        };
-        members.iter().map(pair).collect()
+        members.keys().map(|name| Ok((name.clone(), self.optional(name, Self::text)?))).collect()
+    }
+
+    /// Like `pairs`, but a name without a value maps to an empty string.
+    pub(super) fn text_map(&self) -> Result<BTreeMap<String, String>, ComposeError> {
+        Ok(self.pairs()?.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
     }
 }
