@@ -26,26 +26,28 @@ pub(crate) enum EnvFileError {
 /// is everything after the `=`, including quotes and spaces.
 pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
     let file = path.display().to_string();
-    let text = read_text(path).map_err(|error| {
-        let reason = os_error(&error);
-        EnvFileError::Unreadable { file: file.clone(), reason }
+    let text = read_text(path).map_err(|error| EnvFileError::Unreadable {
+        file: file.clone(),
+        reason: os_error(&error),
     })?;
     if text.len() > ENV_FILE_BYTES_MAX {
         return Err(EnvFileError::TooLarge(file));
     }
 
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-    let lines = text.lines().map(str::trim_start).zip(1..);
-    lines
-        .filter(|(text, _)| !text.is_empty() && !text.starts_with('#'))
-        .map(|(text, line)| {
-            let variable = parse_variable(text);
-            let is_name = !variable.0.is_empty() && !variable.0.contains(char::is_whitespace);
-            is_name
-                .then_some(variable)
-                .ok_or_else(|| EnvFileError::Name { file: file.clone(), line })
-        })
-        .collect()
+    let mut variables = Vec::new();
+    for (text, line) in text.lines().map(str::trim_start).zip(1..) {
+        if text.is_empty() || text.starts_with('#') {
+            continue;
+        }
+
+        let (name, value) = parse_variable(text);
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            return Err(EnvFileError::Name { file, line });
+        }
+        variables.push((name, value));
+    }
+    Ok(variables)
 }
 
 /// Reads at most one byte past the limit, which is enough to detect an oversized file.

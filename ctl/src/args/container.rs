@@ -240,12 +240,8 @@ fn attach_networks(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
         match network {
             NetworkArg::Predefined(network) => options.network = network,
             NetworkArg::Named(attachment) => {
-                replace(
-                    &mut options.networks,
-                    vec![attachment],
-                    |attachment| attachment.network.clone(),
-                    &[],
-                );
+                options.networks.retain(|existing| existing.network != attachment.network);
+                options.networks.push(attachment);
             }
         }
     }
@@ -274,44 +270,35 @@ impl ContainerArgs {
     }
 }
 
+/// Removes the elements whose key is in `removals` or `additions`, and appends `additions`.
 fn replace<T, K: PartialEq>(
     list: &mut Vec<T>,
     additions: Vec<T>,
     key: impl Fn(&T) -> K,
     removals: &[K],
 ) {
-    let should_remove = |element: &T| {
+    list.retain(|element| {
         let element_key = key(element);
-        removals.contains(&element_key) || additions.iter().any(|added| key(added) == element_key)
-    };
-    list.retain(|element| !should_remove(element));
+        !removals.contains(&element_key) && additions.iter().all(|added| key(added) != element_key)
+    });
     list.extend(additions);
 }
 
 impl ChangeContainerArgs {
     /// Applies removals before additions, so that one command can replace an entry.
     pub(crate) fn apply(self, options: &mut ContainerOptions) -> Result<(), LabelsError> {
-        let groups = &mut options.privileges.groups;
         let dns = &mut options.dns;
-        for (texts, additions, removals) in [
-            (groups, self.group_add, self.group_rm),
-            (&mut dns.hosts, self.host_add, self.host_rm),
-            (&mut dns.servers, self.dns_add, self.dns_rm),
-            (&mut dns.search, self.dns_search_add, self.dns_search_rm),
-            (&mut dns.options, self.dns_option_add, self.dns_option_rm),
-        ] {
-            texts.retain(|existing| !removals.contains(existing) && !additions.contains(existing));
-            texts.extend(additions);
-        }
+        replace(&mut dns.hosts, self.host_add, String::clone, &self.host_rm);
+        replace(&mut dns.servers, self.dns_add, String::clone, &self.dns_rm);
+        replace(&mut dns.search, self.dns_search_add, String::clone, &self.dns_search_rm);
+        replace(&mut dns.options, self.dns_option_add, String::clone, &self.dns_option_rm);
+        replace(&mut options.privileges.groups, self.group_add, String::clone, &self.group_rm);
 
         let mut labels = options.labels.as_map().clone();
-        for (pairs, additions, removals) in [
-            (&mut labels, self.container_label_add, self.container_label_rm),
-            (&mut options.sysctls, self.sysctl_add, self.sysctl_rm),
-        ] {
-            pairs.retain(|key, _| !removals.contains(key));
-            pairs.extend(additions);
-        }
+        labels.retain(|key, _| !self.container_label_rm.contains(key));
+        labels.extend(self.container_label_add);
+        options.sysctls.retain(|key, _| !self.sysctl_rm.contains(key));
+        options.sysctls.extend(self.sysctl_add);
         options.labels = Labels::parse(labels)?;
 
         let mounts = &mut options.mounts;
@@ -319,20 +306,14 @@ impl ChangeContainerArgs {
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
 
-        let should_remove = |existing: &Port| {
-            let has_same_target =
-                |port: &Port| (port.protocol, port.target) == (existing.protocol, existing.target);
-            self.publish_rm.iter().any(has_same_target)
-                || self.publish_add.iter().any(|port| {
-                    let has_same_host_port =
-                        port.published > 0 && port.published == existing.published;
-                    port.protocol == existing.protocol
-                        && (has_same_host_port
-                            || (port.target, port.published)
-                                == (existing.target, existing.published))
-                })
-        };
-        options.ports.retain(|existing| !should_remove(existing));
+        for removed in &self.publish_rm {
+            options
+                .ports
+                .retain(|port| port.protocol != removed.protocol || port.target != removed.target);
+        }
+        options
+            .ports
+            .retain(|port| !self.publish_add.iter().any(|added| supersedes(*added, *port)));
         options.ports.extend(self.publish_add);
 
         options.networks.retain(|attachment| !self.network_rm.contains(&attachment.network));
@@ -344,6 +325,13 @@ impl ChangeContainerArgs {
         self.shared.apply(options);
         Ok(())
     }
+}
+
+/// Returns whether both use the same host port, or leave it open for the same target.
+fn supersedes(added: Port, existing: Port) -> bool {
+    added.protocol == existing.protocol
+        && added.published == existing.published
+        && (added.published > 0 || added.target == existing.target)
 }
 
 #[cfg(test)]

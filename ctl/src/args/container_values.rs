@@ -114,7 +114,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     for field in split_fields(text) {
         read_field(&mut parsed, &field)?;
     }
-    let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = parsed;
+    let MountFields { kind, source, target, is_read_only, propagation, volume, .. } = parsed;
 
     if target.is_empty() {
         return Err(ValueError::TargetMissing);
@@ -136,8 +136,8 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
         "bind" if source.is_empty() => return Err(ValueError::PathMissing),
         "bind" => Source::Bind { path: source, propagation: propagation.unwrap_or_default() },
         "volume" => {
-            (volume.name, volume.labels) = (source, Labels::parse(parsed.volume_labels)?);
-            Source::Volume(volume)
+            let labels = Labels::parse(parsed.volume_labels)?;
+            Source::Volume(Volume { name: source, labels, ..volume })
         }
         "tmpfs" if !source.is_empty() => return Err(wrong_kind("source", "bind or volume")),
         "tmpfs" => {
@@ -154,33 +154,34 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
         Some((key, value)) => (key.to_lowercase(), Some(value)),
         None => (field.to_lowercase(), None),
     };
-    match key.as_str() {
-        "readonly" | "ro" => {
-            parsed.is_read_only = parse_bool(&key, value)?;
-            return Ok(());
-        }
-        "volume-nocopy" => {
-            (parsed.volume.skips_copy, parsed.has_volume_options) =
-                (parse_bool(&key, value)?, true);
-            return Ok(());
-        }
-        _ => {}
+    parsed.has_volume_options |= key.starts_with("volume-");
+
+    // These flags need no value.
+    if key == "readonly" || key == "ro" {
+        parsed.is_read_only = parse_bool(&key, value)?;
+        return Ok(());
+    }
+    if key == "volume-nocopy" {
+        parsed.volume.skips_copy = parse_bool(&key, value)?;
+        return Ok(());
     }
 
     let value = value.ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
     let invalid_value = || ValueError::Value { key: key.clone(), value: value.to_owned() };
-    let tmpfs = parsed.tmpfs.unwrap_or_default();
     match key.as_str() {
         "type" => parsed.kind = Some(value.to_lowercase()),
         "source" | "src" => value.clone_into(&mut parsed.source),
         "target" | "dst" | "destination" => value.clone_into(&mut parsed.target),
         "bind-propagation" => parsed.propagation = Some(value.to_owned()),
         "tmpfs-size" => {
-            parsed.tmpfs = Some((parse_bytes(value).map_err(|_| invalid_value())?, tmpfs.1));
+            let (bytes, _) = parsed.tmpfs.get_or_insert_default();
+            *bytes = parse_bytes(value).map_err(|_| invalid_value())?;
         }
         "tmpfs-mode" => {
-            let mode = u32::from_str_radix(value, 8).ok().or_else(|| parse_mode(value).ok());
-            parsed.tmpfs = Some((tmpfs.0, mode.ok_or_else(invalid_value)?));
+            let (_, mode) = parsed.tmpfs.get_or_insert_default();
+            *mode = u32::from_str_radix(value, 8)
+                .or_else(|_| parse_mode(value))
+                .map_err(|_| invalid_value())?;
         }
         "volume-driver" => value.clone_into(&mut parsed.volume.driver),
         "volume-label" | "volume-opt" => {
@@ -189,13 +190,8 @@ fn read_field(parsed: &mut MountFields, field: &str) -> Result<(), ValueError> {
             let pairs = if key == "volume-opt" { &mut volume.options } else { volume_labels };
             pairs.insert(name, setting);
         }
-        _ => {
-            let field = field.to_owned();
-            return Err(ValueError::UnknownField { key, field });
-        }
+        _ => return Err(ValueError::UnknownField { key, field: field.to_owned() }),
     }
-
-    parsed.has_volume_options |= key.starts_with("volume-");
     Ok(())
 }
 
@@ -213,19 +209,16 @@ pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
 
     let mut port = Port { protocol: Protocol::Tcp, target: 0, published: 0, is_mesh: false };
     for field in text.split(',') {
-        let pair = field.split_once('=');
-        let (key, value) = pair.ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
-        match key.to_lowercase().as_str() {
+        let (key, value) =
+            field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))?;
+        let key = key.to_lowercase();
+        match key.as_str() {
             "target" => port.target = number(value)?,
             "published" => port.published = number(value)?,
             "protocol" => port.protocol = parse_protocol(value)?,
             "mode" if value == "host" => {}
             "mode" => return Err(ValueError::Ingress),
-            key => {
-                let key = key.to_owned();
-                let field = field.to_owned();
-                return Err(ValueError::UnknownField { key, field });
-            }
+            _ => return Err(ValueError::UnknownField { key, field: field.to_owned() }),
         }
     }
 

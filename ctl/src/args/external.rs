@@ -37,14 +37,14 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
         return Ok(ExternalCa { url: None, certificate: None });
     }
 
-    let mut protocol = None;
+    let mut has_protocol = false;
     let mut url = None;
     let mut certificate = None;
     for field in text.split(',') {
         let pair = field.split_once('=');
         let (key, value) = pair.ok_or_else(|| ExternalCaError::Field(field.to_owned()))?;
         match key.to_ascii_lowercase().as_str() {
-            "protocol" if value.eq_ignore_ascii_case("cfssl") => protocol = Some(()),
+            "protocol" if value.eq_ignore_ascii_case("cfssl") => has_protocol = true,
             "protocol" => return Err(ExternalCaError::Protocol(value.to_owned())),
             "url" => url = Some(value.to_owned()),
             "cacert" => certificate = Some(PathBuf::from(value)),
@@ -52,8 +52,12 @@ pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> 
         }
     }
 
-    protocol.ok_or(ExternalCaError::NoProtocol)?;
-    let url = Some(url.ok_or(ExternalCaError::NoUrl)?);
+    if !has_protocol {
+        return Err(ExternalCaError::NoProtocol);
+    }
+    if url.is_none() {
+        return Err(ExternalCaError::NoUrl);
+    }
     Ok(ExternalCa { url, certificate })
 }
 
