@@ -124,31 +124,24 @@ impl Progress {
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
 
-        let rollback = service.update.as_ref().filter(|update| {
-            let is_rollback = (update.cause, update.progress) == (Cause::Rollback, Stage::Running);
-            is_rollback && update.message != self.rollback
-        });
-        if let Some(update) = rollback {
+        if let Some(update) = &service.update
+            && (update.cause, update.progress) == (Cause::Rollback, Stage::Running)
+            && update.message != self.rollback
+        {
             self.rollback.clone_from(&update.message);
             lines.push(format!("rollback: {}", update.message));
         }
 
         let desired = service.desired_tasks;
         for (slot, error) in latest_errors(tasks) {
-            let is_new = self.errors.insert(slot.clone(), error.clone()).as_ref() != Some(&error);
-            lines.extend(is_new.then(|| format!("{slot}/{desired}: {error}")));
+            if self.errors.get(&slot) != Some(&error) {
+                lines.push(format!("{slot}/{desired}: {error}"));
+                self.errors.insert(slot, error);
+            }
         }
 
-        // A task that completed successfully counts as running, unless the service's policy is to
-        // always restart its tasks.
-        let can_complete = service.spec.restart.condition != RestartCondition::Always;
-        let is_up = |task: &&Task| {
-            let is_running =
-                task.current() == TaskState::Running && task.desired() == TaskState::Running;
-            !task.is_outdated
-                && (is_running || (can_complete && task.current() == TaskState::Complete))
-        };
-        let ready: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::slot_or_node).collect();
+        let up = tasks.iter().filter(|task| is_up(service, task));
+        let ready: BTreeSet<String> = up.map(Task::slot_or_node).collect();
         let ready = u64::try_from(ready.len()).unwrap_or(u64::MAX).min(desired);
         let ready = service.job.map_or(ready, |job| job.completed);
         self.is_complete = ready == desired && service.job.is_none();
@@ -157,7 +150,9 @@ impl Progress {
         let blocker = if self.is_complete { "" } else { &service.blocker };
         if self.blocker != *blocker {
             blocker.clone_into(&mut self.blocker);
-            lines.extend(Some(self.blocker.clone()).filter(|message| !message.is_empty()));
+            if !blocker.is_empty() {
+                lines.push(blocker.to_owned());
+            }
         }
 
         if self.counted.replace((ready, desired)) == Some((ready, desired)) {
@@ -172,6 +167,17 @@ impl Progress {
                 .push(format!("verify: Waiting {secs} seconds to verify that tasks are stable..."));
         }
         lines
+    }
+}
+
+/// Returns whether a task counts as running. One that completed successfully does, unless the
+/// service's policy is to always restart its tasks.
+fn is_up(service: &Service, task: &Task) -> bool {
+    match task.current() {
+        _ if task.is_outdated => false,
+        TaskState::Running => task.desired() == TaskState::Running,
+        TaskState::Complete => service.spec.restart.condition != RestartCondition::Always,
+        _ => false,
     }
 }
 

@@ -58,23 +58,20 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     // so it is not a real position.
     let mut last = span.after.filter(|after| *after > 0);
     loop {
-        let next = match newest {
-            None => events.next().await.map_err(explain_out_of_range)?,
-            Some(_) => match timeout(EVENTS_IDLE_TIMEOUT, events.next()).await {
-                Ok(next) => next.map_err(explain_out_of_range)?,
-                Err(_) => return Ok(()),
-            },
+        let next = if args.no_follow {
+            // A stream that goes idle has no more past events.
+            timeout(EVENTS_IDLE_TIMEOUT, events.next()).await.unwrap_or(Ok(None))
+        } else {
+            events.next().await
         };
-        let event = match (next, newest) {
-            (Some(event), None) => event,
-            (Some(event), Some(newest)) if event.index <= newest => event,
-            (None, None) if !span.is_over(clock::now_ns()) => {
-                return Err(stream_ended_error(last).into());
+        let Some(event) = next.map_err(explain_out_of_range)? else {
+            if args.no_follow || span.is_over(clock::now_ns()) {
+                return Ok(());
             }
-            (None, None) | (_, Some(_)) => return Ok(()),
+            return Err(stream_ended_error(last).into());
         };
 
-        if span.is_over(event.at) {
+        if newest.is_some_and(|newest| event.index > newest) || span.is_over(event.at) {
             return Ok(());
         }
 

@@ -140,9 +140,9 @@ fn placeholder_tasks(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let mut occupied = BTreeSet::new();
     for task in tasks {
         let is_newest = seen.insert(task.slot);
-        let is_last = !task.is_outdated && spec.restart.condition.is_final_state(task.current());
-        let is_done = task.desired() == TaskState::Complete && !task.is_outdated;
-        if !task.desired().has_ended() || is_done || is_newest && is_last {
+        let is_final = is_newest && spec.restart.condition.is_final_state(task.current());
+        let is_done = !task.is_outdated && (is_final || task.desired() == TaskState::Complete);
+        if is_done || !task.desired().has_ended() {
             occupied.insert(task.slot);
         }
     }
@@ -180,26 +180,24 @@ struct RowStyle {
 /// the older ones from newest to oldest.
 fn task_rows(mut tasks: Vec<Task>, style: &RowStyle) -> Vec<Row> {
     tasks.sort_by(|a, b| {
-        let order = |task: &Task| {
-            (
-                task.slot,
-                task.slot_or_node(),
-                task.desired() > TaskState::Complete,
-                Reverse(task.status_at),
-            )
-        };
         natural_order::compare(&a.service_name, &b.service_name)
-            .then_with(|| order(a).cmp(&order(b)))
+            .then_with(|| order_in_service(a).cmp(&order_in_service(b)))
     });
 
-    let mut last = None;
-    let rows = tasks.into_iter().map(|task| {
+    let mut rows = Vec::new();
+    let mut previous_name = String::new();
+    for task in tasks {
         let name = format!("{}.{}", task.service_name, task.slot_or_node());
-        let is_repeat = last.replace(name.clone()).as_ref() == Some(&name);
-        let indent = if is_repeat && style.indent { " \\_ " } else { "" };
-        row(&task, format!("{indent}{name}"), style)
-    });
-    rows.collect()
+        let indent = if style.indent && name == previous_name { " \\_ " } else { "" };
+        rows.push(row(&task, format!("{indent}{name}"), style));
+        previous_name = name;
+    }
+    rows
+}
+
+fn order_in_service(task: &Task) -> impl Ord {
+    let is_retired = task.desired() > TaskState::Complete;
+    (task.slot, task.slot_or_node(), is_retired, Reverse(task.status_at))
 }
 
 fn row(task: &Task, name: String, style: &RowStyle) -> Row {
@@ -207,20 +205,18 @@ fn row(task: &Task, name: String, style: &RowStyle) -> Row {
         |text: &str, max| if style.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
 
     // Never truncate a pending task's reason, since it tells the user what to fix.
-    let is_waiting = task.current() == TaskState::Pending;
-    let is_wide = matches!(task.current(), TaskState::Rejected | TaskState::Running);
-    let max_width = if is_wide { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
-    let error = if is_waiting { error.to_owned() } else { truncate(error, max_width) };
+    let error = match task.current() {
+        TaskState::Pending => error.to_owned(),
+        TaskState::Rejected | TaskState::Running => truncate(error, SHORT_REASON),
+        _ => truncate(error, SHORT_ERROR),
+    };
 
+    let state = task.current().display_name();
     let state = match task.status_at {
         // The time of the last state change is unknown.
-        0 => task.current().display_name().to_owned(),
-        status_at => format!(
-            "{} {}",
-            task.current().display_name(),
-            human::age(style.now, status_at).to_lowercase()
-        ),
+        0 => state.to_owned(),
+        status_at => format!("{state} {}", human::age(style.now, status_at).to_lowercase()),
     };
 
     let command = match task.command.as_str() {

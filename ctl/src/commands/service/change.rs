@@ -35,6 +35,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         "" => ServiceName::parse(&random_service_name(random::bytes()))?,
         name => ServiceName::parse(name)?,
     };
+
     let env = args.env.resolve()?;
     let mut words = args.words;
     // Clap guarantees at least one word.
@@ -42,6 +43,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     let registry = args.container.shared.registry_secret.take();
     let certificates = args.certificates.grants();
     let mut task = TaskSpec { command: words, env, certificates, ..TaskSpec::default() };
+
     let mut start = LaunchSettings {
         image,
         entrypoint: args.entrypoint.unwrap_or_default().0,
@@ -50,6 +52,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     };
     start.drop_stream_options().into_iter().for_each(out::error_line);
     task.set_launch_settings(start)?;
+
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
         // As in Docker, `--replicas` defaults to `--max-concurrent` if that is set, and to 1
@@ -65,6 +68,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     };
     let has_update_policy = args.settings.secret_update.is_some();
     args.settings.apply(&mut spec)?;
+
     let client = Client::connect(host).await?;
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, registry).await?;
@@ -187,33 +191,36 @@ pub(crate) async fn change_files(
     [secrets, configs]: [&[String]; 2],
     added: [Vec<GrantRequest>; 2],
 ) -> Result<(), Failure> {
-    for (class, remove) in [(Class::Secret, secrets), (Class::Config, configs)] {
-        let is_kept = |grant: &&Grant| {
-            let granted = grant.field.as_ref().map(FieldName::as_str);
-            !remove.iter().map(|text| grant::split_field(text)).any(|(name, field)| {
-                Folded::of(name) == grant.name.folded() && (field.is_none() || field == granted)
-            })
-        };
-        if let Some(grant) =
-            task.files_of(class).find(|grant| grant.is_followed() && !is_kept(grant))
-        {
-            return Err(Failure::new(format_args!(
-                "{} comes from a followed folder: move it out of that folder, or pass --folder-rm",
-                grant.name
-            )));
+    let has_additions = added.iter().any(|requests| !requests.is_empty());
+
+    for (class, removals) in [(Class::Secret, secrets), (Class::Config, configs)] {
+        let mut remaining = Vec::new();
+        for grant in task.files_of(class) {
+            let is_removed = removals.iter().any(|removal| matches_removal(grant, removal));
+            if is_removed && grant.is_followed() {
+                return Err(Failure::new(format_args!(
+                    "{} comes from a followed folder: move it out of that folder, or pass --folder-rm",
+                    grant.name
+                )));
+            }
+
+            // The managers add the followed secrets again, unless a new grant overrides them.
+            let is_overridden = grant.is_followed() && has_additions;
+            if !is_removed && !is_overridden {
+                remaining.push(grant.clone());
+            }
         }
-        // The managers add the followed secrets again, unless a new grant overrides them.
-        let is_overridden = |grant: &Grant| {
-            grant.is_followed() && added.iter().any(|requests| !requests.is_empty())
-        };
-        let remaining = task
-            .files_of(class)
-            .filter(|grant| is_kept(grant) && !is_overridden(grant))
-            .cloned()
-            .collect();
         task.set_files(class, remaining);
     }
+
     grant_files(client, task, added).await
+}
+
+/// Returns whether `NAME` or `NAME,field=FIELD` refers to this grant.
+fn matches_removal(grant: &Grant, removal: &str) -> bool {
+    let (name, field) = grant::split_field(removal);
+    let granted = grant.field.as_ref().map(FieldName::as_str);
+    Folded::of(name) == grant.name.folded() && (field.is_none() || field == granted)
 }
 
 /// Applies the update flags to `spec`, with removals before additions.
@@ -223,39 +230,19 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     labels.extend(args.label_add);
     spec.labels = Labels::parse(labels)?;
 
-    let Placement { constraints, preferences, max_per_node, platforms, .. } = &spec.placement;
-    let mut rules = [
-        constraints.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        preferences.iter().map(ToString::to_string).collect(),
-    ];
-    for (list, (add, remove)) in rules.iter_mut().zip([
-        (args.constraint_add, args.constraint_rm),
-        (args.placement_pref_add, args.placement_pref_rm),
-    ]) {
-        let strip_spaces = |text: &String| text.replace(' ', "");
-        list.retain(|existing| {
-            !remove.iter().any(|removed| strip_spaces(removed) == strip_spaces(existing))
-        });
-        list.extend(add);
-    }
-
-    let [constraints, preferences] = &rules;
-    let placement = Placement::parse(constraints, preferences)?;
+    let old = &spec.placement;
+    let constraints = edit_rules(&old.constraints, args.constraint_add, &args.constraint_rm);
+    let preferences =
+        edit_rules(&old.preferences, args.placement_pref_add, &args.placement_pref_rm);
+    let placement = Placement::parse(&constraints, &preferences)?;
     // The Docker CLI derived the platforms from the old image, so a new image clears them.
-    let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
-    spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
+    let platforms = if args.image.is_some() { Vec::new() } else { old.platforms.clone() };
+    spec.placement = Placement { max_per_node: old.max_per_node, platforms, ..placement };
 
     let task = Arc::make_mut(&mut spec.task);
-    let env_add = args.env_add.iter().map(|text| environment::parse_variable(text));
-    let env_add = environment::resolve(env_add, environment::lookup_env);
-    task.env.retain(|entry| {
-        let has_same_name = |other: &String| variable_name(other) == variable_name(entry);
-        !args.env_rm.iter().any(|name| name == variable_name(entry))
-            && !env_add.iter().any(has_same_name)
-    });
-    task.env.extend(env_add);
-
+    edit_env(&mut task.env, &args.env_add, &args.env_rm);
     args.certificates.apply(&mut task.certificates, args.cert_exec.as_deref())?;
+
     let mut start = task.launch_settings();
     start.image = args.image.unwrap_or(start.image);
     start.entrypoint = args.entrypoint.map_or(start.entrypoint, |Words(words)| words);
@@ -272,6 +259,22 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
 
     task.forced += u64::from(args.force);
     Ok(args.settings.apply(spec)?)
+}
+
+/// Returns placement rules as text, after the changes. Spaces do not matter in a removal.
+fn edit_rules(rules: &[impl ToString], added: Vec<String>, removed: &[String]) -> Vec<String> {
+    let removed: Vec<_> = removed.iter().map(|rule| rule.replace(' ', "")).collect();
+    let rules = rules.iter().map(ToString::to_string);
+    rules.filter(|rule| !removed.contains(&rule.replace(' ', ""))).chain(added).collect()
+}
+
+fn edit_env(env: &mut Vec<String>, added: &[String], removed: &[String]) {
+    let added = added.iter().map(|text| environment::parse_variable(text));
+    let added = environment::resolve(added, environment::lookup_env);
+
+    env.retain(|entry| !removed.iter().any(|name| name == variable_name(entry)));
+    env.retain(|entry| !added.iter().any(|new| variable_name(new) == variable_name(entry)));
+    env.extend(added);
 }
 
 /// Scales the services, and then waits for all of them to converge.

@@ -29,16 +29,7 @@ const STILL_DEPLOYED: &str = "The stack remains deployed. To revert it, deploy t
 
 /// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
-    let files = read_files(&args.compose)?;
-    let (document, unset) =
-        compose::merge_files(&files, &base_dir(&args.compose), &variable, false)?;
-    drop(files);
-    let stack =
-        compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
-    drop(document);
-
-    let Stack { services, secrets, configs, warnings } = stack;
-    unset.iter().chain(&warnings).for_each(out::error_line);
+    let Stack { services, secrets, configs, .. } = read_stack(&args)?;
     for service in &services {
         service::refuse_duplicates(&service.secrets, &service.configs)?;
         validate_service(service)?;
@@ -67,9 +58,8 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     }
 
     let mut applied = Vec::new();
-    let ids = match Box::pin(apply_changes(&client, [secrets, configs], planned, &mut applied))
-        .await
-    {
+    let result = Box::pin(apply_changes(&client, [secrets, configs], planned, &mut applied)).await;
+    let ids = match result {
         Ok(ids) => ids,
         Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, applied, failure)).await),
     };
@@ -86,6 +76,18 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     Box::pin(finish)
         .await
         .map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
+}
+
+/// Parses the Compose files, and prints their warnings.
+fn read_stack(args: &DeployArgs) -> Result<Stack, Failure> {
+    let files = read_files(&args.compose)?;
+    let (document, unset) =
+        compose::merge_files(&files, &base_dir(&args.compose), &variable, false)?;
+    let stack =
+        compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
+
+    unset.iter().chain(&stack.warnings).for_each(out::error_line);
+    Ok(stack)
 }
 
 /// Validates a service's spec locally, using placeholder IDs for its secrets and configs.
@@ -203,35 +205,42 @@ async fn look_up(
     client: &Client,
     class: Class,
     stack: &str,
-    values: Vec<PlannedValue>,
+    mut values: Vec<PlannedValue>,
 ) -> Result<Vec<PlannedValue>, Failure> {
-    let mut resolved = Vec::new();
-    for mut planned in values {
-        let StackValue { name, source, template_driver, .. } = &planned.value;
+    for planned in &mut values {
+        let name = &planned.value.name;
         planned.existing = match client.inspect_secret(class, name).await {
             Ok(existing) if existing.spec().name.eq_ignore_ascii_case(name) => Some(existing),
             Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
 
-        match (&planned.existing, source) {
+        match (&planned.existing, &planned.value.source) {
             (None, Source::External) => {
                 return Err(Failure::new(format_args!("{class} not found: {name}")));
             }
             (None, _) | (_, Source::External) => {}
-            (Some(existing), _)
-                if existing.spec().labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) =>
-            {
-                let hint = "mark it as external or rename it in the Compose file";
-                return Err(StackError::Foreign(class.to_string(), name.clone(), hint).into());
-            }
-            (Some(existing), _) if existing.spec().template_driver == *template_driver => {}
-            (Some(_), _) => return Err(StackError::OtherKind { class, name: name.clone() }.into()),
+            (Some(existing), _) => check_replaceable(class, stack, existing, &planned.value)?,
         }
-
-        resolved.push(planned);
     }
-    Ok(resolved)
+    Ok(values)
+}
+
+/// Checks that an existing object belongs to the stack and has the same template driver.
+fn check_replaceable(
+    class: Class,
+    stack: &str,
+    existing: &v1::Secret,
+    value: &StackValue,
+) -> Result<(), StackError> {
+    if existing.spec().labels.get(STACK_LABEL).is_none_or(|owner| owner != stack) {
+        let hint = "mark it as external or rename it in the Compose file";
+        return Err(StackError::Foreign(class.to_string(), value.name.clone(), hint));
+    }
+    if existing.spec().template_driver != value.template_driver {
+        return Err(StackError::OtherKind { class, name: value.name.clone() });
+    }
+    Ok(())
 }
 
 /// Creates the secrets or configs that do not exist yet, and then rotates the ones whose values
