@@ -150,9 +150,8 @@ pub(crate) async fn exec(selection: &HostSelection, args: ExecArgs) -> Result<()
         let variables = environment::decode_variables(&json.ok_or(DeliveryError::NoCredential)?);
         command.envs(variables.map_err(Failure::new)?.unwrap_or_default());
     } else {
-        for Variable { name, source, value } in
-            fetch_variables(&selection.host()?, &args, &overrides).await?
-        {
+        let variables = fetch_variables(&selection.host()?, &args, &overrides).await?;
+        for Variable { name, source, value } in variables {
             if value.expose().contains(&0) {
                 return Err(DeliveryError::ZeroByte(source).into());
             }
@@ -176,9 +175,10 @@ async fn fetch_variables(
     overrides: &BTreeMap<&str, &str>,
 ) -> Result<Vec<Variable>, Failure> {
     let (names, secrets): (Vec<_>, Vec<_>) = args.variables.iter().cloned().unzip();
-    let is_duplicate = |name| names.iter().filter(|other| *other == name).count() > 1;
-    if let Some(duplicate) = names.iter().find(|name| is_duplicate(*name)) {
-        return Err(DeliveryError::Twice(duplicate.as_str().to_owned()).into());
+    for name in &names {
+        if names.iter().filter(|other| *other == name).count() > 1 {
+            return Err(DeliveryError::Twice(name.as_str().to_owned()).into());
+        }
     }
 
     let (secrets, fields): (Vec<_>, Vec<_>) =
@@ -193,24 +193,29 @@ async fn fetch_variables(
         env.extend(variables.into_iter().map(|variable| (variable.name.clone(), variable)));
     }
     env.retain(|name, _| !names.contains(name) && !overrides.contains_key(name.as_str()));
+    let mut variables: Vec<_> = env.into_values().collect();
+    refuse_dangerous(&variables, &args.allow)?;
 
-    // Anyone who can write to a folder chooses its names.
-    let unapproved = env.values().filter(|Variable { name, value, .. }| {
-        (is_dangerous(name) || has_dangerous_value(name, value.expose()))
-            && !args.allow.contains(name)
-    });
-    let unapproved: Vec<_> = unapproved.map(|variable| variable.name.as_str()).collect();
-    if !unapproved.is_empty() {
-        return Err(DeliveryError::Dangerous(unapproved.join(",")).into());
-    }
-
-    let mut variables = env.into_values().collect::<Vec<_>>();
     let values = client.read_all(&secrets).await?;
     for ((name, mut secret), field) in names.into_iter().zip(values).zip(&fields) {
         select(&mut secret, field.as_ref())?;
         variables.push(Variable { name, source: secret.name.to_string(), value: secret.value });
     }
     Ok(variables)
+}
+
+/// Rejects the variables that could run code, because anyone who can write to a folder chooses its
+/// names.
+fn refuse_dangerous(variables: &[Variable], allowed: &[VariableName]) -> Result<(), DeliveryError> {
+    let mut refused = Vec::new();
+    for Variable { name, value, .. } in variables {
+        let can_run_code = is_dangerous(name) || has_dangerous_value(name, value.expose());
+        if can_run_code && !allowed.contains(name) {
+            refused.push(name.as_str());
+        }
+    }
+
+    if refused.is_empty() { Ok(()) } else { Err(DeliveryError::Dangerous(refused.join(","))) }
 }
 
 /// Returns a reference to the current version of each secret, and warns about those without one.

@@ -68,34 +68,22 @@ pub(super) async fn import(
     }
 
     let client = Client::connect(host).await?;
-    let listed = folder::list_prefix(&client, &args.prefix).await?;
-    let mut existing: BTreeMap<_, _> = listed.into_keys().map(|name| (name, None)).collect();
-    let names = variables.iter().map(|variable| format!("{}{}", args.prefix, variable.name));
-    let compared = names.filter(|name| args.rotate && existing.contains_key(&Folded::of(name)));
-    for secret in
-        client.read_all(&compared.map(|name| name + "@current").collect::<Vec<_>>()).await?
-    {
-        existing.insert(secret.name.folded(), Some(secret));
-    }
-
+    let existing = read_existing(&client, args, &variables).await?;
     let (batch, report) = plan(args, &variables, &existing)?;
     let notices =
         if batch.is_empty() { None } else { Some(batch.send(&client, args.dry_run).await?) };
 
     report.print(&format)?;
     notices.iter().for_each(print_notices);
-    print_warnings(&args.prefix, &variables);
-    if path != Path::new("-") && DEFAULT_FILES.iter().any(|name| path.with_file_name(name).exists())
-    {
-        out::notice("warning: ", COMPOSE_HINT);
-    }
+    print_warnings(path, &args.prefix, &variables);
 
-    match Folder::parse(&args.prefix) {
-        _ if format != Format::Table => {}
-        _ if args.dry_run => out::line("This was a dry run: nothing was changed.")?,
-        _ if batch.is_empty() => {}
-        Ok(folder) if existing.is_empty() => out::line(next_steps(&folder, &variables))?,
-        _ => out::line(batch.undo_text())?,
+    if format == Format::Table && args.dry_run {
+        out::line("This was a dry run: nothing was changed.")?;
+    } else if format == Format::Table && !batch.is_empty() {
+        match Folder::parse(&args.prefix) {
+            Ok(folder) if existing.is_empty() => out::line(next_steps(&folder, &variables))?,
+            _ => out::line(batch.undo_text())?,
+        }
     }
 
     match notices {
@@ -104,7 +92,28 @@ pub(super) async fn import(
     }
 }
 
-fn print_warnings(prefix: &str, variables: &[Variable]) {
+/// Returns the names that are in use, with their values if they may be rotated.
+async fn read_existing(
+    client: &Client,
+    args: &ImportArgs,
+    variables: &[Variable],
+) -> Result<BTreeMap<Folded, Option<ReadSecret>>, Failure> {
+    let listed = folder::list_prefix(client, &args.prefix).await?;
+    let mut existing: BTreeMap<_, _> = listed.into_keys().map(|name| (name, None)).collect();
+
+    let references: Vec<_> = variables
+        .iter()
+        .map(|variable| format!("{}{}", args.prefix, variable.name))
+        .filter(|name| args.rotate && existing.contains_key(&Folded::of(name)))
+        .map(|name| name + "@current")
+        .collect();
+    for secret in client.read_all(&references).await? {
+        existing.insert(secret.name.folded(), Some(secret));
+    }
+    Ok(existing)
+}
+
+fn print_warnings(path: &Path, prefix: &str, variables: &[Variable]) {
     if prefix.contains('/') && prefix.ends_with(char::is_alphanumeric) {
         out::notice(
             "warning: ",
@@ -125,6 +134,11 @@ fn print_warnings(prefix: &str, variables: &[Variable]) {
                 "programs will get the '$' references in {names} as they are. Write these values out with 'coffer secret edit' first."
             ),
         );
+    }
+
+    let is_file = path != Path::new("-");
+    if is_file && DEFAULT_FILES.iter().any(|name| path.with_file_name(name).exists()) {
+        out::notice("warning: ", COMPOSE_HINT);
     }
 }
 
@@ -159,10 +173,9 @@ fn plan(
             }
             Some(content) => {
                 let twin = variable_for(name).and_then(|key| sources.insert(key, name));
-                let reason = (SecretName::parse(&path).err().map(|error| error.to_string()))
-                    .or_else(|| Some(parse_value(content.text.as_bytes()).err()?.to_string()))
-                    .or_else(|| Some(format!("{} sets the same variable", twin?)));
-                errors.extend(reason.map(|reason| format!("line {line}: {name}: {reason}")));
+                if let Err(reason) = validate(&path, content, twin) {
+                    errors.push(format!("line {line}: {name}: {reason}"));
+                }
                 add(&mut batch, args, name, content, existing.get(&Folded::of(&path)))
             }
         };
@@ -182,6 +195,14 @@ fn plan(
     } else {
         Err(Failure::new(errors.join("\n")).with_note("Nothing was imported."))
     }
+}
+
+/// Checks that a variable can become the secret `path`. `twin` is an earlier name in the file that
+/// becomes the same variable.
+fn validate(path: &str, content: &Content, twin: Option<&String>) -> Result<(), String> {
+    SecretName::parse(path).map_err(|error| error.to_string())?;
+    parse_value(content.text.as_bytes()).map_err(|error| error.to_string())?;
+    twin.map_or(Ok(()), |twin| Err(format!("{twin} sets the same variable")))
 }
 
 fn add(
@@ -204,18 +225,21 @@ fn add(
         (false, false) => Outcome::Created,
     };
 
-    let remark = match variable_for(name) {
-        None => Some("not a valid variable name".to_owned()),
+    let mut notes = Vec::new();
+    if content.has_variable {
+        notes.push(VARIABLE.to_owned());
+    }
+    match variable_for(name) {
+        None => notes.push("not a valid variable name".to_owned()),
         Some(variable) if is_dangerous(&variable) => {
-            Some(format!("can run code: needs --allow {variable}"))
+            notes.push(format!("can run code: needs --allow {variable}"));
         }
-        Some(variable) => {
-            (variable.as_str() != name).then(|| format!("becomes the variable {variable}"))
+        Some(variable) if variable.as_str() != name => {
+            notes.push(format!("becomes the variable {variable}"));
         }
-    };
-
-    let notes = content.has_variable.then(|| VARIABLE.to_owned()).into_iter().chain(remark);
-    (outcome, notes.collect::<Vec<_>>().join("; "))
+        Some(_) => {}
+    }
+    (outcome, notes.join("; "))
 }
 
 fn next_steps(folder: &Folder, variables: &[Variable]) -> String {

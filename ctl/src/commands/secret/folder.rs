@@ -73,11 +73,15 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
     let folders = [&args.first, &args.second];
     let sides = [list(&client, folders[0]).await?, list(&client, folders[1]).await?];
 
-    let is_shared = |name: &String| sides.iter().all(|side| side.contains_key(name));
-    let compared =
-        sides.iter().flatten().filter(|(name, _)| args.show || !args.names && is_shared(name));
-    let references =
-        current_versions(&compared.map(|(_, secret)| secret.clone()).collect::<Vec<_>>());
+    let mut compared = Vec::new();
+    for (name, secret) in sides.iter().flatten() {
+        let is_shared = sides.iter().all(|side| side.contains_key(name));
+        if args.show || (is_shared && !args.names) {
+            compared.push(secret.clone());
+        }
+    }
+
+    let references = current_versions(&compared);
     let secrets = client.read_all(&references).await.map_err(|error| {
         Failure::from(error).with_note("To compare only the names, pass --names.")
     })?;
@@ -92,29 +96,26 @@ pub(crate) async fn diff(host: &Host, args: DiffArgs) -> Result<(), Failure> {
             None if pair[0] != pair[1] => "values differ".to_owned(),
             None => continue,
         };
-        let [first, second] = pair.map(|value| {
-            let value = value.filter(|_| args.show).unwrap_or_default();
-            str::from_utf8(value)
-                .map_or_else(|_| "(binary)".to_owned(), |text| text.escape_debug().to_string())
-        });
-        rows.push(Row {
-            cells: vec![name.clone(), difference, first, second],
-            labels: Labels::new(),
-            mark: "",
-        });
+
+        let [first, second] =
+            pair.map(|value| value.filter(|_| args.show).map_or_default(value_cell));
+        let cells = vec![name.clone(), difference, first, second];
+        rows.push(Row { cells, labels: Labels::new(), mark: "" });
     }
 
     if rows.is_empty() && format == Format::Table {
-        return Ok(out::line(if args.names {
-            "The names are the same."
-        } else {
-            "The folders are the same."
-        })?);
+        let text = if args.names { "The names are the same." } else { "The folders are the same." };
+        return Ok(out::line(text)?);
     }
 
     let should_fail = args.exit_code && !rows.is_empty();
     Listing { columns: DIFF_COLUMNS, rows }.print(&format)?;
     if should_fail { Err(Failure::silent(1)) } else { Ok(()) }
+}
+
+fn value_cell(value: &[u8]) -> String {
+    str::from_utf8(value)
+        .map_or_else(|_| "(binary)".to_owned(), |text| text.escape_debug().to_string())
 }
 
 /// Removes folders, and secrets from followed folders, as one change. Returns `false` if the caller
@@ -127,15 +128,16 @@ pub(super) async fn remove(
     force: bool,
 ) -> Result<bool, Failure> {
     let client = Client::connect(host).await?;
-    let folders: Vec<_> = references.iter().filter_map(|text| Folder::parse(text).ok()).collect();
-    if let Some(folder) = folders.first() {
+    if let Some(folder) = references.iter().find_map(|text| Folder::parse(text).ok()) {
         if purge || references.len() > 1 {
             return Err(Failure::new("remove a folder on its own, and without --purge"));
         }
+
         let mut batch = Batch::new(folder.as_str()).forced_if(force);
-        for (name, secret) in list(&client, folder).await? {
+        for (name, secret) in list(&client, &folder).await? {
             batch.remove(&name, secret.current, secret.version_index);
         }
+
         batch.preview(&client).await?;
         confirm::proceed(host, yes, "this removes a whole folder")?;
         return batch.apply(&client, None).await.map(|()| true);
@@ -156,8 +158,10 @@ pub(super) async fn remove(
     if !is_followed {
         return Ok(false);
     }
+    if let Some(error) = first_error {
+        return Err(error.into());
+    }
 
-    first_error.map_or(Ok(()), Err)?;
     print_notices(&batch.send(&client, true).await?);
     confirm::proceed(host, yes || force, "this takes secrets from running programs")?;
 

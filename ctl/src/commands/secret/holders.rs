@@ -96,62 +96,56 @@ pub(super) fn table_cell(holders: &[Holder]) -> String {
 
 /// Returns an object's versions as JSON for `inspect`, oldest first.
 pub(super) fn json_versions(secret: &v1::Secret) -> Vec<Value> {
-    let version = |version: &Version| {
+    let mut versions = Vec::new();
+    for version in &secret.versions {
         let holders = sorted_holders(&secret.holders, version.number);
-        let holders = holders.iter().map(|holder| {
-            let mut fields = json!({"Service": holder.service, "Tasks": holder.tasks});
-            if total(holder) > holder.tasks {
-                (fields["Containers"], fields["Units"]) =
-                    (holder.containers.into(), holder.units.into());
-            }
-            fields
-        });
+        let held_by: Value = holders.into_iter().map(json_holder).collect();
 
-        let mut object = json!({
-            "Number": version.number,
-            "Labels": version.labels,
-            "HeldBy": holders.collect::<Vec<_>>(),
-        });
+        let mut object =
+            json!({"Number": version.number, "Labels": version.labels, "HeldBy": held_by});
         if version.is_object {
             object["IsObject"] = true.into();
         }
-        object
-    };
+        versions.push(object);
+    }
+    versions
+}
 
-    secret.versions.iter().map(version).collect()
+fn json_holder(holder: &Holder) -> Value {
+    let mut fields = json!({"Service": holder.service, "Tasks": holder.tasks});
+    if total(holder) > holder.tasks {
+        fields["Containers"] = holder.containers.into();
+        fields["Units"] = holder.units.into();
+    }
+    fields
 }
 
 /// Formats an object's versions and rollout status for `inspect --pretty`.
 pub(super) fn pretty_versions(secret: &v1::Secret) -> String {
-    let line = |version: &Version| {
-        let labels = match version.labels.join(", ") {
-            empty if empty.is_empty() => empty,
-            labels => format!(" ({labels})"),
-        };
-        let held_by = match format_version_holders(&secret.holders, version.number) {
-            empty if empty.is_empty() => empty,
-            held_by => format!(", held by {held_by}"),
-        };
-        let form = if version.is_object { ", JSON object" } else { "" };
-        format!(" - {}{labels}{form}{held_by}\n", version.number)
-    };
-    let lines = secret.versions.iter().map(line).collect::<String>();
-
-    let section = |heading: &str, lines: Vec<String>| match lines.join("\n - ") {
-        empty if empty.is_empty() => empty,
-        lines => format!("{heading}:\n - {lines}\n"),
-    };
-
+    let versions = secret.versions.iter().map(|version| version_text(version, &secret.holders));
     [
-        if lines.is_empty() { lines } else { format!("Versions:\n{lines}") },
-        section("Canary", secret.canary.iter().map(canary_text).collect()),
+        section("Versions", versions),
+        section("Canary", secret.canary.iter().map(canary_text)),
         section("Lagging", lagging_lines(&secret.lagging)),
-        section(
-            "Blind spots",
-            secret.blind_spots.iter().map(|text| out::printable(text)).collect(),
-        ),
+        section("Blind spots", secret.blind_spots.iter().map(|text| out::printable(text))),
     ]
     .concat()
+}
+
+/// Formats a heading and its list, or nothing if the list is empty.
+fn section(heading: &str, items: impl IntoIterator<Item = String>) -> String {
+    let list = Vec::from_iter(items).join("\n - ");
+    if list.is_empty() { list } else { format!("{heading}:\n - {list}\n") }
+}
+
+fn version_text(version: &Version, holders: &[Holder]) -> String {
+    let labels = version.labels.join(", ");
+    let labels = if labels.is_empty() { labels } else { format!(" ({labels})") };
+    let form = if version.is_object { ", JSON object" } else { "" };
+
+    let names = format_version_holders(holders, version.number);
+    let held_by = if names.is_empty() { names } else { format!(", held by {names}") };
+    format!("{}{labels}{form}{held_by}", version.number)
 }
 
 /// Adds rollout details to an object's JSON: the canary, the lagging holders, and any "blind spots"

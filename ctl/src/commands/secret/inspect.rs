@@ -53,13 +53,11 @@ fn json_object(class: Class, secret: &v1::Secret) -> Value {
 }
 
 fn pretty_text(class: Class, secret: &v1::Secret) -> String {
-    let label = |(key, value): (&String, &String)| {
+    let mut labels = if secret.spec().labels.is_empty() { "" } else { "Labels:\n" }.to_owned();
+    for (key, value) in &secret.spec().labels {
         let label = if value.is_empty() { key.clone() } else { format!("{key}={value}") };
-        format!(" - {}\n", out::printable(&label))
-    };
-    let heading = if secret.spec().labels.is_empty() { "" } else { "Labels:\n" };
-    let labels =
-        secret.spec().labels.iter().map(label).fold(heading.to_owned(), |text, line| text + &line);
+        labels.extend([" - ", &out::printable(&label), "\n"]);
+    }
 
     let id = &secret.id;
     let name = &secret.spec().name;

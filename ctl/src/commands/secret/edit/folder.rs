@@ -27,21 +27,9 @@ pub(crate) async fn edit(
     let memory_dir = secret::memory_dir()?;
     let mut secrets = folder::read(&Client::connect(host).await?, folder).await?;
 
-    let mut text = Zeroizing::new(format!(
-        "# {folder} (delete a line to remove its secret; comments are not saved)\n"
-    ));
-    secrets.retain(|name, secret| {
-        let value = parse_value(secret.value.expose())
-            .ok()
-            .filter(|_| dotenv::is_name(name) && !secret.is_object);
-        match value {
-            Some(value) => dotenv::append(&mut text, name, value),
-            None => text.extend(["# ", name, " cannot be shown here, and stays as it is\n"]),
-        }
-        value.is_some()
-    });
-
+    let text = render(folder, &mut secrets);
     let draft = Draft::create(&memory_dir, ".env", text.as_bytes())?;
+
     let is_interactive = io::stdin().is_terminal();
     let (client, batch) = loop {
         run_editor(&draft, Class::Secret)?;
@@ -65,8 +53,28 @@ pub(crate) async fn edit(
     };
 
     drop(draft);
-    confirm::proceed(host, yes || !is_interactive && !batch.removes(), "this removes secrets")?;
+    let needs_confirmation = is_interactive || batch.removes();
+    confirm::proceed(host, yes || !needs_confirmation, "this removes secrets")?;
     batch.apply(&client, Some(wait)).await
+}
+
+/// Writes the secrets as a `.env` file, and drops those that such a file cannot hold.
+fn render(folder: &Folder, secrets: &mut BTreeMap<String, ReadSecret>) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(format!(
+        "# {folder} (delete a line to remove its secret; comments are not saved)\n"
+    ));
+
+    secrets.retain(|name, secret| match parse_value(secret.value.expose()) {
+        Ok(value) if dotenv::is_name(name) && !secret.is_object => {
+            dotenv::append(&mut text, name, value);
+            true
+        }
+        _ => {
+            text.extend(["# ", name, " cannot be shown here, and stays as it is\n"]);
+            false
+        }
+    });
+    text
 }
 
 async fn preview(host: &Host, batch: &Batch) -> Result<Client, Failure> {
@@ -82,21 +90,20 @@ fn compare(
     edited: &[u8],
 ) -> Result<Batch, String> {
     let text = str::from_utf8(edited).map_err(|_| "the file is not UTF-8 text")?;
+    let variables = dotenv::parse(text).map_err(|error| error.to_string())?;
+
     let mut after = BTreeMap::new();
-    for dotenv::Variable { name, line, value } in
-        dotenv::parse(text).map_err(|error| error.to_string())?
-    {
+    for dotenv::Variable { name, line, value } in variables {
         // A line without '=' may be part of a value, so it is not quoted.
         let content = value.ok_or_else(|| format!("line {line}: expected NAME=value"))?;
         SecretName::parse(&format!("{folder}{name}"))
             .map_err(|error| format!("line {line}: {error}"))?;
         parse_value(content.text.as_bytes())
             .map_err(|reason| format!("line {line}: cannot set {name}: {reason}"))?;
+
         if content.has_variable {
-            out::notice(
-                "warning: ",
-                &format!("the '$' in {name} is stored as it is, and not expanded"),
-            );
+            let warning = format!("the '$' in {name} is stored as it is, and not expanded");
+            out::notice("warning: ", &warning);
         }
         after.insert(name, content.text);
     }
