@@ -161,27 +161,24 @@ async fn apply(
 
     // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
-    match client.apply_policy(&source.text, plan.index).await {
-        Ok(()) => {
-            out::progress("Applied.")?;
-            let removals = plan.changes.iter().filter(|change| change.after.is_empty());
-            for name in removals
-                .filter_map(|change| change.before.strip_prefix("identity ")?.split(' ').next())
-            {
-                exposure::summarize(&client, &format!("identity:{name}")).await?;
-            }
-            Ok(())
-        }
-        Err(error) => {
-            let is_stale =
-                |latest: PolicyPlan| latest.index != plan.index && !latest.changes.is_empty();
-            Err(if client.plan_policy(&source.text).await.is_ok_and(is_stale) {
-                stale_plan_error()
-            } else {
-                error.into()
-            })
-        }
+    if let Err(error) = client.apply_policy(&source.text, plan.index).await {
+        let latest = client.plan_policy(&source.text).await;
+        let is_stale =
+            latest.is_ok_and(|latest| latest.index != plan.index && !latest.changes.is_empty());
+        return Err(if is_stale { stale_plan_error() } else { error.into() });
     }
+    out::progress("Applied.")?;
+
+    for name in plan.changes.iter().filter_map(removed_identity) {
+        exposure::summarize(&client, &format!("identity:{name}")).await?;
+    }
+    Ok(())
+}
+
+/// Returns the name of the identity that a change removes, if any.
+fn removed_identity(change: &FactChange) -> Option<&str> {
+    let name = change.before.strip_prefix("identity ")?.split(' ').next()?;
+    change.after.is_empty().then_some(name)
 }
 
 fn stale_plan_error() -> Failure {

@@ -43,13 +43,8 @@ pub(super) async fn run(host: &Host, args: RotateArgs) -> Result<(), Failure> {
 
     let client = Client::connect(host).await?;
     let change = if args.force { Change::Force } else { Change::Rotate };
-    let items = args.items.clone();
-    let (case, outcome) = change_items(
-        &client,
-        "Replacing",
-        ChangeCaseRequest { items, ..request(change, &args.case) },
-    )
-    .await?;
+    let request = ChangeCaseRequest { items: args.items.clone(), ..request(change, &args.case) };
+    let (case, outcome) = change_items(&client, "Replacing", request).await?;
 
     if !args.detach {
         follow(host, client, &case, &args).await?;
@@ -89,41 +84,50 @@ async fn follow(
         let names: Vec<_> = rotating.iter().map(|item| item.name.clone()).collect();
         progress.show(&format!("Waiting for the rounds of {}", truncated_list(&names, 3)))?;
 
-        problems.retain(|name, _| {
-            rotating.iter().any(|item| item.name == *name && !item.round_problem.is_empty())
-        });
-        let is_stuck =
-            |item: &&&Item| !(item.round_problem.is_empty() || item.is_waiting && args.force);
-        for item in rotating.iter().filter(is_stuck) {
-            let seen = problems.entry(item.name.clone()).or_insert_with(|| Some(Instant::now()));
-            if seen.take_if(|seen| !item.is_waiting || seen.elapsed() >= PATIENCE).is_none() {
-                continue;
-            }
-
+        // Report one round at a time, because the others may move on during the question.
+        if let Some(item) = next_stuck(&rotating, &mut problems, args.force) {
             out::notice(&format!("{}: ", item.name), &item.round_problem);
-            let question = "Go on without waiting? Programs with the old version may break.";
-            let ask = || io::stdin().is_terminal() && confirm::is_confirmed(host, question);
+
             // The spinner must not draw over the question.
             drop(progress);
-            let is_forced = item.is_waiting && ask();
+            let question = "Go on without waiting? Programs with the old version may break.";
+            let is_forced = item.is_waiting
+                && io::stdin().is_terminal()
+                && confirm::is_confirmed(host, question);
             progress = ProgressLine::on_stdout();
             client = Client::connect(host).await?;
 
             if is_forced {
                 let items = vec![item.name.clone()];
-                change_items(
-                    &client,
-                    "Forced",
-                    ChangeCaseRequest { items, ..request(Change::Force, case) },
-                )
-                .await?
-                .1?;
+                let request = ChangeCaseRequest { items, ..request(Change::Force, case) };
+                let (_, outcome) = change_items(&client, "Forced", request).await?;
+                outcome?;
             }
-
-            // The other rounds may have moved on during the question.
-            break;
         }
 
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns a round that has failed or has waited too long, and marks it as reported.
+fn next_stuck<'a>(
+    rotating: &[&'a Item],
+    problems: &mut BTreeMap<String, Option<Instant>>,
+    is_forced: bool,
+) -> Option<&'a Item> {
+    problems.retain(|name, _| {
+        rotating.iter().any(|item| item.name == *name && !item.round_problem.is_empty())
+    });
+
+    for item in rotating {
+        if item.round_problem.is_empty() || (item.is_waiting && is_forced) {
+            continue;
+        }
+
+        let since = problems.entry(item.name.clone()).or_insert_with(|| Some(Instant::now()));
+        if since.take_if(|since| !item.is_waiting || since.elapsed() >= PATIENCE).is_some() {
+            return Some(item);
+        }
+    }
+    None
 }
