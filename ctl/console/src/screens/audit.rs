@@ -125,27 +125,33 @@ impl History {
         kind: &str,
         name: &str,
     ) -> Result<Records, ConsoleError> {
-        let [changes, reads] = ["changes", "reads"].map(|log| async move {
-            let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
-            let filters = Filters { object, call, log, ..Filters::default() };
-            let mut records = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
-
-            // Objects of other kinds may have the same name.
-            records.rows.retain_mut(|record| {
-                record
-                    .objects
-                    .retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
-                !record.objects.is_empty()
-            });
-            records.rows.truncate(HISTORY_SIZE.into());
-            Ok::<_, ConsoleError>(records)
-        });
+        let changes = Self::fetch_log(cluster, "changes", kind, name);
+        let reads = Self::fetch_log(cluster, "reads", kind, name);
         let (mut changes, mut records) = futures_util::future::try_join(changes, reads).await?;
 
         records.rows.append(&mut changes.rows);
         records.rows.sort_by_key(|record| Reverse(record.at));
         changes.notices.retain(|notice| !records.notices.contains(notice));
         records.notices.append(&mut changes.notices);
+        Ok(records)
+    }
+
+    async fn fetch_log(
+        cluster: &Cluster,
+        log: &str,
+        kind: &str,
+        name: &str,
+    ) -> Result<Records, ConsoleError> {
+        let [object, log, call] = [name, log, HISTORY_CALLS].map(str::to_owned);
+        let filters = Filters { object, call, log, ..Filters::default() };
+        let mut records = Records::load(cluster, &filters, 4 * HISTORY_SIZE).await?;
+
+        // Objects of other kinds may have the same name.
+        for v1::AuditRecord { objects, .. } in &mut records.rows {
+            objects.retain(|object| object.kind == kind && object.name.eq_ignore_ascii_case(name));
+        }
+        records.rows.retain(|record| !record.objects.is_empty());
+        records.rows.truncate(HISTORY_SIZE.into());
         Ok(records)
     }
 }

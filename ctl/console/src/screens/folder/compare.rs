@@ -111,7 +111,9 @@ impl Comparison {
         let mut folders = Vec::new();
         for input in inputs {
             let folder = parse_folder(input)?.to_string();
-            folders.extend((!folders.contains(&folder)).then_some(folder));
+            if !folders.contains(&folder) {
+                folders.push(folder);
+            }
         }
         if folders.len() < 2 {
             return Ok(Self { folders, ..Self::default() });
@@ -124,12 +126,13 @@ impl Comparison {
         }));
         let (sides, permissions) = try_join(listings, Permissions::load(cluster)).await?;
 
-        let is_shared =
-            |name: &String| sides.iter().filter(|side| side.contains_key(name)).count() > 1;
-        let compared = sides.iter().flatten().filter(|(name, secret)| {
-            !secret.is_unreadable && (depth == Depth::Values || is_shared(name))
-        });
-        let compared = compared.map(|(_, secret)| secret.spec().name.clone()).collect::<Vec<_>>();
+        let mut compared = Vec::new();
+        for (name, secret) in sides.iter().flatten() {
+            let is_needed = depth == Depth::Values || is_shared(&sides, name);
+            if is_needed && !secret.is_unreadable {
+                compared.push(secret.spec().name.clone());
+            }
+        }
         let can_read = compared.iter().all(|name| permissions.on(Kind::Secret, name).read);
         let values =
             if depth == Depth::Names { BTreeMap::new() } else { read(cluster, compared).await? };
@@ -164,85 +167,105 @@ struct Table<'a> {
 
 impl Table<'_> {
     fn row(&self, name: &str) -> Row {
-        let value_in = |folder: &String| {
-            self.values.get(&format!("{folder}{name}")).map(|plain| plain.value.as_slice())
-        };
-        let columns = || self.folders.iter().zip(self.sides);
-
-        // One folder for each distinct value, or every folder if the values are not known.
-        let mut sources: Vec<&String> = Vec::new();
-        for (folder, side) in columns() {
-            let is_repeated = value_in(folder).is_some()
-                && sources.iter().any(|source| value_in(source) == value_in(folder));
-            if side.get(name).is_some_and(|secret| !secret.is_unreadable) && !is_repeated {
-                sources.push(folder);
-            }
-        }
+        let sources = self.sources(name);
         let is_different = self.depth != Depth::Names && sources.len() > 1;
-        let present_count = self.sides.iter().filter(|side| side.contains_key(name)).count();
 
-        let allowed = |folder: &str| self.permissions.on(Kind::Secret, &format!("{folder}{name}"));
-        let is_visible =
-            |folder: &str| self.permissions.may_see(Kind::Secret, &format!("{folder}{name}"));
-        let cells = columns().map(|(folder, side)| {
+        let mut row =
+            Row { name: name.to_owned(), is_incomplete: false, is_different, cells: Vec::new() };
+        for (folder, side) in self.folders.iter().zip(self.sides) {
+            let path = format!("{folder}{name}");
             let secret = side.get(name);
-            let target = format!("{folder}{name}");
-            let value = value_in(folder);
-            let group =
-                sources.iter().position(|source| value.is_some() && value_in(source) == value);
+            let is_missing = secret.is_none() && self.permissions.may_see(Kind::Secret, &path);
+            row.is_incomplete |= is_missing;
+
+            let value = self.value(folder, name);
+            let group = self.group(&sources, folder, name);
             let status = match (secret, group.and_then(|group| ('A'..).nth(group))) {
-                (None, _) if !is_visible(folder) => Tone::Plain.badge("Hidden from you"),
-                (None, _) => Tone::Bad.badge("Missing"),
+                (None, _) if is_missing => Tone::Bad.badge("Missing"),
+                (None, _) => Tone::Plain.badge("Hidden from you"),
                 (Some(secret), _) if secret.is_unreadable => Tone::Warn.badge("No value"),
                 (_, Some(letter)) if is_different => Tone::Warn.badge(format!("Value {letter}")),
-                (_, Some(_)) if present_count > 1 => Tone::Good.badge("Same"),
+                (_, Some(_)) if is_shared(self.sides, name) => Tone::Good.badge("Same"),
                 _ => Tone::Plain.badge("Set"),
             };
 
-            let can_replace = (secret.is_none() || is_different) && allowed(folder).write;
-            let copies = sources.iter().enumerate().filter(|(position, source)| {
-                can_replace && Some(*position) != group && allowed(source).read
-            });
-            let copies = copies.map(|(_, source)| Link {
-                text: (*source).clone(),
-                href: url("copy", &[("source", &format!("{source}{name}")), ("target", &target)]),
-            });
-            Cell {
-                status,
-                value: value.filter(|_| self.depth == Depth::Values).map(preview),
-                copies: copies.collect(),
-            }
-        });
+            let can_replace = (secret.is_none() || is_different)
+                && self.permissions.on(Kind::Secret, &path).write;
+            let others = sources
+                .iter()
+                .enumerate()
+                .filter(|(index, _)| can_replace && Some(*index) != group);
+            let copies =
+                others.filter_map(|(_, source)| self.copy_link(source, name, &path)).collect();
 
-        let is_incomplete =
-            columns().any(|(folder, side)| !side.contains_key(name) && is_visible(folder));
-        Row { name: name.to_owned(), is_incomplete, is_different, cells: cells.collect() }
+            let value = value.filter(|_| self.depth == Depth::Values).map(preview);
+            row.cells.push(Cell { status, value, copies });
+        }
+        row
     }
+
+    /// Returns one folder for each distinct value, or every folder if the values are not known.
+    fn sources(&self, name: &str) -> Vec<&str> {
+        let mut sources = Vec::new();
+        for (folder, side) in self.folders.iter().zip(self.sides) {
+            let has_value = side.get(name).is_some_and(|secret| !secret.is_unreadable);
+            if has_value && self.group(&sources, folder, name).is_none() {
+                sources.push(folder.as_str());
+            }
+        }
+        sources
+    }
+
+    /// Returns the index of the source that is known to have the same value as `folder`.
+    fn group(&self, sources: &[&str], folder: &str, name: &str) -> Option<usize> {
+        let value = self.value(folder, name)?;
+        sources.iter().position(|source| self.value(source, name) == Some(value))
+    }
+
+    fn value(&self, folder: &str, name: &str) -> Option<&[u8]> {
+        self.values.get(&format!("{folder}{name}")).map(|plain| plain.value.as_slice())
+    }
+
+    /// Returns a link that copies a secret of `folder` to `target`, if the user may read it.
+    fn copy_link(&self, folder: &str, name: &str, target: &str) -> Option<Link> {
+        let source = format!("{folder}{name}");
+        self.permissions.on(Kind::Secret, &source).read.then(|| Link {
+            text: folder.to_owned(),
+            href: url("copy", &[("source", &source), ("target", target)]),
+        })
+    }
+}
+
+fn is_shared(sides: &[Secrets], name: &str) -> bool {
+    sides.iter().filter(|side| side.contains_key(name)).count() > 1
 }
 
 /// Suggests what to compare a folder with: the same path in other top-level folders, as in
 /// `staging/shop/` for `prod/shop/`, and then its neighbors.
 async fn suggest(cluster: &Cluster, chosen: Option<&String>) -> Vec<Link> {
-    let list = |folder: &str, limit| {
-        let folder = Some(folder.to_owned());
-        let request =
-            v1::ListSecretsRequest { folder, limit, is_brief: true, ..Default::default() };
-        let response = call!(cluster, SecretsClient::list(request));
-        async { response.await.unwrap_or_default() }
-    };
-
     let chosen = chosen.map_or("", String::as_str);
-    let mut folders = list("", SUGGESTIONS_MAX).await.folders;
+    let mut folders = list(cluster, "", SUGGESTIONS_MAX).await.folders;
+
     if let Some((_, path)) = chosen.split_once('/').filter(|(_, path)| !path.is_empty()) {
         let candidates = folders.drain(..).map(|top| format!("{top}{path}")).collect::<Vec<_>>();
-        let listings = join_all(candidates.iter().map(|folder| list(folder, 1))).await;
-        let existing = candidates.into_iter().zip(listings);
-        let existing = existing.filter(|(_, page)| page.values.len() + page.folders.len() > 0);
-        folders.extend(existing.map(|(folder, _)| folder));
+        let listings = join_all(candidates.iter().map(|folder| list(cluster, folder, 1))).await;
+        for (folder, listing) in candidates.into_iter().zip(listings) {
+            if !listing.values.is_empty() || !listing.folders.is_empty() {
+                folders.push(folder);
+            }
+        }
+
         let parent = chosen.trim_end_matches('/').trim_end_matches(|c| c != '/');
-        folders.extend(list(parent, SUGGESTIONS_MAX).await.folders);
+        folders.extend(list(cluster, parent, SUGGESTIONS_MAX).await.folders);
     }
 
     folders.retain(|folder| folder != chosen);
     folders.into_iter().map(|text| Link { href: address([chosen, &text]), text }).collect()
+}
+
+/// Lists the start of a folder. An error only means that there are fewer suggestions.
+async fn list(cluster: &Cluster, folder: &str, limit: u32) -> v1::ListSecretsResponse {
+    let folder = Some(folder.to_owned());
+    let request = v1::ListSecretsRequest { folder, limit, is_brief: true, ..Default::default() };
+    call!(cluster, SecretsClient::list(request)).await.unwrap_or_default()
 }

@@ -77,18 +77,18 @@ impl Review {
         let shows_values = values_of(form, "show").next().is_some();
 
         let secrets = look_up(cluster, &folder, edits.keys()).await?;
-        let compared = edits.iter().filter(|(_, edit)| edit.value.is_some() || shows_values);
-        let existing = compared.filter_map(|(name, _)| secrets.get(name));
-        let readable = existing.filter(|secret| !secret.is_unreadable && secret.current > 0);
-        let values = read(cluster, readable.map(|secret| secret.spec().name.clone()).collect());
-        let values = values.await?;
+        let compared = edits
+            .iter()
+            .filter(|(_, edit)| edit.value.is_some() || shows_values)
+            .filter_map(|(name, _)| secrets.get(name))
+            .filter(|secret| !secret.is_unreadable && secret.current > 0)
+            .map(|secret| secret.spec().name.clone())
+            .collect();
+        let values = read(cluster, compared).await?;
 
+        let is_valid = draft.problems.is_empty();
         let mut review = Self {
-            status: if draft.problems.is_empty() {
-                StatusCode::OK
-            } else {
-                StatusCode::BAD_REQUEST
-            },
+            status: if is_valid { StatusCode::OK } else { StatusCode::BAD_REQUEST },
             draft,
             rows: Vec::new(),
             batch: Batch::new(&folder),
