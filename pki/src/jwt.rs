@@ -101,30 +101,18 @@ impl<'a> Jwt<'a> {
             return Err(JwtError::TooLarge);
         }
 
-        let parse_object = |part| json::parse_object(&pem::decode_url(part)?);
-        let parts = text.rsplit_once('.').and_then(|(signed, signature)| {
-            let (header, claims) = signed.split_once('.')?;
-            Some((
-                signed,
-                parse_object(header)?,
-                parse_object(claims)?,
-                pem::decode_url(signature)?,
-            ))
-        });
-        let (signed, header, claims, signature) = parts.ok_or(JwtError::Malformed)?;
+        let (signed, signature) = text.rsplit_once('.').ok_or(JwtError::Malformed)?;
+        let (header, claims) = signed.split_once('.').ok_or(JwtError::Malformed)?;
+        let header = decode_object(header)?;
+        let claims = decode_object(claims)?;
+        let signature = pem::decode_url(signature).ok_or(JwtError::Malformed)?;
 
         if header.contains_key("crit") || header.contains_key("zip") {
             return Err(JwtError::Extension);
         }
         let algorithm = header.get("alg").and_then(Value::as_str).and_then(Algorithm::parse);
         let algorithm = algorithm.ok_or(JwtError::Algorithm)?;
-
-        let is_jwt = |value: &Value| {
-            TYPES
-                .iter()
-                .any(|name| value.as_str().is_some_and(|typ| typ.eq_ignore_ascii_case(name)))
-        };
-        if !header.get("typ").is_none_or(is_jwt) {
+        if !header.get("typ").is_none_or(is_login_type) {
             return Err(JwtError::Type);
         }
 
@@ -335,6 +323,14 @@ pub fn quoted(text: &str) -> String {
         escaped.extend(sequence);
     }
     format!("\"{escaped}\"")
+}
+
+fn decode_object(part: &str) -> Result<Map<String, Value>, JwtError> {
+    pem::decode_url(part).and_then(|bytes| json::parse_object(&bytes)).ok_or(JwtError::Malformed)
+}
+
+fn is_login_type(typ: &Value) -> bool {
+    typ.as_str().is_some_and(|typ| TYPES.iter().any(|name| typ.eq_ignore_ascii_case(name)))
 }
 
 #[cfg(test)]

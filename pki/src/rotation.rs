@@ -283,30 +283,32 @@ impl Rotation {
         options: &Options,
         now_secs: u64,
     ) -> RotationEvaluation<N> {
-        let is_counted = |node: &NodeProgress| {
+        let (counted, stale): (Vec<_>, Vec<_>) = nodes.iter().partition(|(_, node)| {
             let silent_secs = now_secs.saturating_sub(node.seen_secs);
             options.waits_for_all || silent_secs <= options.grace_secs
-        };
-        let (counted, stale): (Vec<_>, Vec<_>) =
-            nodes.iter().partition(|(_, node)| is_counted(node));
+        });
 
-        let has_trust = |node: &NodeProgress| node.ack >= self.expected_ack();
-        let trusting = counted.iter().filter(|(_, node)| has_trust(node)).count();
-        let signer = self.signer();
-        let certified = counted.iter().filter(|(_, node)| node.issuer == signer).count();
+        let trusting = counted.iter().filter(|(_, node)| node.ack >= self.expected_ack()).count();
+        let certified = counted.iter().filter(|(_, node)| node.issuer == self.signer()).count();
         let step = self.next_action(&counted, trusting, certified, now_secs);
 
-        let is_missing = |node: &NodeProgress| match self.phase {
-            Phase::Prepared => false,
-            Phase::Trusting | Phase::Withdrawing => !has_trust(node),
-            Phase::Reissuing => node.issuer != signer,
-            Phase::Retiring => node.issuer != signer || !has_trust(node),
-        };
-        let missing = counted.iter().filter(|(_, node)| is_missing(node));
+        let missing = counted.iter().filter(|(_, node)| self.waits_for(node));
         let missing = missing.map(|(id, _)| (*id).clone()).collect();
-
         let stale = stale.into_iter().map(|(id, _)| id.clone()).collect();
         RotationEvaluation { step, counted: counted.len(), trusting, certified, missing, stale }
+    }
+
+    /// Returns whether a node has yet to do its part in the current phase.
+    fn waits_for(&self, node: &NodeProgress) -> bool {
+        let has_trust = node.ack >= self.expected_ack();
+        let is_certified = node.issuer == self.signer();
+
+        match self.phase {
+            Phase::Prepared => false,
+            Phase::Trusting | Phase::Withdrawing => !has_trust,
+            Phase::Reissuing => !is_certified,
+            Phase::Retiring => !is_certified || !has_trust,
+        }
     }
 
     fn next_action<N: Clone + Ord>(
@@ -376,24 +378,17 @@ impl Rotation {
         now_secs: u64,
     ) -> RotationAction<N> {
         let remaining = counted.iter().filter(|(_, node)| node.issuer != self.to);
-        let is_renewing = |node: &NodeProgress| {
-            node.requested_secs.is_some_and(|requested_at| {
-                now_secs.saturating_sub(requested_at) < RENEW_RETRY_SECS
-            })
-        };
-        let (renewing, mut batch): (Vec<_>, Vec<_>) =
-            remaining.partition(|(_, node)| is_renewing(node));
-
-        let is_compromised = self.mode == RotationMode::Compromised;
-        if !is_compromised
-            && (!renewing.is_empty()
-                || batch.iter().any(|(_, node)| node.rank != RenewalRank::Leader))
-        {
-            batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
-        }
-
+        let (renewing, mut batch): (Vec<_>, Vec<_>) = remaining.partition(|(_, node)| {
+            node.requested_secs.is_some_and(|secs| now_secs.saturating_sub(secs) < RENEW_RETRY_SECS)
+        });
         batch.sort_by_key(|(id, node)| (node.rank, *id));
-        if !is_compromised {
+
+        // After a compromise, all nodes renew at once.
+        if self.mode != RotationMode::Compromised {
+            let has_others = batch.iter().any(|(_, node)| node.rank != RenewalRank::Leader);
+            if has_others || !renewing.is_empty() {
+                batch.retain(|(_, node)| node.rank != RenewalRank::Leader);
+            }
             batch.truncate(CONCURRENT_RENEWALS_MAX.saturating_sub(renewing.len()));
         }
 
