@@ -1,11 +1,13 @@
 //! Generates Rust code from the `.proto` files using protox, so `protoc` is not needed. See
 //! `src/lib.rs` for how the output is used.
 
+mod api;
 mod services;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
+use std::sync::mpsc;
 
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 
@@ -46,25 +48,34 @@ const MODULES: &[(&str, &str)] = &[
     ("docker.swarmkit.v1", "crate::swarmkit"),
 ];
 
-/// Generates the messages, and `shapes.rs`, which describes their memory use (see
-/// `proto/src/bound.rs`).
+/// Generates the messages and services, `shapes.rs`, which describes the messages' memory use (see
+/// `proto/src/bound.rs`), and the two files of `api.rs`.
 fn main() {
     println!("cargo:rerun-if-changed=../proto");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
     let files = FILES.iter().map(|file| root.join(file));
     let set = protox::compile(files, [&root]).expect("the .proto files should compile");
-    let out_dir = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
-    std::fs::write(Path::new(&out_dir).join("shapes.rs"), generate_shapes(&set))
-        .expect("OUT_DIR should be writable");
+    write_output("shapes.rs", &generate_shapes(&set));
+
+    let (sender, receiver) = mpsc::channel();
     prost_build::Config::new()
         .btree_map(["."])
         // Use `Bytes` to avoid copying ciphertext into the log or out of another manager's message.
         .bytes([".coffer.stored.v1.Sealed.text", ".coffer.v1.RaftEntry.payload"])
         // Box this field, because each in-flight call holds several copies of the service spec.
         .boxed(".coffer.spec.v1.ServiceSpec.image")
-        .service_generator(Box::new(services::Services))
+        .service_generator(Box::new(services::Services(sender)))
         .compile_fds(set)
         .expect("code generation should succeed for a valid descriptor");
+
+    let services: Vec<_> = receiver.try_iter().collect();
+    write_output("api.rs", &api::generate_api(&services));
+    write_output("fakes.rs", &api::generate_fakes(&services));
+}
+
+fn write_output(name: &str, code: &str) {
+    let out_dir = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
+    std::fs::write(Path::new(&out_dir).join(name), code).expect("OUT_DIR should be writable");
 }
 
 // Enum values from descriptor.proto.

@@ -1,14 +1,18 @@
 //! Generates a client, a trait and a router for each gRPC service. They have the same names as
 //! tonic's, and leave the work to `proto/src/client.rs` and `proto/src/server.rs`.
 
+use std::sync::mpsc::Sender;
+
 use prost_build::{Comments, Method, Service, ServiceGenerator};
 
-pub(crate) struct Services;
+/// The generator. It also passes each service on, because only prost knows its names in Rust.
+pub(crate) struct Services(pub(crate) Sender<Service>);
 
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         code.push_str(&generate_client(&service));
         code.push_str(&generate_server(&service));
+        self.0.send(service).expect("the receiver outlives the generator");
     }
 }
 
@@ -69,7 +73,7 @@ fn generate_server(service: &Service) -> String {
     let name = &service.name;
     let module = snake_case(name);
     let comments = doc(&service.comments);
-    let full_name = format!("{}.{}", service.package, service.proto_name);
+    let full_name = full_name(service);
     let methods: String = service.methods.iter().map(trait_method).collect();
     let routes: String = service.methods.iter().map(|method| route(service, method)).collect();
     format!(
@@ -136,8 +140,12 @@ fn kind(method: &Method) -> &'static str {
     }
 }
 
-fn path(service: &Service, method: &Method) -> String {
-    format!("/{}.{}/{}", service.package, service.proto_name, method.proto_name)
+pub(crate) fn full_name(service: &Service) -> String {
+    format!("{}.{}", service.package, service.proto_name)
+}
+
+pub(crate) fn path(service: &Service, method: &Method) -> String {
+    format!("/{}/{}", full_name(service), method.proto_name)
 }
 
 fn stream_if(is_stream: bool, message: &str) -> String {
@@ -154,7 +162,7 @@ fn doc(comments: &Comments) -> String {
     text
 }
 
-fn snake_case(name: &str) -> String {
+pub(crate) fn snake_case(name: &str) -> String {
     let mut snake = String::new();
     for c in name.chars() {
         if c.is_ascii_uppercase() && !snake.is_empty() {

@@ -17,6 +17,16 @@ pub mod v1 {
     include!("generated/coffer.v1.rs");
 }
 
+/// The list of all calls, and the router for those that users make.
+pub mod api {
+    use std::sync::Arc;
+
+    use crate::server::{Call, ResponseFuture, Routes};
+    use crate::v1;
+
+    include!("generated/api.rs");
+}
+
 /// Service specs, as used in API calls, in the log, and in assignments to nodes.
 pub mod spec {
     pub use v1::*;

@@ -97,6 +97,11 @@ pub struct Call {
 }
 
 impl Call {
+    pub fn new(request: http::Request<Body>, request_bytes_max: usize) -> Self {
+        let limits = Limits { request_bytes: Some(request_bytes_max), response_bytes: None };
+        Self { request, limits }
+    }
+
     pub(crate) fn path(&self) -> &str {
         self.request.uri().path()
     }

@@ -1,0 +1,100 @@
+//! Generates the code that depends on the whole set of services: the list of calls, the router of
+//! the users' API, and the defaults for a fake daemon.
+
+use prost_build::{Method, Service};
+
+use crate::services::{full_name, path, snake_case};
+
+/// The services of package `coffer.v1` that only nodes call. The node port serves them, each with
+/// its own limits.
+const NODE_SERVICES: &[&str] = &["AuditRelay", "Managers", "Peers", "Raft", "TaskRelay"];
+
+fn is_for_users(service: &Service) -> bool {
+    service.package == "coffer.v1" && !NODE_SERVICES.contains(&service.name.as_str())
+}
+
+/// Generates the module `coffer_proto::api`.
+pub(crate) fn generate_api(services: &[Service]) -> String {
+    let mut paths = Vec::new();
+    for service in services {
+        paths.extend(service.methods.iter().map(|method| path(service, method)));
+    }
+
+    let mut names = Vec::new();
+    let mut traits = Vec::new();
+    let mut routes = Vec::new();
+    for service in services.iter().filter(|service| is_for_users(service)) {
+        let name = full_name(service);
+        let server = format!("v1::{}_server::{}", snake_case(&service.name), service.name);
+        routes.push(format!("{name:?} => {server}Routes::route(handler, call),"));
+        traits.push(server);
+        names.push(name);
+    }
+
+    let traits = traits.join("\n        + ");
+    let routes = routes.join("\n        ");
+    format!(
+        "/// The path of every call of every service, including those of the node port.
+pub const CALL_PATHS: &[&str] = &{paths:#?};
+
+/// The services that `route` serves.
+pub const USER_SERVICES: &[&str] = &{names:#?};
+
+/// Passes a call to the service that its path names, or returns `None` if users have no such service.
+pub fn route<T>(handler: Arc<T>, call: Call) -> Option<ResponseFuture>
+where
+    T: {traits},
+{{
+    Some(match call.path().split('/').nth(1)? {{
+        {routes}
+        _ => return None,
+    }})
+}}
+"
+    )
+}
+
+/// Generates a second trait for each of the users' services, in which every method is optional,
+/// and an adapter from it to the real trait. The real traits have no defaults, so that the daemon
+/// cannot omit a method.
+pub(crate) fn generate_fakes(services: &[Service]) -> String {
+    services.iter().filter(|service| is_for_users(service)).map(generate_fake).collect()
+}
+
+fn generate_fake(service: &Service) -> String {
+    let mut defaults = Vec::new();
+    let mut forwards = Vec::new();
+    for method in &service.methods {
+        let Method { name, proto_name, .. } = method;
+        let input = message_type(&method.input_type, method.client_streaming, "Streaming");
+        let output = message_type(&method.output_type, method.server_streaming, "BoxStream");
+        let signature = format!(
+            "    fn {name}(&self, request: Request<{input}>) \
+             -> impl Future<Output = Reply<{output}>> + Send"
+        );
+
+        defaults.push(format!("{signature} {{ not_faked(request) }}\n"));
+        if method.server_streaming {
+            forwards.push(format!("    type {proto_name}Stream = {output};\n"));
+        }
+        forwards.push(format!("{signature} {{ self.0.{name}(request) }}\n"));
+    }
+
+    let name = &service.name;
+    format!(
+        "pub(crate) trait {name}: Send + Sync + 'static {{\n{}}}\n\
+         impl<T: {name}> coffer_proto::v1::{}_server::{name} for WithDefaults<T> {{\n{}}}\n",
+        defaults.concat(),
+        snake_case(name),
+        forwards.concat(),
+    )
+}
+
+/// Returns the type of a request or response, as another crate names it.
+fn message_type(message: &str, is_stream: bool, stream_type: &str) -> String {
+    let message = match message.strip_prefix("super::") {
+        Some(path) => format!("coffer_proto::{path}"),
+        None => format!("coffer_proto::v1::{message}"),
+    };
+    if is_stream { format!("{stream_type}<{message}>") } else { message }
+}
