@@ -1,6 +1,7 @@
 //! A fake daemon that keeps a few objects in memory and responds with Docker Swarm's messages. It
 //! runs no tasks.
 
+mod defaults;
 mod services;
 mod streams;
 mod tokens;
@@ -17,19 +18,20 @@ use coffer_proto::v1;
 use coffer_proto::v1::audit_server::AuditServer;
 use coffer_proto::v1::configs_server::ConfigsServer;
 use coffer_proto::v1::events_server::EventsServer;
-use coffer_proto::v1::nodes_server::{Nodes, NodesServer};
+use coffer_proto::v1::nodes_server::NodesServer;
 use coffer_proto::v1::secrets_server::SecretsServer;
 use coffer_proto::v1::services_server::ServicesServer;
-use coffer_proto::v1::swarm_server::{Swarm, SwarmServer};
+use coffer_proto::v1::swarm_server::SwarmServer;
 use coffer_proto::v1::tokens_server::TokensServer;
 use futures_util::{StreamExt as _, stream};
 use tokio::net::UnixListener;
 use tonic::body::Body;
-use tonic::codegen::http;
+use tonic::codegen::{BoxStream, http};
 use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::support::Scratch;
+use defaults::{Nodes, Swarm, WithDefaults};
 use values::StoredValue;
 
 pub(crate) const ROOT: &str = "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n";
@@ -132,7 +134,7 @@ impl Service<http::Request<Body>> for FakeService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let service = self.clone();
+        let service = WithDefaults(self.clone());
         match request.uri().path().split('/').nth(1) {
             Some("coffer.v1.Swarm") => SwarmServer::new(service).call(request),
             Some("coffer.v1.Tokens") => TokensServer::new(service).call(request),
@@ -300,12 +302,10 @@ impl Swarm for FakeService {
         respond(v1::KeyStatusResponse { status: self.next_status(), index: 1 })
     }
 
-    type WatchKeysStream = stream::BoxStream<'static, Result<v1::KeyStatusResponse, Status>>;
-
     async fn watch_keys(
         &self,
         _: Request<v1::KeyStatusRequest>,
-    ) -> RpcResult<Self::WatchKeysStream> {
+    ) -> RpcResult<BoxStream<v1::KeyStatusResponse>> {
         let statuses = self.state().keys.clone().into_iter();
         let statuses =
             statuses.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));

@@ -1,13 +1,12 @@
 //! The fake daemon's `Services` API. Tasks are reported as running immediately, and their logs
 //! contain the values of the stored secrets.
 
-use std::pin::Pin;
-
 use coffer_proto::v1;
-use coffer_proto::v1::services_server::Services;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Status};
 
+use super::defaults::Services;
 use super::{CREATED_AT, FakeService, NODE, RpcResult, TASK, respond};
 
 impl Services for FakeService {
@@ -73,27 +72,16 @@ impl Services for FakeService {
         respond(v1::ListTasksResponse { tasks, service_name: spec.name, index: 13 })
     }
 
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::ServiceAndTasks, Status>> + Send>>;
-
     async fn watch(
         &self,
         request: Request<v1::InspectServiceRequest>,
-    ) -> RpcResult<Self::WatchStream> {
+    ) -> RpcResult<BoxStream<v1::ServiceAndTasks>> {
         let reference = request.into_inner().reference;
         let service = Some(self.service(&reference)?);
         let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
         let tasks = self.tasks(request).await?.into_inner().tasks;
         let first = stream::iter([Ok(v1::ServiceAndTasks { service, tasks })]);
         respond(Box::pin(first.chain(stream::pending())))
-    }
-
-    type AttachStream = stream::Empty<Result<v1::AttachOutput, Status>>;
-
-    async fn attach(
-        &self,
-        _: Request<tonic::Streaming<v1::AttachInput>>,
-    ) -> RpcResult<Self::AttachStream> {
-        Err(Status::unimplemented("the fake runs no commands"))
     }
 
     async fn update_service(
@@ -147,10 +135,8 @@ impl Services for FakeService {
         respond(v1::KillTasksResponse::default())
     }
 
-    type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
-
     /// Returns one line of standard error, followed by the values of the secrets.
-    async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
+    async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<BoxStream<v1::LogsChunk>> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),
             slot: 1,

@@ -1,30 +1,24 @@
 //! Fake event and audit streams that replay the test's data.
 
-use std::pin::Pin;
-
 use coffer_proto::v1;
-use coffer_proto::v1::audit_server::Audit;
-use coffer_proto::v1::events_server::Events;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
+use super::defaults::{Audit, Events};
 use super::{FakeService, RpcResult, respond};
 
-type MessageStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
 /// Streams `messages`, and then either closes or stays open forever.
-fn message_stream<T: Send + 'static>(messages: Vec<T>, closes: bool) -> MessageStream<T> {
+fn message_stream<T: Send + 'static>(messages: Vec<T>, closes: bool) -> BoxStream<T> {
     let messages = stream::iter(messages.into_iter().map(Ok));
     if closes { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
 }
 
 impl Events for FakeService {
-    type WatchStream = MessageStream<v1::Event>;
-
     async fn watch(
         &self,
         request: Request<v1::WatchEventsRequest>,
-    ) -> RpcResult<Self::WatchStream> {
+    ) -> RpcResult<BoxStream<v1::Event>> {
         let state = self.state();
         let Some(after) = request.into_inner().after else {
             return respond(message_stream(Vec::new(), state.closes_event_stream));
@@ -42,9 +36,7 @@ impl Events for FakeService {
 }
 
 impl Audit for FakeService {
-    type QueryStream = MessageStream<v1::AuditResponse>;
-
-    async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<Self::QueryStream> {
+    async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<BoxStream<v1::AuditResponse>> {
         let records =
             self.state().records.clone().into_iter().map(v1::audit_response::Part::Record);
         respond(message_stream(

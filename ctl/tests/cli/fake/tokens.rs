@@ -1,9 +1,9 @@
 //! A fake join token service that lists two fixed tokens and accepts any create request.
 
 use coffer_proto::v1;
-use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Status};
 
+use super::defaults::Tokens;
 use super::{FakeService, RpcResult, respond};
 
 const HOUR: i64 = 3_600_000_000_000;

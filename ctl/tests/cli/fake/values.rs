@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use coffer_proto::v1;
-use coffer_proto::v1::configs_server::Configs;
-use coffer_proto::v1::secrets_server::Secrets;
 use tonic::{Request, Status};
 
+use super::defaults::{Configs, Secrets};
 use super::{CREATED_AT, FakeService, FakeState, RpcResult, respond};
 
 /// One secret or config.
@@ -221,11 +220,6 @@ impl FakeService {
         respond(v1::ReadValuesResponse { values, index: 12 })
     }
 
-    #[expect(clippy::unused_self, reason = "the macro below calls methods")]
-    fn not_faked<Q, R>(&self, _: Class, _: Q) -> RpcResult<R> {
-        Err(Status::unimplemented("only the system tests cover this call"))
-    }
-
     fn remove_secret(
         &self,
         class: Class,
@@ -379,15 +373,5 @@ macro_rules! impl_value_service {
 impl_value_service! {
     Secrets, Class::Secret;
     read: ReadValuesRequest => ReadValuesResponse by read_secrets;
-    list_deleted: ListSecretsRequest => ListDeletedResponse by not_faked;
-    undelete: UndeleteSecretsRequest => ChangeResponse by not_faked;
-    purge: RemoveSecretRequest => PurgeSecretResponse by not_faked;
-    schedule: ScheduleSecretRequest => ChangeResponse by not_faked;
-    unschedule: ScheduledSecretRequest => ChangeResponse by not_faked;
-    start_round: ScheduledSecretRequest => ChangeResponse by not_faked;
-    cancel_round: ScheduledSecretRequest => ChangeResponse by not_faked;
-    plan_transfer: PlanTransferRequest => TransferPlan by not_faked;
-    rename: TransferRequest => ChangeResponse by not_faked;
-    copy: TransferRequest => ChangeResponse by not_faked;
 }
 impl_value_service!(Configs, Class::Config;);
