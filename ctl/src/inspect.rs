@@ -1,8 +1,7 @@
 //! Output formats for `inspect`: a JSON array indented by four spaces, or a template per object.
 
+use coffer_core::template::{FormatError, FormatTemplate};
 use serde_json::Value;
-
-use crate::template::{Template, TemplateData, TemplateError};
 
 const INDENT: &str = "    ";
 
@@ -11,28 +10,27 @@ const INDENT: &str = "    ";
 pub(crate) enum InspectFormat {
     Indented,
     OneLine,
-    Lines(Template),
+    Lines(FormatTemplate),
 }
 
 impl InspectFormat {
     /// Parses `--format`.
-    pub(crate) fn parse(format: Option<&str>) -> Result<Self, TemplateError> {
+    pub(crate) fn parse(format: Option<&str>) -> Result<Self, FormatError> {
         match format {
             None | Some("") => Ok(Self::Indented),
             Some("json") => Ok(Self::OneLine),
-            Some(template) => Template::parse(template).map(Self::Lines),
+            Some(template) => FormatTemplate::parse(template).map(Self::Lines),
         }
     }
 
     /// Renders all objects.
-    pub(crate) fn render(&self, objects: Vec<Value>) -> Result<String, TemplateError> {
+    pub(crate) fn render(&self, objects: Vec<Value>) -> Result<String, FormatError> {
         match self {
             Self::Indented => Ok(pretty_print(&objects.into(), "") + "\n"),
             Self::OneLine => Ok(Value::from(objects).to_string() + "\n"),
-            Self::Lines(template) => objects
-                .iter()
-                .map(|fields| Ok(template.render(&TemplateData { fields, labels: None })? + "\n"))
-                .collect(),
+            Self::Lines(template) => {
+                objects.iter().map(|fields| Ok(template.render(fields, None)? + "\n")).collect()
+            }
         }
     }
 }
@@ -80,6 +78,7 @@ mod tests {
                 "[{\"ID\":\"x\",\"Labels\":{},\"In\":{\"N\":1,\"L\":[\"a\\\"b\",true]}}]\n",
             ),
             (Some("{{.In.N}}"), "1\n"),
+            (Some("{{range .In.L}}<{{.}}>{{end}}"), "<a\"b><true>\n"),
         ] {
             let rendered = InspectFormat::parse(format).and_then(|format| format.render(objects()));
             assert_eq!(rendered, Ok(expected.to_owned()), "format {format:?}");

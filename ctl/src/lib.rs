@@ -36,7 +36,6 @@ mod runtime;
 mod session;
 mod signals;
 mod table;
-mod template;
 mod tls;
 
 use std::process::ExitCode;

@@ -1,26 +1,25 @@
 //! Output formats for streamed items: plain text, JSON or a template.
 
+use coffer_core::template::{FormatError, FormatTemplate};
 use serde_json::Value;
-
-use crate::template::{Template, TemplateData, TemplateError};
 
 /// The output format of a streamed item.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LineFormat {
     Plain,
     Json,
-    Filled(Template),
+    Filled(FormatTemplate),
 }
 
 impl LineFormat {
     /// Parses `--format`.
-    pub(crate) fn parse(text: Option<&str>) -> Result<Self, TemplateError> {
+    pub(crate) fn parse(text: Option<&str>) -> Result<Self, FormatError> {
         match text.map(str::trim) {
             None | Some("") => Ok(Self::Plain),
             Some("json") => Ok(Self::Json),
             Some(template) => {
                 let template = template.replace("\\t", "\t").replace("\\n", "\n");
-                Template::parse(&template).map(Self::Filled)
+                FormatTemplate::parse(&template).map(Self::Filled)
             }
         }
     }
@@ -30,11 +29,11 @@ impl LineFormat {
         &self,
         fields: &Value,
         plain: impl FnOnce() -> String,
-    ) -> Result<String, TemplateError> {
+    ) -> Result<String, FormatError> {
         match self {
             Self::Plain => Ok(plain()),
             Self::Json => Ok(fields.to_string()),
-            Self::Filled(template) => template.render(&TemplateData { fields, labels: None }),
+            Self::Filled(template) => template.render(fields, None),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Output formats for `ls` and `ps`: a table, bare IDs, JSON lines, or a template per row.
 
+use coffer_core::template::{FormatError, FormatTemplate};
 use serde_json::{Map, Value};
 
 use crate::client::Labels;
 use crate::commands::service::short_id;
 use crate::exit::Failure;
 use crate::page::Page;
-use crate::template::{Template, TemplateData, TemplateError};
 use crate::{out, table};
 
 /// One column of a list.
@@ -84,13 +84,13 @@ pub(crate) enum Format {
     Table,
     Ids,
     Json,
-    Lines(Template),
-    TableOf(String),
+    Lines(FormatTemplate),
+    TableOf(FormatTemplate),
 }
 
 impl Format {
     /// Parses `--format` and `-q`. A custom template takes precedence over `-q`.
-    pub(crate) fn parse(text: Option<&str>, quiet: bool) -> Result<Self, TemplateError> {
+    pub(crate) fn parse(text: Option<&str>, quiet: bool) -> Result<Self, FormatError> {
         let text = text.unwrap_or("table").replace("\\t", "\t").replace("\\n", "\n");
         match text.trim() {
             "" | "table" if quiet => Ok(Self::Ids),
@@ -98,8 +98,8 @@ impl Format {
             "json" => Ok(Self::Json),
             other => match other.strip_prefix("table ") {
                 Some(_) if quiet => Ok(Self::Ids),
-                Some(cells) => Template::parse(cells).map(|_| Self::TableOf(cells.to_owned())),
-                None => Template::parse(&text).map(Self::Lines),
+                Some(cells) => FormatTemplate::parse(cells).map(Self::TableOf),
+                None => FormatTemplate::parse(&text).map(Self::Lines),
             },
         }
     }
@@ -140,7 +140,7 @@ impl Listing {
     }
 
     /// Renders the whole list.
-    pub(crate) fn render(&self, format: &Format) -> Result<String, TemplateError> {
+    pub(crate) fn render(&self, format: &Format) -> Result<String, FormatError> {
         match format {
             Format::Table => Ok(table::layout(&self.table(false))),
             Format::Ids => Ok(self
@@ -148,9 +148,9 @@ impl Listing {
                 .iter()
                 .filter_map(|row| row.cells.first())
                 .fold(String::new(), |ids, id| ids + id + "\n")),
-            Format::Json => self.lines(&Template::parse("{{json .}}")?),
+            Format::Json => self.lines(&FormatTemplate::parse("{{json .}}")?),
             Format::Lines(template) => self.lines(template),
-            Format::TableOf(cells) => self.render_table_template(cells),
+            Format::TableOf(template) => self.render_table_template(template),
         }
     }
 
@@ -176,35 +176,33 @@ impl Listing {
         std::iter::once(visible_cells(header)).chain(rows).collect()
     }
 
-    fn lines(&self, template: &Template) -> Result<String, TemplateError> {
+    fn lines(&self, template: &FormatTemplate) -> Result<String, FormatError> {
         let lines = self.rows.iter().map(|row| Ok(self.render_row(template, row)? + "\n"));
         lines.collect()
     }
 
     /// Renders `table TEMPLATE`. The header row comes from applying the template to the column
     /// headings.
-    fn render_table_template(&self, cells: &str) -> Result<String, TemplateError> {
-        let template = Template::parse(cells)?;
+    fn render_table_template(&self, template: &FormatTemplate) -> Result<String, FormatError> {
         let names = self.columns.iter().map(|column| (column.field, column.header));
         let fields: Map<String, Value> =
             names.map(|(field, header)| (field.to_owned(), header.into())).collect();
-        let header = template
-            .render(&TemplateData { fields: &fields.into(), labels: Some(&Labels::new()) })?;
-        let rows = self.rows.iter().map(|row| self.render_row(&template, row));
+        let header = template.render(&fields.into(), Some(&Labels::new()))?;
+        let rows = self.rows.iter().map(|row| self.render_row(template, row));
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
         let lines: Vec<_> = std::iter::once(Ok(header)).chain(rows).collect::<Result<_, _>>()?;
         Ok(table::layout(&lines.into_iter().map(split).collect::<Vec<_>>()))
     }
 
     /// Applies a template to one row. Fields are sorted by name, as in Go's JSON output.
-    fn render_row(&self, template: &Template, row: &Row) -> Result<String, TemplateError> {
+    fn render_row(&self, template: &FormatTemplate, row: &Row) -> Result<String, FormatError> {
         let mut pairs: Vec<_> = self.columns.iter().zip(&row.cells).collect();
         pairs.sort_by_key(|(column, _)| column.field);
         let fields: Map<String, Value> = pairs
             .into_iter()
             .map(|(column, cell)| (column.field.to_owned(), cell.as_str().into()))
             .collect();
-        template.render(&TemplateData { fields: &fields.into(), labels: Some(&row.labels) })
+        template.render(&fields.into(), Some(&row.labels))
     }
 }
 
@@ -254,7 +252,7 @@ mod tests {
     #[test]
     fn invalid_template_is_rejected_without_rows() {
         let refused = Format::parse(Some("table {{if .X}}"), false).unwrap_err();
-        assert_eq!(refused, TemplateError::Unsupported("if .X".to_owned()));
+        assert_eq!(refused, FormatError::Parse(coffer_core::template::Fault::NoEnd));
     }
 
     #[test]

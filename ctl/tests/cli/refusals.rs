@@ -295,20 +295,23 @@ fn ambiguous_version_changes_are_rejected() {
 
 #[test]
 fn invalid_formats_and_filters_are_rejected() {
-    let template_error = "template parsing error: '{{if .ID}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text";
+    let template_error = "template parsing error: 'end' is missing";
     assert_refused(&[
         (
             &["secret", "inspect", "--pretty", "-f", "{{.ID}}", "a"],
             "cannot supply extra formatting options to the pretty template",
         ),
-        (&["secret", "ls", "--format", "{{if .ID}}x{{end}}"], template_error),
-        (&["config", "versions", "--format", "{{if .ID}}x{{end}}", "a"], template_error),
-        (&["events", "--format", "{{if .ID}}x{{end}}"], template_error),
+        (&["secret", "ls", "--format", "{{if .ID}}x"], template_error),
+        (&["config", "versions", "--format", "{{if .ID}}x", "a"], template_error),
+        (&["events", "--format", "{{if .ID}}x"], template_error),
         (
             &["audit", "--since", "1h", "--until", "2h"],
             "--until is before --since, so no record can match",
         ),
-        (&["audit", "tail", "--format", "{{"], "template parsing error: unclosed action after ''"),
+        (
+            &["audit", "tail", "--format", "{{"],
+            "template parsing error: '{{' is not closed by '}}'",
+        ),
         (&["events", "--filter", "bogus=1"], "invalid filter 'bogus'; use type= or event="),
         (
             &["events", "--filter", "event=delete"],

@@ -1,8 +1,9 @@
 //! Go templates, rendered per task as in Swarm. They can appear in secrets and configs created with
-//! a template driver, in environment variables and in hostnames.
+//! a template driver, in environment variables and in hostnames. The CLI's `--format` uses them too.
 //!
 //! A secret's template is itself secret, so error messages never quote it.
 
+mod format;
 mod functions;
 mod parse;
 mod run;
@@ -16,6 +17,7 @@ use crate::id::TaskId;
 use crate::limits::{TEMPLATE_DEPTH_MAX, TEMPLATE_QUICK_WORK_MAX, TEMPLATE_WORK_MAX};
 use crate::secret::Class;
 use crate::service::task::TaskMetadata;
+pub use format::{FormatError, FormatTemplate};
 use parse::Node;
 use run::Evaluator;
 use value::Value;

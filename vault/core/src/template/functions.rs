@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
-use super::value::Value;
+use serde_json::Value as Json;
+
+use super::value::{Value, json_entries};
 use super::{Fault, TemplateLookup};
 use crate::limits::TEMPLATE_WORK_MAX;
 use crate::secret::Class;
@@ -29,6 +31,7 @@ pub(super) enum Function {
     Gt,
     Ge,
     Join,
+    Json,
     Secret,
     Config,
     Env,
@@ -108,7 +111,14 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
         Function::Le => compare_with(values, Ordering::is_le),
         Function::Gt => compare_with(values, Ordering::is_gt),
         Function::Ge => compare_with(values, Ordering::is_ge),
+        Function::Json => to_json(single_argument(values)?),
         Function::Join => match values {
+            // Docker's CLI takes the list first, unlike Swarm.
+            [Value::Json(list), Value::Text(separator)] => {
+                let words: Vec<_> =
+                    json_entries(list).iter().map(|(_, word)| print_to_bytes(word)).collect();
+                Ok(Value::text(words.join(&separator[..])))
+            }
             [Value::Text(separator), words @ ..] => {
                 let words: Vec<_> = words.iter().map(print_to_bytes).collect();
                 Ok(Value::text(words.join(&separator[..])))
@@ -125,6 +135,15 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
 
 fn single_argument(values: &[Value]) -> Result<&Value, Fault> {
     if let [value] = values { Ok(value) } else { Err(Fault::Arguments) }
+}
+
+fn to_json(value: &Value) -> Result<Value, Fault> {
+    Ok(Value::text(match value {
+        Value::Json(json) => json.to_string().into_bytes(),
+        Value::Text(text) => Json::from(String::from_utf8_lossy(text)).to_string().into_bytes(),
+        Value::Bool(_) | Value::Number(_) => print_to_bytes(value),
+        Value::Nil | Value::Map(_) | Value::Record(_) => return Err(Fault::Kind),
+    }))
 }
 
 fn print_to_bytes(value: &Value) -> Vec<u8> {
@@ -152,6 +171,7 @@ fn length(value: &Value) -> Result<Value, Fault> {
     let length = match value {
         Value::Text(text) => text.len(),
         Value::Map(map) => map.len(),
+        Value::Json(json) => json_entries(json).len(),
         Value::Nil | Value::Bool(_) | Value::Number(_) | Value::Record(_) => {
             return Err(Fault::Kind);
         }
@@ -166,6 +186,14 @@ fn index(values: &[Value]) -> Result<Value, Fault> {
             let element = std::str::from_utf8(key).ok().and_then(|key| map.get(key));
             Ok(element.cloned().unwrap_or_else(|| Value::text("")))
         }
+        (Value::Json(json), Value::Text(key)) => {
+            let element = std::str::from_utf8(key).ok().and_then(|key| json.get(key));
+            Ok(element.map_or_else(|| Value::text(""), Value::from_json))
+        }
+        (Value::Json(json), Value::Number(index)) => {
+            let element = usize::try_from(*index).ok().and_then(|index| json.get(index));
+            element.map(Value::from_json).ok_or(Fault::Range)
+        }
         (Value::Text(text), Value::Number(index)) => {
             let byte = usize::try_from(*index).ok().and_then(|index| text.get(index).copied());
             byte.map(|byte| Value::Number(byte.into())).ok_or(Fault::Range)
@@ -178,11 +206,9 @@ fn slice(values: &[Value]) -> Result<Value, Fault> {
     let (Some(Value::Text(text)), Some(bounds)) = (values.first(), values.get(1..)) else {
         return Err(Fault::Kind);
     };
-    let number = |value: &Value| match value {
-        Value::Number(index) => usize::try_from(*index).map_err(|_| Fault::Range),
-        Value::Nil | Value::Bool(_) | Value::Text(_) | Value::Map(_) | Value::Record(_) => {
-            Err(Fault::Kind)
-        }
+    let number = |value: &Value| {
+        let Value::Number(index) = value else { return Err(Fault::Kind) };
+        usize::try_from(*index).map_err(|_| Fault::Range)
     };
     let (from, to) = match bounds {
         [] => (0, text.len()),
@@ -284,7 +310,7 @@ fn format_value(value: &Value, verb: u8, spec: &FormatSpec) -> Result<Vec<u8>, F
     Ok(match (verb, value) {
         (b's' | b'v', Value::Text(text)) => truncate_chars(text, spec.precision).to_vec(),
         (b'v', _)
-        | (b's', Value::Map(_) | Value::Record(_))
+        | (b's', Value::Map(_) | Value::Record(_) | Value::Json(_))
         | (b'd', Value::Number(_))
         | (b't', Value::Bool(_)) => print_to_bytes(value),
         (b'x' | b'X', Value::Number(number)) => {

@@ -308,6 +308,7 @@ fn parse_operand(tokens: &[Token], depth: usize) -> Result<(Operand, &[Token]), 
             "nil" => Base::Value(Value::Nil),
             word => Base::Function(Function::parse(word).ok_or(Fault::Function)?),
         },
+        Kind::Function(function) => Base::Function(*function),
         Kind::Open => {
             let (inner, after) = parse_commands(rest, depth.saturating_add(1))?;
             rest = after.split_first().ok_or(Fault::Expression)?.1;

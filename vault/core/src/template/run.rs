@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::functions::{self, Function};
 use super::parse::{Base, BlockKind, ControlBlock, Node, Operand, Pipe};
-use super::value::Value;
+use super::value::{Value, json_entries};
 use super::{Fault, TemplateError, TemplateLookup, TemplateResolver, WorkBudget};
 use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
 
@@ -24,6 +24,12 @@ enum Flow {
     Continue,
 }
 
+/// A chain of fields that could not be followed, and the value that lacks the next of them.
+pub(super) struct MissingField<'a> {
+    pub path: &'a [String],
+    pub parent: Value,
+}
+
 pub(super) struct Evaluator<'a, 'b> {
     named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
     resolver: Option<&'a mut TemplateResolver<'b>>,
@@ -35,6 +41,9 @@ pub(super) struct Evaluator<'a, 'b> {
     depth: usize,
     /// The line being evaluated, for error messages.
     line: u32,
+    /// The details of a failed field access. They quote the template, so only `--format` may show
+    /// them.
+    pub missing_field: Option<MissingField<'a>>,
 }
 
 impl<'a, 'b> Evaluator<'a, 'b> {
@@ -43,17 +52,26 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         resolver: Option<&'a mut TemplateResolver<'b>>,
         work: &'a WorkBudget,
     ) -> Self {
-        Self { named, resolver, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
+        Self {
+            named,
+            resolver,
+            variables: Vec::new(),
+            out: Vec::new(),
+            work,
+            depth: 0,
+            line: 1,
+            missing_field: None,
+        }
     }
 
     pub(super) fn render(
-        mut self,
+        &mut self,
         nodes: &'a [Node],
         root: Value,
     ) -> Result<Vec<u8>, TemplateError> {
         self.variables.push(("", root.clone()));
         self.walk(nodes, &root)?;
-        Ok(self.out)
+        Ok(std::mem::take(&mut self.out))
     }
 
     fn spend(&mut self, bytes: usize) -> Result<(), Fault> {
@@ -178,6 +196,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Value::Map(map) => {
                 Box::new(map.iter().map(|(key, value)| (Value::text(key), value.clone())))
             }
+            Value::Json(json) => Box::new(json_entries(json).into_iter()),
             Value::Bool(_) | Value::Text(_) | Value::Record(_) => {
                 return Err(pipe.error(Fault::Kind));
             }
@@ -292,7 +311,10 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         };
         operand.fields.iter().try_fold(base, |value, name| {
             self.spend_on_name(name.as_bytes(), LOOKUP_STEPS)?;
-            value.field(name)
+            value.field(name).inspect_err(|_| {
+                self.missing_field =
+                    Some(MissingField { path: &operand.fields, parent: value.clone() });
+            })
         })
     }
 

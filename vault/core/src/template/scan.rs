@@ -1,5 +1,6 @@
 //! Splits a template into plain text and tokenized `{{ }}` actions.
 
+use super::functions::Function;
 use super::{Fault, TemplateError};
 
 /// A run of plain text, or an action between `{{` and `}}`.
@@ -23,6 +24,8 @@ pub(super) enum Kind {
     /// `$name`. The name is empty for a bare `$`.
     Variable(String),
     Word(String),
+    /// A function that only `--format` has. The scanner itself never returns this.
+    Function(Function),
     Text(Vec<u8>),
     Number(i64),
     Declare,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde_json::Value as Json;
+
 use super::Fault;
 
 /// A template value. Cloning is cheap.
@@ -15,11 +17,23 @@ pub(super) enum Value {
     Map(Arc<BTreeMap<String, Self>>),
     /// A struct with a fixed set of fields.
     Record(Arc<[(&'static str, Self)]>),
+    /// Input to `--format` that has no other variant: an object, an array, null or a large number.
+    Json(Arc<Json>),
 }
 
 impl Value {
     pub(super) fn text(text: impl AsRef<[u8]>) -> Self {
         Self::Text(text.as_ref().into())
+    }
+
+    pub(super) fn from_json(json: &Json) -> Self {
+        let scalar = match json {
+            Json::Bool(is_true) => Some(Self::Bool(*is_true)),
+            Json::Number(number) => number.as_i64().map(Self::Number),
+            Json::String(text) => Some(Self::text(text)),
+            Json::Null | Json::Array(_) | Json::Object(_) => None,
+        };
+        scalar.unwrap_or_else(|| Self::Json(Arc::new(json.clone())))
     }
 
     pub(super) fn is_true(&self) -> bool {
@@ -30,6 +44,7 @@ impl Value {
             Self::Text(text) => !text.is_empty(),
             Self::Map(map) => !map.is_empty(),
             Self::Record(_) => true,
+            Self::Json(json) => json.is_number() || !json_entries(json).is_empty(),
         }
     }
 
@@ -37,6 +52,8 @@ impl Value {
     pub(super) fn estimated_size(&self) -> usize {
         match self {
             Self::Nil | Self::Bool(_) | Self::Number(_) => 20,
+            // Only `--format` has these, and its work is not limited.
+            Self::Json(_) => 0,
             Self::Text(text) => text.len(),
             Self::Map(map) => {
                 let pairs =
@@ -57,6 +74,7 @@ impl Value {
                 entry.map(|(_, value)| value.clone()).ok_or(Fault::Field)
             }
             Self::Map(map) => map.get(name).cloned().ok_or(Fault::Label),
+            Self::Json(json) => json.get(name).map(Self::from_json).ok_or(Fault::Field),
             Self::Nil | Self::Bool(_) | Self::Number(_) | Self::Text(_) => Err(Fault::Field),
         }
     }
@@ -85,6 +103,34 @@ impl Value {
                 }
                 out.push(b'}');
             }
+            Self::Json(json) => out.extend(json_text(json).as_bytes()),
+        }
+    }
+}
+
+/// Returns an array's elements with their indexes, or an object's fields sorted by name.
+pub(super) fn json_entries(json: &Json) -> Vec<(Value, Value)> {
+    if let Json::Array(elements) = json {
+        return (0..).map(Value::Number).zip(elements.iter().map(Value::from_json)).collect();
+    }
+    let fields: BTreeMap<_, _> = json.as_object().into_iter().flatten().collect();
+    fields.into_iter().map(|(name, field)| (Value::text(name), Value::from_json(field))).collect()
+}
+
+/// Formats JSON the way Go prints it after decoding it.
+fn json_text(json: &Json) -> String {
+    match json {
+        Json::Null => "<no value>".to_owned(),
+        Json::Bool(_) | Json::Number(_) => json.to_string(),
+        Json::String(text) => text.clone(),
+        Json::Array(elements) => {
+            format!("[{}]", elements.iter().map(json_text).collect::<Vec<_>>().join(" "))
+        }
+        Json::Object(fields) => {
+            let mut pairs: Vec<_> =
+                fields.iter().map(|(name, field)| format!("{name}:{}", json_text(field))).collect();
+            pairs.sort();
+            format!("map[{}]", pairs.join(" "))
         }
     }
 }
