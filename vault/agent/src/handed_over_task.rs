@@ -11,8 +11,8 @@ use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::secret::fields::FieldDigest;
+use coffer_core::service::TaskSpec;
 use coffer_core::service::assignment::{TaskMetadata, ValueKey};
-use coffer_core::service::{Grant, TaskSpec};
 use coffer_core::template::WorkBudget;
 use coffer_core::time::Timestamp;
 use coffer_fusefs::{ExclusiveOwner, PidNamespace, SubtreeId};
@@ -160,15 +160,6 @@ impl SavedTaskRecord {
             certificates,
         } = &self.versions;
 
-        let encode_value = |(key, encode_value): (&ValueKey, &Value)| wire::TaskValue {
-            class: u32::from(!key.class.is_secret()),
-            object: key.object.to_string(),
-            version: key.version,
-            field: key.field.map(|field| field.0),
-            created_at: encode_value.created_at.nanos(),
-            is_template: encode_value.is_template,
-            bytes: u64::try_from(encode_value.content.expose().len()).unwrap_or(u64::MAX),
-        };
         let message = message::encode(&wire::TaskRecord {
             spec: Some(encode_task(&self.spec)),
             init_pid: self.init_pid,
@@ -191,12 +182,13 @@ impl SavedTaskRecord {
         });
 
         let length = u64::try_from(message.len()).unwrap_or(u64::MAX).to_le_bytes();
-        let values = values.values().map(|value| value.content.expose());
-        let sets = certificates.iter().flat_map(|certificate| {
-            [&certificate.current].into_iter().chain(&certificate.previous)
-        });
-        let keys = sets.map(|set| set.key.expose());
-        [&length[..], &message].into_iter().chain(values).chain(keys).collect::<Vec<_>>().concat()
+        let mut parts = vec![&length[..], &message];
+        parts.extend(values.values().map(|value| value.content.expose()));
+        for certificate in certificates {
+            parts.push(certificate.current.key.expose());
+            parts.extend(certificate.previous.iter().map(|set| set.key.expose()));
+        }
+        parts.concat()
     }
 
     fn decode(bytes: &[u8]) -> io::Result<Self> {
@@ -208,33 +200,31 @@ impl SavedTaskRecord {
         let mut values = BTreeMap::new();
         for value in message.values {
             let length = usize::try_from(value.bytes).map_err(|_| DecodeError)?;
-            let (bytes, tail) = rest.split_at_checked(length).ok_or(DecodeError)?;
+            let bytes = rest.split_off(..length).ok_or(DecodeError)?;
             let (key, value) = decode_value(&value, bytes)?;
             values.insert(key, value);
-            rest = tail;
         }
 
         let spec = decode_task(message.spec.ok_or(DecodeError)?).map_err(io::Error::other)?;
-        let version_at = |numbers: &[u32], index: usize| {
-            numbers.get(index).copied().filter(|number| *number > 0)
-        };
-        let file_versions = |(index, grant): (usize, &Grant)| {
-            let current = version_at(&message.desired, index);
-            let previous = version_at(&message.previous, index);
-            FileVersions { grant: grant.clone(), desired: current, current, previous }
-        };
+        let mut files = Vec::new();
+        for (index, grant) in spec.grants.iter().enumerate() {
+            let current = message.desired.get(index).copied().filter(|number| *number > 0);
+            let previous = message.previous.get(index).copied().filter(|number| *number > 0);
+            files.push(FileVersions { grant: grant.clone(), desired: current, current, previous });
+        }
 
-        let certificates = message
-            .certificates
-            .into_iter()
-            .map(|certificate| decode_certificate(certificate, &mut rest));
+        let mut certificates = Vec::new();
+        for certificate in message.certificates {
+            certificates.push(decode_certificate(certificate, &mut rest)?);
+        }
+
         let versions = TaskVersions {
             seen: message.seen,
             opens: Arc::new(TaskOpens::decode(&message.opened)),
             changed_at: Timestamp::from_nanos(message.changed_at),
             ignored_index: None,
-            certificates: certificates.collect::<io::Result<_>>()?,
-            files: spec.grants.iter().enumerate().map(file_versions).collect(),
+            certificates,
+            files,
             is_healthy: message.is_healthy,
             unhealthy: message.unhealthy,
             values,
@@ -332,6 +322,18 @@ fn decode_facts(facts: wire::TaskFacts) -> io::Result<TaskMetadata> {
     Ok(TaskMetadata { service, service_name, labels, slot, team })
 }
 
+fn encode_value((key, value): (&ValueKey, &Value)) -> wire::TaskValue {
+    wire::TaskValue {
+        class: u32::from(!key.class.is_secret()),
+        object: key.object.to_string(),
+        version: key.version,
+        field: key.field.map(|field| field.0),
+        created_at: value.created_at.nanos(),
+        is_template: value.is_template,
+        bytes: u64::try_from(value.content.expose().len()).unwrap_or(u64::MAX),
+    }
+}
+
 fn decode_value(value: &wire::TaskValue, bytes: &[u8]) -> io::Result<(ValueKey, Value)> {
     let class = if value.class == 0 { Class::Secret } else { Class::Config };
     let object = ObjectId::parse(&value.object).map_err(io::Error::other)?;
@@ -380,36 +382,46 @@ impl SavedTask {
 
     /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
-        let SavedTaskRecord { spec, uid, versions, facts, node, .. } = &self.record;
-        let facts = facts.clone();
-        let node = node.clone();
-        let recipient =
-            Recipient { task: self.id, spec: Arc::clone(spec), facts, node, platform: None };
-
-        let files = |select_version: fn(&FileVersions) -> Option<u32>,
-                     select_set: fn(&HeldCertificate) -> &CertificateSet| {
-            let renderer = recipient.renderer(WorkBudget::default());
-            let owner = task_files::owner(spec, *uid);
-            let facts = recipient.facts.as_deref();
-            let mut files = task_files::build_files(&renderer, owner, versions, select_version)?;
-            let sets = versions.certificates.iter().map(select_set);
-            files.secrets.extend(task_files::certificate_files(spec, facts, owner, sets)?);
-            Ok::<_, RunError>(files)
-        };
-
-        let current = files(|file| file.current, |certificate| &certificate.current)
+        let versions = &self.record.versions;
+        let current = self
+            .build_files(|file| file.current, |certificate| &certificate.current)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
 
         // The previous revision is optional. The current files work without it, and most tasks
         // never had one.
         let has_changed = versions.files.iter().any(|file| file.previous != file.current)
             || versions.certificates.iter().any(|certificate| certificate.previous.is_some());
-        let previous = has_changed
-            .then(|| files(|file| file.previous, HeldCertificate::previous))
-            .and_then(Result::ok);
+        let previous = if has_changed {
+            self.build_files(|file| file.previous, HeldCertificate::previous).ok()
+        } else {
+            None
+        };
 
         let namespace = File::from(self.task_fds.namespace.try_clone()?);
         Ok(VisibleFiles { current, previous, namespace: PidNamespace::from_file(namespace)? })
+    }
+
+    /// Builds one revision of the task's files.
+    fn build_files(
+        &self,
+        select_version: fn(&FileVersions) -> Option<u32>,
+        select_set: fn(&HeldCertificate) -> &CertificateSet,
+    ) -> Result<Files, RunError> {
+        let SavedTaskRecord { spec, uid, versions, facts, node, .. } = &self.record;
+        let recipient = Recipient {
+            task: self.id,
+            spec: Arc::clone(spec),
+            facts: facts.clone(),
+            node: node.clone(),
+            platform: None,
+        };
+        let renderer = recipient.renderer(WorkBudget::default());
+        let owner = task_files::owner(spec, *uid);
+
+        let mut files = task_files::build_files(&renderer, owner, versions, select_version)?;
+        let sets = versions.certificates.iter().map(select_set);
+        files.secrets.extend(task_files::certificate_files(spec, facts.as_deref(), owner, sets)?);
+        Ok(files)
     }
 }
 

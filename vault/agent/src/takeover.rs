@@ -54,11 +54,13 @@ pub fn inherit(
             saved_waiters.insert(entry.key, numbers.map(u64::from_le_bytes).collect());
         } else {
             let key = entry.key.clone();
-            saved_tasks.extend(SavedTask::read(entry).unwrap_or_else(|error| {
-                tracing::error!(key, %error, "cannot recover a task; stopping it");
-                context.supervisor.remove_descriptors(&key);
-                None
-            }));
+            match SavedTask::read(entry) {
+                Ok(task) => saved_tasks.extend(task),
+                Err(error) => {
+                    tracing::error!(key, %error, "cannot recover a task; stopping it");
+                    context.supervisor.remove_descriptors(&key);
+                }
+            }
         }
     }
 
@@ -80,9 +82,8 @@ pub fn inherit(
         let opens = &record.versions.opens;
         opens.set_init(record.init_pid, &record.spec);
         opens.set_files(&visible.current, &record.spec, service);
-        for tree in
-            record.configs.into_iter().chain([record.secrets]).filter_map(SavedBackend::subtree)
-        {
+        let backends = record.configs.into_iter().chain([record.secrets]);
+        for tree in backends.filter_map(SavedBackend::subtree) {
             context.opens.register(tree, *id, service);
             context.task_opens.register(tree, *id, opens);
         }
@@ -90,16 +91,18 @@ pub fn inherit(
 
     let shared =
         files.map(|files| resume(files, &visible_tasks, &saved_waiters, context)).transpose()?;
-    let tasks = visible_tasks.into_iter().filter_map(|(task, visible)| {
+    let mut tasks = Vec::new();
+    for (task, visible) in visible_tasks {
         let id = task.id;
-        restore_task(task, visible, (shared.as_ref(), &saved_waiters), context)
-            .inspect_err(|error| {
+        match restore_task(task, visible, (shared.as_ref(), &saved_waiters), context) {
+            Ok(task) => tasks.push(task),
+            Err(error) => {
                 tracing::error!(task = %id, %error, "cannot restore a task's files");
                 super::handed_over_task::forget(&context.supervisor, id);
-            })
-            .ok()
-    });
-    let tasks = tasks.collect();
+            }
+        }
+    }
+
     Ok(InheritedTasks { shared, tasks })
 }
 
@@ -115,32 +118,30 @@ fn resume(
     let offered =
         offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(invalid_data)?;
 
-    let published =
-        tasks.iter().flat_map(|(task, VisibleFiles { current, previous, namespace })| {
-            let secrets = (
-                task.record.secrets,
-                &current.secrets,
-                previous.as_ref().map(|previous| &previous.secrets),
-            );
-            let configs = task.record.configs.zip(current.configs.as_ref()).map(|(kind, files)| {
-                (kind, files, previous.as_ref().and_then(|previous| previous.configs.as_ref()))
+    let mut published = Vec::new();
+    for (task, VisibleFiles { current, previous, namespace }) in tasks {
+        if let SavedBackend::Shared(id) = task.record.secrets {
+            published.push(PublishedSubtree {
+                id,
+                files: current.secrets.clone(),
+                previous_files: previous.as_ref().map(|files| files.secrets.clone()),
+                namespace: namespace.clone(),
             });
-            [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, previous)| {
-                let files = files.clone();
-                let previous = previous.cloned();
-                let namespace = namespace.clone();
-                match kind {
-                    SavedBackend::Shared(id) => {
-                        Some(PublishedSubtree { id, files, previous_files: previous, namespace })
-                    }
-                    SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,
-                }
-            })
-        });
+        }
+        if let (Some(SavedBackend::Shared(id)), Some(configs)) =
+            (task.record.configs, &current.configs)
+        {
+            published.push(PublishedSubtree {
+                id,
+                files: configs.clone(),
+                previous_files: previous.as_ref().and_then(|files| files.configs.clone()),
+                namespace: namespace.clone(),
+            });
+        }
+    }
 
     let saved_system = saved_file_system(saved.files, offered, saved_waiters.get(WAITERS))?;
-    let system =
-        FileSystem::resume(options(*key, None, context), saved_system, published.collect())?;
+    let system = FileSystem::resume(options(*key, None, context), saved_system, published)?;
     Ok(Arc::new(system))
 }
 
