@@ -81,13 +81,13 @@ impl TaskOpens {
         let all: Vec<_> = files.iter().cloned().collect();
         let set =
             FileSet { files: &all, standby: &standby_files(spec), inputs: &files.inputs, service };
-        let next = all.iter().filter_map(|file| {
-            Some((
-                (file_key(&file.object, file.name.as_str()), file.version, file.inputs_hash),
-                set.track(file)?,
-            ))
-        });
-        let next: Revision = next.collect();
+        let mut next = Revision::new();
+        for file in &all {
+            let Some(tracked) = set.track(file) else { continue };
+            let key = file_key(&file.object, file.name.as_str());
+            next.insert((key, file.version, file.inputs_hash), tracked);
+        }
+
         let state = &mut *self.state.lock();
         state.opened.follow(&Switch::new(state.current.values(), next.values()));
         state.previous = std::mem::replace(&mut state.current, next);
@@ -118,13 +118,8 @@ impl TaskOpens {
         let state = &mut *self.state.lock();
         let file = state.current.get(&key).or_else(|| state.previous.get(&key));
         let Some(file) = file.filter(|file| !state.opened.has(file)) else { return false };
-        let is_program = state.init.map_or(Some(true), |(init, is_ours)| {
-            let lineage = lineage::of(open.pid, |pid| pid == init)?;
-            let is_side_command =
-                is_ours && lineage.iter().any(|process| process.is_side_command_of(init));
-            Some(lineage.last()?.pid == init && !is_side_command)
-        });
-        match is_program {
+
+        match is_program(open.pid, state.init) {
             Some(true) => state.opened.record(file),
             Some(false) => return false,
             None => state.opened.record_unidentified(file),
@@ -132,6 +127,15 @@ impl TaskOpens {
         self.changed.notify_one();
         true
     }
+}
+
+/// Returns whether a process belongs to the task's program, rather than to a command that runs
+/// beside it. Returns `None` if the process cannot be inspected.
+fn is_program(pid: u32, init: Option<(u32, bool)>) -> Option<bool> {
+    let Some((init, is_ours)) = init else { return Some(true) };
+    let lineage = lineage::of(pid, |pid| pid == init)?;
+    let is_side_command = is_ours && lineage.iter().any(|process| process.is_side_command_of(init));
+    Some(lineage.last()?.pid == init && !is_side_command)
 }
 
 impl NodeOpens {
@@ -173,10 +177,8 @@ impl NodeOpens {
             let Some(receipt) = report_holders(roles, HolderReport::Tasks(batch.to_vec())).await
             else {
                 // It is now unknown what the managers have.
-                batch
-                    .iter()
-                    .map(|(id, _)| &tasks[id])
-                    .for_each(|opens| opens.state.lock().reported.clear());
+                let states = batch.iter().map(|(id, _)| &tasks[id].state);
+                states.for_each(|state| state.lock().reported.clear());
                 return None;
             };
 

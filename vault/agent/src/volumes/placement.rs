@@ -102,12 +102,11 @@ impl Volumes {
                 || unit_volumes.contains(&name)
                 || survey.containers.values().any(|user| user.volumes.contains(&name));
 
-            let since = idle_since
-                .get(&name)
-                .copied()
-                .filter(|_| !may_be_running)
-                .unwrap_or_else(Instant::now);
-            if may_be_running || may_restart && since.elapsed() < RETENTION {
+            let since = match idle_since.get(&name) {
+                Some(&since) if !may_be_running => since,
+                _ => Instant::now(),
+            };
+            if may_be_running || (may_restart && since.elapsed() < RETENTION) {
                 inner.placement.idle_since.insert(name, since);
             } else {
                 self.remove_files(inner, &name);

@@ -63,19 +63,24 @@ impl Reads {
             (None, _) => (Reader::Mount(mount_of(descriptor).unwrap_or(0)), true),
         };
 
-        let mut pin = None;
-        if matches!(reader, Reader::Mount(_)) {
-            let earlier = self.waiting.range((reader.clone(), (0, 0))..).next();
-            let earlier =
-                earlier.filter(|(key, _)| key.0 == reader).and_then(|(_, read)| read.pin.clone());
-            pin = earlier.or_else(|| descriptor.try_clone_to_owned().ok().map(Arc::new));
-        }
+        let is_mount = matches!(reader, Reader::Mount(_));
+        let pin = if is_mount { self.pin_mount(&reader, descriptor) } else { None };
 
         self.sequence += 1;
         let key = (reader.clone(), inode);
         let is_news = is_relevant && !self.handled.contains(&key);
         let read = Read { sequence: self.sequence, reader, volume, file, pin };
-        self.waiting.insert(key, read).is_none() && (is_news || self.waiting.len() == READS_DUE)
+        let is_first = self.waiting.insert(key, read).is_none();
+        is_first && (is_news || self.waiting.len() == READS_DUE)
+    }
+
+    /// Returns an open file on a reader's mount. All waiting reads on one mount share it.
+    fn pin_mount(&self, reader: &Reader, descriptor: BorrowedFd<'_>) -> Option<Arc<OwnedFd>> {
+        let next = self.waiting.range((reader.clone(), (0, 0))..).next();
+        match next {
+            Some((_, read)) if read.reader == *reader && read.pin.is_some() => read.pin.clone(),
+            _ => descriptor.try_clone_to_owned().ok().map(Arc::new),
+        }
     }
 
     /// Returns the waiting reads, oldest first. They stay until `finish`, in case the survey fails.

@@ -54,7 +54,7 @@ impl Source {
     /// Marks the files that the cluster has lost, if this is the first assignment since a restore.
     /// Returns whether it is.
     pub(crate) fn notice_restore(&mut self, assignment: &Assignment) -> bool {
-        let Some((volume, spec)) = assignment.volume.as_ref().zip(assignment.spec.as_ref()) else {
+        let (Some(volume), Some(spec)) = (&assignment.volume, &assignment.spec) else {
             return false;
         };
         if !self.restore.precedes(volume) {
@@ -69,16 +69,12 @@ impl Source {
         }
 
         for file in self.files.iter_mut().filter(|file| !is_certified(file, spec)) {
-            match spec
-                .grants
-                .iter()
-                .zip(&assignment.versions)
-                .find(|(grant, _)| is_from(file, grant))
-            {
+            let mut grants = spec.grants.iter().zip(&assignment.versions);
+            match grants.find(|(grant, _)| is_from(file, grant)) {
                 Some((_, version)) if version.map(u64::from) == Some(file.version) => {}
                 Some(_) => file.version |= u64::from(LOST),
                 None if was_removed(file, volume) => {}
-                None => drop(self.restore.ungranted.insert(file.name.as_str().to_owned())),
+                None => _ = self.restore.ungranted.insert(file.name.as_str().to_owned()),
             }
         }
 

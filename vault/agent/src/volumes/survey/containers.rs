@@ -172,42 +172,42 @@ impl Surveyor {
 
     fn update_ledger(&self, volumes: &Volumes, reads: &[Read]) {
         let by_init: BTreeMap<_, _> = self.inits.iter().map(|(id, pid)| (*pid, id)).collect();
-        let has_unidentified = reads.iter().any(|read| matches!(read.reader, Reader::Mount(_)));
-        let by_mount: BTreeMap<_, _> = by_init
-            .iter()
-            .filter(|_| has_unidentified)
-            .flat_map(|(pid, id)| mounts_of((*pid).into()).into_iter().map(|mount| (mount, *id)))
-            .collect();
+        let mut by_mount = BTreeMap::new();
+        if reads.iter().any(|read| matches!(read.reader, Reader::Mount(_))) {
+            for (&pid, &id) in &by_init {
+                by_mount.extend(mounts_of(pid.into()).into_iter().map(|mount| (mount, id)));
+            }
+        }
 
         let Inner { ledger, opens, .. } = &mut *volumes.inner.lock();
         let gaps = std::mem::take(&mut opens.gaps);
         let containers = self.containers.values().filter(|container| has_process(container));
         let mounts = containers
             .flat_map(|container| container.volumes.iter().map(move |volume| (container, volume)));
-        let records = mounts.map(|(container, volume)| {
+        let mut records = BTreeMap::new();
+        for (container, volume) in mounts {
             let key = (container.id.clone(), volume.clone());
             let mut record = self.build_record(container, &key, ledger);
             let started_secs =
                 self.inspected.get(&container.id).map_or(0, |details| details.started_at().secs());
-            if let Some((_, files)) =
-                gaps.get(volume).filter(|(end_secs, _)| started_secs <= *end_secs)
+            if let Some((gap_end_secs, files)) = gaps.get(volume)
+                && started_secs <= *gap_end_secs
                 && !ledger.launches.contains_key(&key)
             {
                 record.opened.assume(files);
             }
-            (key, record)
-        });
-        ledger.containers = records.collect();
+            records.insert(key, record);
+        }
+        ledger.containers = records;
 
         for read in reads {
             let id = match &read.reader {
                 Reader::Lineage(pids) => pids.iter().find_map(|pid| by_init.get(pid)),
                 Reader::Mount(mount) => by_mount.get(mount),
             };
-            let key = id.map(|id| ((*id).clone(), read.volume.clone()));
-            let Some(record) = key.and_then(|key| ledger.containers.get_mut(&key)) else {
-                continue;
-            };
+            let Some(&id) = id else { continue };
+            let key = (id.clone(), read.volume.clone());
+            let Some(record) = ledger.containers.get_mut(&key) else { continue };
             match read.reader {
                 Reader::Lineage(_) => record.opened.record(&read.file),
                 Reader::Mount(_) => record.opened.record_unidentified(&read.file),
