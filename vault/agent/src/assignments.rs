@@ -89,31 +89,17 @@ fn parse_error() -> Status {
 
 fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let parse_state = |number| TaskState::from_number(number).ok_or_else(parse_error);
+
     // The spec of a volume without files has no bytes.
-    let spec =
-        Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty() || task.coffer_volume.is_some());
+    let has_spec = !task.coffer_spec.is_empty() || task.coffer_volume.is_some();
     // A newer manager may send a spec that this version does not support. Only that task is then
     // rejected.
-    let spec = spec.and_then(|bytes| decode_task_bytes(bytes).ok()).map(Arc::new);
+    let spec = if has_spec { decode_task_bytes(&task.coffer_spec).ok() } else { None };
 
-    let annotations = task.service_annotations.clone().unwrap_or_default();
-    let service_name = annotations.name;
-    let slot = task.slot;
-    let identity =
-        ServiceId::parse(&task.service_id).ok().zip(Labels::parse(annotations.labels).ok());
-    let team = task.coffer_team.clone();
-    let facts = identity.map(|(service, labels)| TaskMetadata {
-        service,
-        service_name,
-        labels,
-        slot,
-        team,
-    });
-
-    let versions = task.coffer_versions.iter().map(|number| Some(*number).filter(|n| *n > 0));
+    let versions = task.coffer_versions.iter().map(|&number| (number > 0).then_some(number));
     Ok(Assignment {
-        spec,
-        facts: facts.map(Arc::new),
+        spec: spec.map(Arc::new),
+        facts: decode_metadata(task).map(Arc::new),
         desired: parse_state(task.desired_state)?,
         reached: parse_state(task.status.as_ref().map_or(0, |status| status.state))?,
         versions: versions.collect(),
@@ -129,6 +115,17 @@ fn decode_assignment(task: &swarmkit::Task) -> Result<Assignment, Status> {
         seen: task.coffer_seen,
         changed_at: Timestamp::from_nanos(task.coffer_changed_at),
         certificates_revision: task.coffer_certificates_revision,
+    })
+}
+
+fn decode_metadata(task: &swarmkit::Task) -> Option<TaskMetadata> {
+    let annotations = task.service_annotations.clone().unwrap_or_default();
+    Some(TaskMetadata {
+        service: ServiceId::parse(&task.service_id).ok()?,
+        service_name: annotations.name,
+        labels: Labels::parse(annotations.labels).ok()?,
+        slot: task.slot,
+        team: task.coffer_team.clone(),
     })
 }
 

@@ -96,9 +96,11 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
 
     let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
     let mut settings = json!({"HostConfig": host_config, "ExposedPorts": exposed});
-    for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|flag| *flag.1)
-    {
-        settings[name] = true.into();
+    if *has_tty {
+        settings["Tty"] = true.into();
+    }
+    if *is_stdin_open {
+        settings["OpenStdin"] = true.into();
     }
     settings
 }

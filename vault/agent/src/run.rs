@@ -262,7 +262,9 @@ impl Job {
                     }
                     // Do not signal again, because many programs treat a second signal as a request
                     // to abort.
-                    if (std::mem::replace(&mut last_command, order), order) != (TaskCommand::Stop, TaskCommand::Revoke) {
+                    let was_signaled = last_command == TaskCommand::Stop && order == TaskCommand::Revoke;
+                    last_command = order;
+                    if !was_signaled {
                         self.stop(&stop, order.grace_ns(self.spec.stop)).await;
                     }
                 }

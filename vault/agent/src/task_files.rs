@@ -88,37 +88,32 @@ pub(super) fn build_files(
     versions: &TaskVersions,
     select_version: impl Fn(&FileVersions) -> Option<u32>,
 ) -> Result<Files, RunError> {
-    let class_and_name = |grant: &Grant| (grant.class, grant.name.to_string());
     let mut granted_values = Vec::new();
     let files = versions.files.iter().enumerate().filter(|(_, file)| file.grant.is_file());
     for (position, file) in files {
-        let entry =
-            file.key(select_version(file)).and_then(|key| versions.values.get_key_value(&key));
-        let Some((key, value)) = entry else {
-            let (class, name) = class_and_name(&file.grant);
-            return Err(RunError::Missing(class, name));
+        let grant = &file.grant;
+        let key = file.key(select_version(file));
+        let Some((key, value)) = key.and_then(|key| versions.values.get_key_value(&key)) else {
+            return Err(RunError::Missing(grant.class, grant.name.to_string()));
         };
-        granted_values.push(GrantedValue {
-            position,
-            grant: &file.grant,
-            version: key.version,
-            value,
-        });
+        granted_values.push(GrantedValue { position, grant, version: key.version, value });
     }
 
     let mut secrets = Vec::new();
     let mut configs = Vec::new();
     let mut inputs = TemplateInputs::new();
-    let identify = |position: &usize| {
-        let grant = &versions.files[*position].grant;
-        (grant.object.to_string(), file_name(*position, grant))
-    };
-
     for granted in &granted_values {
-        let (class, name) = class_and_name(granted.grant);
+        let class = granted.grant.class;
+        let name = granted.grant.name.to_string();
         let rendered = renderer.render_value(class, granted.value, &granted_values);
         let rendered = rendered.map_err(|source| RunError::Template { class, name, source })?;
-        let included: Vec<_> = rendered.inputs.iter().map(identify).collect();
+
+        let mut included = Vec::new();
+        for &position in &rendered.inputs {
+            let grant = &versions.files[position].grant;
+            included.push((grant.object.to_string(), file_name(position, grant)));
+        }
+
         let file = build_file(granted, rendered, owner)?;
         if !included.is_empty() {
             inputs.insert(file_key(&file.object, file.name.as_str()), included);

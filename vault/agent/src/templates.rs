@@ -161,24 +161,18 @@ impl Renderer<'_> {
         let mut created_at = value.created_at;
         let mut inputs = BTreeSet::new();
         let mut inputs_hash = Context::new(&SHA256);
-        // If a variable is set twice, the last value wins.
-        let env =
-            || self.recipient.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut look_up = |lookup: TemplateLookup, name: &str| match lookup {
             TemplateLookup::Value(class) => {
-                let is_match = |granted: &&GrantedValue<'_>| {
-                    (granted.grant.class, granted.grant.target.as_str()) == (class, name)
-                };
-                let granted = granted_values.iter().find(is_match)?;
+                let granted = granted_values.iter().find(|GrantedValue { grant, .. }| {
+                    grant.class == class && grant.target.as_str() == name
+                })?;
                 inputs.insert(granted.position);
                 created_at = created_at.max(granted.value.created_at);
                 inputs_hash.update(granted.grant.object.as_str().as_bytes());
                 inputs_hash.update(&granted.version.to_le_bytes());
                 Some(granted.value.content.expose().to_vec())
             }
-            TemplateLookup::Variable => {
-                self.env.get_or_init(env).get(name).map(|value| (*value).into())
-            }
+            TemplateLookup::Variable => self.variable(name).map(Vec::from),
         };
 
         let template = Template::parse_within(value.content.expose(), &self.work)?;
@@ -194,6 +188,12 @@ impl Renderer<'_> {
         let inputs_hash = inputs_hash.finish();
         let inputs_hash = inputs_hash.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
         Ok(RenderedValue { value, inputs_hash, inputs })
+    }
+
+    /// Returns one of the task's environment variables. If it is set twice, the last value wins.
+    fn variable(&self, name: &str) -> Option<&str> {
+        let entries = self.recipient.spec.env.iter().filter_map(|entry| entry.split_once('='));
+        self.env.get_or_init(|| entries.collect()).get(name).copied()
     }
 }
 

@@ -32,6 +32,13 @@ impl Default for Work {
     }
 }
 
+impl Work {
+    /// Returns the work of a node that has received its assignments.
+    pub(crate) fn synced(assignments: Assignments, values: Values) -> Arc<Self> {
+        Arc::new(Self { assignments, values, is_synced: true, is_removed: false })
+    }
+}
+
 /// A source of secret and config values.
 pub enum Values {
     /// The values are sealed in this manager's state.
@@ -121,7 +128,8 @@ impl ValueReader<'_> {
             // A value that is not an object has no fields.
             let fields = fields::split(open()?.expose()).unwrap_or_default().into_iter();
             let fields = fields.map(|(name, value)| (FieldDigest::of(key.object, &name), value));
-            (self.object, self.fields) = (object, fields.collect());
+            self.fields = fields.collect();
+            self.object = object;
         }
 
         let Some(bytes) = self.fields.get(&field).map(Plaintext::expose) else { return Ok(None) };
@@ -139,8 +147,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
     drop(initial_view);
 
     let values = Values::Sealed(Arc::clone(&manager));
-    let (sender, works) =
-        watch::channel(Arc::new(Work { assignments, values, is_synced: true, is_removed: false }));
+    let (sender, works) = watch::channel(Work::synced(assignments, values));
 
     tokio::spawn(async move {
         loop {
@@ -163,8 +170,7 @@ pub(super) fn watch_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>>
             drop(view);
             sender.send_if_modified(|work| {
                 let has_changed = work.assignments != assignments;
-                let values = Values::Sealed(Arc::clone(&manager));
-                *work = Arc::new(Work { assignments, values, is_synced: true, is_removed: false });
+                *work = Work::synced(assignments, Values::Sealed(Arc::clone(&manager)));
                 has_changed
             });
 

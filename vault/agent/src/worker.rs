@@ -468,17 +468,9 @@ pub async fn refresh_managers_loop(worker: &Worker) {
 /// Renews the certificate whenever a renewal is due or requested. Never returns.
 pub async fn renew_certificate_loop(worker: &Worker) {
     let jitter = u32::from_le_bytes(entropy::random());
-    let seconds_left = || {
-        let Ok(claim) = worker.claim() else { return 0 };
-        // If the managers accept the certificate, it is valid, and this node's clock is behind.
-        let earliest_secs =
-            if worker.session_status().through.is_some() { claim.not_before_secs } else { 0 };
-        let now_secs = clock::now().secs().max(earliest_secs);
-        coffer_pki::renewal::due_secs(&claim, jitter, now_secs).saturating_sub(now_secs)
-    };
 
     loop {
-        let remaining = Duration::from_secs(seconds_left());
+        let remaining = Duration::from_secs(secs_until_renewal(worker, jitter));
         let request = worker.wants_renewal.notified();
         if !remaining.is_zero()
             && timeout(remaining.min(NODE_RENEW_CHECK_INTERVAL), request).await.is_err()
@@ -492,11 +484,20 @@ pub async fn renew_certificate_loop(worker: &Worker) {
             // Retry by requesting another renewal.
             sleep(RENEW_RETRY).await;
             worker.wants_renewal.notify_one();
-        } else if seconds_left() == 0 {
+        } else if secs_until_renewal(worker, jitter) == 0 {
             tracing::warn!("this worker's new certificate is already due: check its clock");
             timeout(RENEW_CHECK_INTERVAL, worker.wants_renewal.notified()).await.ok();
         }
     }
+}
+
+fn secs_until_renewal(worker: &Worker, jitter: u32) -> u64 {
+    let Ok(claim) = worker.claim() else { return 0 };
+    // If the managers accept the certificate, it is valid, and this node's clock is behind.
+    let is_accepted = worker.session_status().through.is_some();
+    let earliest_secs = if is_accepted { claim.not_before_secs } else { 0 };
+    let now_secs = clock::now().secs().max(earliest_secs);
+    coffer_pki::renewal::due_secs(&claim, jitter, now_secs).saturating_sub(now_secs)
 }
 
 /// Writes a new worker's files on a blocking thread, and returns the worker.

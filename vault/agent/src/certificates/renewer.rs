@@ -175,15 +175,13 @@ impl Renewer {
 
     /// Waits until a request or a notification may be due.
     async fn wait(&mut self, notifier: &Notifier) {
-        let pending = self
-            .slots
-            .iter()
-            .zip(&self.held)
-            .filter(|(slot, certificate)| slot.is_pending(certificate, notifier));
-        let schedules = pending
-            .map(|(slot, _)| &slot.notification)
-            .chain(self.slots.iter().map(|slot| &slot.request));
-        let pause = schedules.map(Schedule::remaining).fold(CLOCK_CHECK_INTERVAL, Duration::min);
+        let requests = self.slots.iter().map(|slot| slot.request.remaining());
+        let mut pause = requests.fold(CLOCK_CHECK_INTERVAL, Duration::min);
+        for (slot, certificate) in self.slots.iter().zip(&self.held) {
+            if slot.is_pending(certificate, notifier) {
+                pause = pause.min(slot.notification.remaining());
+            }
+        }
 
         let task = self.task;
         let last_revision = self.assigned_revision;
@@ -238,17 +236,20 @@ impl Renewer {
 
         for (index, response) in due.into_iter().zip(responses) {
             let request = &mut self.slots[index].request;
-            let renewed = switched.clone().and(response).and_then(|fetched| {
-                fetched.error.map(Status::failed_precondition).map_or(Ok(fetched.renew_in), Err)
-            });
-            match renewed {
-                Ok(renew_in) => *request = Schedule::after(renew_in.max(RETRY_FIRST)),
-                Err(status) => {
-                    let expiry = self.held[index].current.expires_at_secs;
-                    let error = format!("cannot renew: {}", status.message());
-                    request.fail(error, (!is_outage(&status)).then_some(expiry));
+            let status = match switched.clone().and(response) {
+                Ok(FetchedCertificate { error: None, renew_in, .. }) => {
+                    *request = Schedule::after(renew_in.max(RETRY_FIRST));
+                    continue;
                 }
-            }
+                Ok(FetchedCertificate { error: Some(error), .. }) => {
+                    Status::failed_precondition(error)
+                }
+                Err(status) => status,
+            };
+
+            let expiry = self.held[index].current.expires_at_secs;
+            let error = format!("cannot renew: {}", status.message());
+            request.fail(error, (!is_outage(&status)).then_some(expiry));
         }
     }
 
@@ -262,7 +263,8 @@ impl Renewer {
             match notifier.notify(&slot.grant, &mut self.sent).await {
                 Ok(()) => {
                     certificate.mark_loaded();
-                    (slot.notification, has_notified) = (Schedule::default(), true);
+                    slot.notification = Schedule::default();
+                    has_notified = true;
                 }
                 Err(ReloadError::Waiting) => slot.notification = Schedule::after(RETRY_FIRST),
                 Err(ReloadError::Failed(error)) => {

@@ -104,14 +104,8 @@ impl WorkerAssignments {
         if !update.has_more {
             received.forget_unused();
             let assignments = received.assignments.clone();
-            let values = received.values.clone();
-            let values = Values::Opened(values);
-            self.works.send_replace(Arc::new(Work {
-                assignments,
-                values,
-                is_synced: true,
-                is_removed: false,
-            }));
+            let values = Values::Opened(received.values.clone());
+            self.works.send_replace(Work::synced(assignments, values));
         }
     }
 }
