@@ -56,15 +56,14 @@ pub(crate) fn parse_json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError>
         return Ok(Value::Null);
     }
 
-    let kind = head.headers.get(CONTENT_TYPE).map(|kind| kind.to_str().unwrap_or("?"));
-    let is_json = |kind: &&str| {
-        let kind = kind.split(';').next().unwrap_or_default();
-        kind.trim().eq_ignore_ascii_case("application/json")
-    };
-    if let Some(kind) = kind.filter(|kind| !is_json(kind)) {
-        return Err(HttpError::bad_request(format!(
-            "unsupported Content-Type header ({kind}): must be 'application/json'"
-        )));
+    if let Some(header) = head.headers.get(CONTENT_TYPE) {
+        let kind = header.to_str().unwrap_or("?");
+        let media_type = kind.split(';').next().unwrap_or_default().trim();
+        if !media_type.eq_ignore_ascii_case("application/json") {
+            return Err(HttpError::bad_request(format!(
+                "unsupported Content-Type header ({kind}): must be 'application/json'"
+            )));
+        }
     }
 
     if estimate_value_count(bytes) > VALUES_MAX {

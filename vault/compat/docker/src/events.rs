@@ -111,28 +111,29 @@ async fn swarm_events(
     let events = rpc(calls::events(&backend.calls).watch(request)).await?;
 
     let is_match = move |event: &v1::Event| {
-        let matches_object = |kind: &str| {
-            filters.matches(kind, |reference| {
-                event.kind == kind && (reference == event.id || reference == event.name)
-            })
-        };
-        KINDS.contains(&event.kind.as_str())
-            && since.is_none_or(|since| event.at >= since)
+        since.is_none_or(|since| event.at >= since)
             && until.is_none_or(|until| event.at <= until)
-            && filters.matches("type", |kind| kind == event.kind)
-            && filters.matches("event", |action| action == event.action)
-            && filters.matches("scope", |scope| scope == "swarm")
-            && KINDS.iter().all(|kind| matches_object(kind))
-            && filters.matches_labels("label", &attributes(event))
-            && ENGINE_KINDS.iter().all(|kind| filters.matches(kind, |_| false))
+            && matches_filters(&filters, event)
     };
-
     let lines = events.filter_map(move |event| match event {
         Ok(event) if is_match(&event) => Some(Ok(format_event(&event).into_bytes())),
         Ok(_) => None,
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
     });
     Ok(Box::pin(lines))
+}
+
+fn matches_filters(filters: &KeyValueFilters, event: &v1::Event) -> bool {
+    let kind = event.kind.as_str();
+    if !KINDS.contains(&kind) || !can_match(filters, "swarm", &[kind], ENGINE_KINDS) {
+        return false;
+    }
+
+    // A filter that is named after one type of object excludes all the other types.
+    let is_object = |reference: &str| reference == event.id || reference == event.name;
+    KINDS.iter().all(|&name| filters.matches(name, |value| name == kind && is_object(value)))
+        && filters.matches("event", |action| action == event.action)
+        && filters.matches_labels("label", &attributes(event))
 }
 
 fn attributes(event: &v1::Event) -> BTreeMap<String, String> {

@@ -15,31 +15,29 @@ pub(crate) fn add_warnings(
     networks: &BTreeMap<String, Vec<String>>,
     engines: &BTreeSet<String>,
 ) {
-    let networks_of = |task: &v1::Task| {
-        networks
-            .get(&task.service_id)
-            .filter(|_| task.state() == v1::TaskState::Running)
-            .into_iter()
-            .flatten()
+    let networks_of = |task: &v1::Task| match networks.get(&task.service_id) {
+        Some(names) if task.state() == v1::TaskState::Running => names.as_slice(),
+        _ => &[],
     };
 
     // The nodes on which each service is reachable, by network and service.
     let mut reachable: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     for task in tasks.iter() {
         for network in networks_of(task) {
-            let nodes = reachable.entry(network).or_default().entry(task.service_name.clone());
-            nodes
-                .or_default()
-                .extend(Some(task.node_id.clone()).filter(|id| !engines.contains(id)));
+            let services = reachable.entry(network).or_default();
+            let nodes = services.entry(task.service_name.clone()).or_default();
+            if !engines.contains(&task.node_id) {
+                nodes.insert(task.node_id.clone());
+            }
         }
     }
 
     for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
-        let others = networks_of(task).filter_map(|network| reachable.get(network)).flatten();
-        let mut others = others.filter(|(name, _)| **name != task.service_name);
-        let Some((name, _)) = others.find(|(_, nodes)| !nodes.contains(&task.node_id)) else {
-            continue;
-        };
+        let services = networks_of(task).iter().filter_map(|network| reachable.get(network));
+        let unreachable = services
+            .flatten()
+            .find(|(name, nodes)| **name != task.service_name && !nodes.contains(&task.node_id));
+        let Some((name, _)) = unreachable else { continue };
 
         let reason = if engines.contains(&task.node_id) {
             "a Docker Engine that joined as a worker does not support service networks"

@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::http_error::HttpError;
 use crate::query::Query;
@@ -64,39 +64,25 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let uri = request.uri().clone();
     let segments: Vec<&str> = uri.path().trim_start_matches('/').split('/').collect();
     let (version, path) = split_version_prefix(&segments)?;
-    let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
-    let names = names.ok_or_else(|| HttpError::bad_request("invalid path"))?;
-    let path = names.clone();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let method = request.method().clone();
+    let path: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
+    let path = path.ok_or_else(|| HttpError::bad_request("invalid path"))?;
+    let names: Vec<&str> = path.iter().map(String::as_str).collect();
 
-    let is_served_here = match names.as_slice() {
-        [first, ..] => !ENGINE_PATHS.contains(first),
-        [] => true,
-    };
-    if !is_served_here {
-        return match &backend.engine {
-            Some(engine) => engine.forward(request).await,
-            None => Err(HttpError::no_engine()),
-        };
+    if names.first().is_some_and(|first| ENGINE_PATHS.contains(first)) {
+        let engine = backend.engine.as_ref().ok_or_else(HttpError::no_engine)?;
+        return engine.forward(request).await;
     }
 
     let query = Query::parse(uri.query().unwrap_or_default())?;
-    let length = request.body().size_hint().upper().map(usize::try_from);
-    let length = length.and_then(Result::ok).unwrap_or(usize::MAX).min(body::BYTES_MAX);
-    let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     // The reservation is held until the request has been handled.
-    let permit = Arc::clone(&backend.quota).try_acquire_many_owned(length);
-    let permit = permit.map_err(|_| response::too_many_requests())?;
+    let permit = reserve_body(backend, &request)?;
 
     if let ["networks", rest @ ..] = names.as_slice() {
-        return response::list_within_quota(
-            backend,
-            Box::pin(networks::handle(backend, rest, &query, request)),
-        )
-        .await;
+        let handler = Box::pin(networks::handle(backend, rest, &query, request));
+        return response::list_within_quota(backend, handler).await;
     }
 
+    let method = request.method().clone();
     if ["GET", "HEAD"].contains(&method.as_str()) {
         if names == ["events"] {
             return Box::pin(events::follow(backend, &query, request)).await;
@@ -136,6 +122,15 @@ async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     }))
     .await;
     receiver.await.expect("a completed change always sends its response")
+}
+
+/// Reserves quota for the largest body that a request may have.
+fn reserve_body(backend: &Backend, request: &Incoming) -> Result<OwnedSemaphorePermit, HttpError> {
+    let bytes = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = bytes.unwrap_or(usize::MAX).min(body::BYTES_MAX);
+    let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+    let permit = Arc::clone(&backend.quota).try_acquire_many_owned(kib);
+    permit.map_err(|_| response::too_many_requests())
 }
 
 fn not_found() -> HttpError {

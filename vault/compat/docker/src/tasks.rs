@@ -57,10 +57,14 @@ async fn fetch_all(
     let mut bytes = 0_u64;
     while let Some(service) = services.try_next().await? {
         tasks.extend(placeholder_tasks(&service, &tasks));
+
         let Service { id, spec, job, .. } = service;
         let names: Vec<_> =
             spec.task.networks().iter().map(|attachment| attachment.network.clone()).collect();
-        networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
+        if !names.is_empty() {
+            networks.insert(id.clone(), names);
+        }
+
         bytes = bytes.saturating_add(spec.memory_bytes());
         let summary = ServiceSummary {
             has_labels: filters.matches_labels("label", spec.labels.as_map()),
@@ -90,49 +94,48 @@ fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
         return Vec::new();
     }
 
-    let is_live = |task: &&v1::Task| {
+    let mut service_tasks: Vec<_> =
+        tasks.iter().filter(|task| task.service_id == service.id).collect();
+    service_tasks.sort_by_key(|task| task.created_at);
+
+    let mut used_slots = BTreeSet::new();
+    let mut newest = BTreeMap::new();
+    for task in service_tasks {
+        newest.insert(task.slot, task);
         let is_current_run = !spec.is_job() || !task.is_outdated;
-        task.service_id == service.id
-            && task.desired_state() <= v1::TaskState::Complete
-            && is_current_run
-    };
-    let mut used_slots: BTreeSet<u64> =
-        tasks.iter().filter(is_live).map(|task| task.slot).collect();
+        if is_current_run && task.desired_state() <= v1::TaskState::Complete {
+            used_slots.insert(task.slot);
+        }
+    }
 
     // A slot needs no new task if its latest task has finished and will not be restarted.
-    let newest: BTreeMap<u64, &v1::Task> = {
-        let mut service_tasks: Vec<_> =
-            tasks.iter().filter(|task| task.service_id == service.id).collect();
-        service_tasks.sort_by_key(|task| task.created_at);
-        service_tasks.into_iter().map(|task| (task.slot, task)).collect()
-    };
-    let is_done = |task: &&&v1::Task| {
-        let state = TaskState::from_number(task.state);
-        !task.is_outdated && state.is_some_and(|state| spec.restart.condition.is_final_state(state))
-    };
-    used_slots.extend(newest.values().filter(is_done).map(|task| task.slot));
+    for (slot, task) in newest {
+        let Some(state) = TaskState::from_number(task.state) else { continue };
+        if !task.is_outdated && spec.restart.condition.is_final_state(state) {
+            used_slots.insert(slot);
+        }
+    }
 
     let desired = usize::try_from(service.desired_tasks).unwrap_or(usize::MAX);
-    let missing = (1..)
-        .filter(|slot| !used_slots.contains(slot))
-        .take(desired.saturating_sub(used_slots.len()));
+    let missing = desired.saturating_sub(used_slots.len());
+    let free_slots = (1..).filter(|slot| !used_slots.contains(slot));
+    free_slots.take(missing).map(|slot| placeholder_task(service, slot)).collect()
+}
 
-    let placeholder = |slot| {
-        let tail: String = service.id.chars().rev().skip(SLOT_DIGITS).collect();
-        v1::Task {
-            id: format!("{slot:0SLOT_DIGITS$}{tail}"),
-            service_id: service.id.clone(),
-            service_name: spec.name.to_string(),
-            slot,
-            state: v1::TaskState::Pending.into(),
-            desired_state: v1::TaskState::Running.into(),
-            status_at: service.updated_at,
-            created_at: service.updated_at,
-            error: service.blocker.clone(),
-            ..v1::Task::default()
-        }
-    };
-    missing.map(placeholder).collect()
+fn placeholder_task(service: &Service, slot: u64) -> v1::Task {
+    let tail: String = service.id.chars().rev().skip(SLOT_DIGITS).collect();
+    v1::Task {
+        id: format!("{slot:0SLOT_DIGITS$}{tail}"),
+        service_id: service.id.clone(),
+        service_name: service.spec.name.to_string(),
+        slot,
+        state: v1::TaskState::Pending.into(),
+        desired_state: v1::TaskState::Running.into(),
+        status_at: service.updated_at,
+        created_at: service.updated_at,
+        error: service.blocker.clone(),
+        ..v1::Task::default()
+    }
 }
 
 /// Returns Swarm's name for a state, which is the enum's name in lowercase.
@@ -248,44 +251,12 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     // of a database.
     let is_stack_gone = query.text("filters").contains(STACK)
         && !services.values().any(|service| service.has_labels);
-    let has_labels = |task: &v1::Task| {
-        let matches_unlabeled = || filters.matches_labels("label", &BTreeMap::new());
-        services.get(&task.service_id).map_or_else(matches_unlabeled, |service| service.has_labels)
-    };
-    let is_ending = |task: &v1::Task| {
-        !services.contains_key(&task.service_id)
-            && task.state() <= v1::TaskState::Running
-            && nodes
-                .iter()
-                .any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
-    };
-
-    let is_match = |task: &v1::Task| {
-        let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
-        let name = format!("{}.{slot}.{}", task.service_name, task.id);
-        let desired = state(task.desired_state());
-        let is_node = |node: &str| {
-            node == task.node_id
-                || node == task.node_hostname
-                || node == "self" && self_id == task.node_id
-        };
-        filters.matches("id", |id| task.id.starts_with(id))
-            && filters.matches("name", |prefix| name.starts_with(prefix))
-            && filters.matches("service", |reference| {
-                reference == task.service_id || reference == task.service_name
-            })
-            && filters.matches("node", is_node)
-            && filters.matches("desired-state", |requested| match requested {
-                // Clients expect a finished task to have the desired state `shutdown`.
-                "accepted" | "running" => desired == "running",
-                requested => requested == desired,
-            })
-            && filters.matches("runtime", |runtime| runtime == "container")
-            && filters.matches("_up-to-date", |flag| (flag == "true") != task.is_outdated)
-            && (has_labels(task) || is_stack_gone && is_ending(task))
-    };
-
-    tasks.retain(is_match);
+    let matches_unlabeled = filters.matches_labels("label", &BTreeMap::new());
+    tasks.retain(|task| match services.get(&task.service_id) {
+        Some(service) => service.has_labels,
+        None => matches_unlabeled || (is_stack_gone && may_be_running(task, &nodes)),
+    });
+    tasks.retain(|task| matches_filters(&filters, task, &self_id));
     tasks.sort_by(|a, b| a.service_id.cmp(&b.service_id));
 
     // Stream the tasks, because each includes its own copy of a potentially large template.
@@ -294,6 +265,35 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
         let text = formatter.format_task(&tasks.next()?).await.to_string();
         Some((Ok(text.into_bytes()), (tasks, formatter)))
     }))
+}
+
+fn may_be_running(task: &v1::Task, nodes: &[v1::Node]) -> bool {
+    task.state() <= v1::TaskState::Running
+        && nodes.iter().any(|node| node.id == task.node_id && node.state() == v1::NodeState::Ready)
+}
+
+/// Applies every filter except `label`. `self_id` is the ID of this node.
+fn matches_filters(filters: &KeyValueFilters, task: &v1::Task, self_id: &str) -> bool {
+    let slot = if task.slot == 0 { task.node_id.clone() } else { task.slot.to_string() };
+    let name = format!("{}.{slot}.{}", task.service_name, task.id);
+    let desired = state(task.desired_state());
+    let is_local = task.node_id == self_id;
+
+    filters.matches("id", |id| task.id.starts_with(id))
+        && filters.matches("name", |prefix| name.starts_with(prefix))
+        && filters.matches("service", |reference| {
+            reference == task.service_id || reference == task.service_name
+        })
+        && filters.matches("node", |node| {
+            node == task.node_id || node == task.node_hostname || (node == "self" && is_local)
+        })
+        && filters.matches("desired-state", |requested| match requested {
+            // Clients expect a finished task to have the desired state `shutdown`.
+            "accepted" | "running" => desired == "running",
+            requested => requested == desired,
+        })
+        && filters.matches("runtime", |runtime| runtime == "container")
+        && filters.matches("_up-to-date", |flag| (flag == "true") != task.is_outdated)
 }
 
 /// Returns a task and whether its reported template has a TTY.
