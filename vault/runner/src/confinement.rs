@@ -60,27 +60,27 @@ impl Confiner {
     pub fn detect(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
         let name = parent_group_name(run_dir);
         let hierarchies = hierarchy::find(&name);
-        let machine = rustix::system::sysinfo();
-        let memory = machine.totalram.saturating_mul(machine.mem_unit.into());
-        let pids = ["pid_max", "threads-max"]
-            .map(|file| hierarchy::read_number(&Path::new("/proc/sys/kernel").join(file)));
-
         let lowest_limit = |controller, max: u64| {
-            hierarchies
-                .iter()
-                .filter_map(|hierarchy| hierarchy.inherited_limit(controller))
-                .fold(max, u64::min)
+            let limits =
+                hierarchies.iter().filter_map(|hierarchy| hierarchy.inherited_limit(controller));
+            limits.fold(max, u64::min)
         };
+
+        let machine = rustix::system::sysinfo();
+        let machine_memory = machine.totalram.saturating_mul(machine.mem_unit.into());
+        let memory_bytes = memory_bytes
+            .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, machine_memory)));
+
+        let kernel_limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"]
+            .map(|file| hierarchy::read_number(Path::new(file)));
+        let machine_pids = kernel_limits.into_iter().flatten().fold(PIDS_MAX, u64::min);
+        // Leave a quarter of the process IDs to the daemon and the system.
+        let pids = lowest_limit(Controller::Pids, machine_pids) / 4 * 3;
 
         Self {
             has_seccomp: seccomp::is_available(),
-            memory_bytes: memory_bytes
-                .unwrap_or_else(|| memory_for_tasks(lowest_limit(Controller::Memory, memory))),
-            pids: lowest_limit(
-                Controller::Pids,
-                pids.into_iter().flatten().fold(PIDS_MAX, u64::min),
-            ) / 4
-                * 3,
+            memory_bytes,
+            pids,
             hierarchies,
             name,
             reserved_ports,
@@ -161,29 +161,27 @@ impl Confiner {
             }
         }
 
+        let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids };
         // Add one for our init process in the task's PID namespace.
-        let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids }.saturating_add(1);
-        let task_limits = Limits { pids: pids.min(PIDS_MAX), ..limits };
+        let task_limits = Limits { pids: pids.saturating_add(1).min(PIDS_MAX), ..limits };
         let shared_limits =
             Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
 
-        let to_group = |hierarchy: &Hierarchy| Group {
-            path: hierarchy.base.join(&self.name).join(task),
-            is_v2: hierarchy.is_v2,
-            parent_settings: hierarchy
-                .delegation()
-                .into_iter()
-                .chain(settings(hierarchy, shared_limits))
-                .collect(),
-            task_settings: settings(hierarchy, task_limits),
-            closed_ports: hierarchy.blockable_ports(ports),
-            reserved_ports: hierarchy.blockable_ports(&self.reserved_ports),
-        };
+        let mut groups = Vec::new();
+        for hierarchy in &self.hierarchies {
+            let mut parent_settings = Vec::from_iter(hierarchy.delegation());
+            parent_settings.extend(settings(hierarchy, shared_limits));
+            groups.push(Group {
+                path: hierarchy.base.join(&self.name).join(task),
+                is_v2: hierarchy.is_v2,
+                parent_settings,
+                task_settings: settings(hierarchy, task_limits),
+                closed_ports: hierarchy.blockable_ports(ports),
+                reserved_ports: hierarchy.blockable_ports(&self.reserved_ports),
+            });
+        }
 
-        Ok(Confinement {
-            has_seccomp: self.has_seccomp,
-            groups: self.hierarchies.iter().map(to_group).collect(),
-        })
+        Ok(Confinement { has_seccomp: self.has_seccomp, groups })
     }
 }
 

@@ -96,8 +96,8 @@ impl CheckedSpec {
         if spec.command.first().is_none_or(String::is_empty) {
             return Err(SpecError::NoCommand);
         }
-        let arguments = spec.command.iter().chain(&spec.test);
-        if let Some(index) = arguments.into_iter().position(|argument| argument.contains('\0')) {
+        let mut arguments = spec.command.iter().chain(&spec.test);
+        if let Some(index) = arguments.position(|argument| argument.contains('\0')) {
             return Err(SpecError::NulInCommand(index));
         }
 
@@ -110,12 +110,13 @@ impl CheckedSpec {
         }
 
         // Mounting over the root directory would not hide anything.
-        let is_hideable =
-            |path: &&PathBuf| is_valid_absolute_path(path) && path.file_name().is_some();
-        let unhideable = spec.hide.iter().find(|path| !is_hideable(path));
-        let bad_workdir = Some(&spec.workdir).filter(|path| !is_valid_absolute_path(path));
-        if let Some(path) = unhideable.or(bad_workdir) {
-            return Err(SpecError::BadPath(path.clone()));
+        for path in &spec.hide {
+            if !is_valid_absolute_path(path) || path.file_name().is_none() {
+                return Err(SpecError::BadPath(path.clone()));
+            }
+        }
+        if !is_valid_absolute_path(&spec.workdir) {
+            return Err(SpecError::BadPath(spec.workdir));
         }
 
         parse_user(spec.user)?;

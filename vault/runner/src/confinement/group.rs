@@ -75,14 +75,7 @@ impl Group {
 
     /// Creates and configures the group without adding any process.
     pub(crate) fn create(&self) -> Result<(), GroupError> {
-        let mut attempts =
-            (0..CREATE_ATTEMPTS_MAX).map(|_| DirBuilder::new().recursive(true).create(&self.path));
-        let created = attempts.find(|attempt| {
-            !attempt.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound)
-        });
-        created
-            .unwrap_or_else(|| Err(ErrorKind::NotFound.into()))
-            .map_err(group_error(&self.path.to_string_lossy()))?;
+        create_dir(&self.path).map_err(group_error(&self.path.to_string_lossy()))?;
 
         for (group, settings) in
             [(self.parent_path(), &self.parent_settings), (&self.path, &self.task_settings)]
@@ -144,6 +137,16 @@ impl Group {
         fs::remove_dir(&self.path).ok();
         fs::remove_dir(self.parent_path()).ok();
     }
+}
+
+fn create_dir(path: &Path) -> io::Result<()> {
+    for _ in 0..CREATE_ATTEMPTS_MAX {
+        match DirBuilder::new().recursive(true).create(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            result => return result,
+        }
+    }
+    Err(ErrorKind::NotFound.into())
 }
 
 pub(super) fn block_ports(

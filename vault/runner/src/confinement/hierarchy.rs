@@ -58,34 +58,45 @@ pub(super) fn find(name: &str) -> Vec<Hierarchy> {
 
 /// Parses `/proc/self/cgroup` and `/proc/self/mountinfo`. Neither lists the v2 controllers.
 fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
-    let parse_line = |line: &str| {
-        let (names, group) = line.split_once(':')?.1.split_once(':')?;
-        let is_v2 = names.is_empty();
-        let controllers = Controller::parse_list(names);
+    groups.lines().filter_map(|line| parse_group(line, mounts)).collect()
+}
 
-        // Later mounts hide earlier ones.
-        let (mount, relative) = mounts.lines().rev().find_map(|line| {
-            let (mount_info, kind) = line.split_once(" - ")?;
-            let is_match = match kind.split(' ').collect::<Vec<_>>()[..] {
-                ["cgroup2", ..] => is_v2,
-                ["cgroup", _, options] => {
-                    !controllers.is_empty() && Controller::parse_list(options) == controllers
-                }
-                _ => false,
-            };
-            let mut fields = mount_info.split(' ').skip(3).filter(|_| is_match);
-            let relative = Path::new(group).strip_prefix(fields.next()?).ok()?;
-            Some((PathBuf::from(fields.next()?), relative))
-        })?;
+fn parse_group(line: &str, mounts: &str) -> Option<Hierarchy> {
+    let (names, group) = line.split_once(':')?.1.split_once(':')?;
+    let is_v2 = names.is_empty();
+    let controllers = Controller::parse_list(names);
+
+    // Later mounts hide earlier ones.
+    for (mount_info, kind) in mounts.lines().rev().filter_map(|line| line.split_once(" - ")) {
+        let is_match = match kind.split(' ').collect::<Vec<_>>()[..] {
+            ["cgroup2", ..] => is_v2,
+            ["cgroup", _, options] => {
+                !controllers.is_empty() && Controller::parse_list(options) == controllers
+            }
+            _ => false,
+        };
+        if !is_match {
+            continue;
+        }
+
+        let [_, _, _, root, mount, ..] = mount_info.split(' ').collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let Ok(relative) = Path::new(group).strip_prefix(root) else { continue };
 
         // If this process is already in the daemon's child group, use the parent as the base. This
         // happens when a supervisor that was moved there starts the next daemon.
-        let base = mount
-            .join(relative.parent().filter(|_| relative.ends_with(DAEMON)).unwrap_or(relative));
-        Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
-    };
-
-    groups.lines().filter_map(parse_line).collect()
+        let parent = relative.parent().filter(|_| relative.ends_with(DAEMON));
+        let base = Path::new(mount).join(parent.unwrap_or(relative));
+        return Some(Hierarchy {
+            mount: mount.into(),
+            base,
+            is_v2,
+            controllers,
+            closes_ports: false,
+        });
+    }
+    None
 }
 
 impl Hierarchy {
@@ -95,7 +106,7 @@ impl Hierarchy {
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
 
         let parent = self.base.join(name);
-        let probe = self.base.join(name).join("probe");
+        let probe = parent.join("probe");
         // Remove groups left by helpers that were killed. The kernel keeps any that are still in
         // use.
         for group in fs::read_dir(&parent).into_iter().flatten().flatten() {

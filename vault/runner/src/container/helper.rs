@@ -151,8 +151,8 @@ async fn create(
     };
     drop(registry);
 
-    let check = image["Config"]["Healthcheck"].clone();
-    let check = if plan.uses_image_test { check } else { Value::Null };
+    let mut check =
+        if plan.uses_image_test { image["Config"]["Healthcheck"].clone() } else { Value::Null };
 
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
@@ -173,11 +173,10 @@ async fn create(
 
     let warnings = response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut warnings = warnings.collect::<Vec<_>>();
-    let is_short = check.to_string().len() <= CHECK_BYTES_MAX;
-    if !is_short {
+    if check.to_string().len() > CHECK_BYTES_MAX {
         warnings.push("the image's health check is too long to be used");
+        check = Value::Null;
     }
-    let check = if is_short { check } else { Value::Null };
     Ok(CreatedContainer { container, warnings: warnings.join("; "), check, staged })
 }
 
@@ -256,40 +255,37 @@ async fn watch(
 
 /// Waits for the container to exit, even across engine restarts.
 async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalError> {
-    let path = format!("/containers/{container}/wait");
     let mut reachable_at = Instant::now();
     loop {
         let request_start = Instant::now();
-        let wait_request = async {
-            let mut response =
-                engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
-            let mut text = Vec::new();
-            while let Some(data) = next(&mut response).await? {
-                text.extend_from_slice(&data);
-            }
-            let exit_info: Value = serde_json::from_slice(&text)?;
-            let code = exit_info["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
-            code.ok_or(LocalError::Missing("an exit code"))
+        let error = match request_exit_code(engine, container).await {
+            result @ (Ok(_) | Err(LocalError::Refused { .. })) => return result,
+            Err(error) => error,
         };
 
-        match wait_request.await {
-            Err(LocalError::Refused { status, text }) => {
-                return Err(LocalError::Refused { status, text });
-            }
-            Err(error) => {
-                // If the request lasted a while, the engine was reachable until just now, so
-                // restart the timeout.
-                if request_start.elapsed() > RETRY_DELAY {
-                    reachable_at = Instant::now();
-                }
-                if reachable_at.elapsed() > ENGINE_AWAY_MAX {
-                    return Err(error);
-                }
-                sleep(RETRY_DELAY).await;
-            }
-            result => return result,
+        // If the request lasted a while, the engine was reachable until just now, so restart the
+        // timeout.
+        if request_start.elapsed() > RETRY_DELAY {
+            reachable_at = Instant::now();
         }
+        if reachable_at.elapsed() > ENGINE_AWAY_MAX {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
     }
+}
+
+async fn request_exit_code(engine: &Engine, container: &str) -> Result<i32, LocalError> {
+    let path = format!("/containers/{container}/wait");
+    let mut response = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
+    let mut text = Vec::new();
+    while let Some(data) = next(&mut response).await? {
+        text.extend_from_slice(&data);
+    }
+
+    let exit_info: Value = serde_json::from_slice(&text)?;
+    let code = exit_info["StatusCode"].as_i64().and_then(|code| i32::try_from(code).ok());
+    code.ok_or(LocalError::Missing("an exit code"))
 }
 
 /// Notifies the container's program, and reports the outcome. Returns the exec ID of a command.

@@ -162,26 +162,29 @@ impl Helper {
     }
 
     fn wait(&self, is_daemon_alive: bool) -> Result<Ready, Failure> {
-        let remaining =
-            self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        // Round up, because waking early would only cause another wait.
-        let remaining =
-            remaining.map(|remaining| remaining.saturating_add(Duration::from_millis(1)));
-        let remaining = if self.end.is_some() { Some(RELAY_CHECK_INTERVAL) } else { remaining };
-        let remaining = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
+        let timeout = match self.deadline {
+            _ if self.end.is_some() => Some(RELAY_CHECK_INTERVAL),
+            Some(deadline) => {
+                // Round up, because waking early would only cause another wait.
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                Some(remaining.saturating_add(Duration::from_millis(1)))
+            }
+            None => None,
+        };
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
 
         let upstream = parent_socket();
-        let no_events = PollFlags::empty();
         let mut poll_fds = vec![PollFd::new(&self.init_process, PollFlags::IN)];
-        // If the socket is closed, fill its slot with the pidfd and request no events.
-        let init_socket = self.init_socket.as_ref().unwrap_or(&self.init_process);
-        let events = if self.init_socket.is_some() { PollFlags::IN } else { no_events };
-        poll_fds.push(PollFd::new(init_socket, events));
+        poll_fds.push(match &self.init_socket {
+            Some(socket) => PollFd::new(socket, PollFlags::IN),
+            // Fill the closed socket's slot with the pidfd, and request no events.
+            None => PollFd::new(&self.init_process, PollFlags::empty()),
+        });
         if is_daemon_alive {
             poll_fds.push(PollFd::new(&upstream, PollFlags::IN));
         }
 
-        match rustix::event::poll(&mut poll_fds, remaining.as_ref()) {
+        match rustix::event::poll(&mut poll_fds, timeout.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
