@@ -1,6 +1,6 @@
 //! Permission checks and locking for the state and run directories.
 
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -65,20 +65,7 @@ pub struct StateDir {
 impl StateDir {
     /// Creates the directory if needed, checks its permissions and locks it.
     pub fn acquire(path: &Path) -> Result<Self, StateDirError> {
-        let io_error =
-            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
-        match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            result => result.map_err(io_error("create the state directory"))?,
-        }
-
-        let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
-        if !metadata.is_dir() {
-            return Err(StateDirError::NotADirectory {
-                path: path.to_owned(),
-                flag: "--state-dir",
-            });
-        }
+        let metadata = create_dir(path, "create the state directory", "--state-dir")?;
 
         let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 {
@@ -103,21 +90,43 @@ impl StateDir {
     }
 }
 
+/// Creates a directory if needed, and returns its metadata. `flag` is the option that selects it.
+fn create_dir(
+    path: &Path,
+    call: &'static str,
+    flag: &'static str,
+) -> Result<fs::Metadata, StateDirError> {
+    match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        result => result.map_err(io_error(call, path))?,
+    }
+
+    let metadata = fs::symlink_metadata(path).map_err(io_error("inspect", path))?;
+    if !metadata.is_dir() {
+        return Err(StateDirError::NotADirectory { path: path.to_owned(), flag });
+    }
+    Ok(metadata)
+}
+
+fn io_error<E: Into<io::Error>>(
+    call: &'static str,
+    path: &Path,
+) -> impl FnOnce(E) -> StateDirError {
+    move |source| StateDirError::Io { call, path: path.to_owned(), source: source.into() }
+}
+
 /// Reads a key file, provided that no other user could have read or written it.
 pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
-    let io_error =
-        |call| move |source: io::Error| StateDirError::Io { call, path: path.to_owned(), source };
-
     // The path could be a symlink or a FIFO, so do not follow links and do not block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
         Err(rustix::io::Errno::LOOP) => {
             return Err(StateDirError::NotAFile { path: path.to_owned() });
         }
-        opened => fs::File::from(opened.map_err(|error| io_error("open")(error.into()))?),
+        opened => fs::File::from(opened.map_err(io_error("open", path))?),
     };
 
-    let metadata = file.metadata().map_err(io_error("inspect"))?;
+    let metadata = file.metadata().map_err(io_error("inspect", path))?;
     if !metadata.is_file() {
         return Err(StateDirError::NotAFile { path: path.to_owned() });
     }
@@ -134,35 +143,28 @@ pub fn read_private(path: &Path) -> Result<Zeroizing<Vec<u8>>, StateDirError> {
 
     let length = usize::try_from(metadata.len()).unwrap_or(0);
     let mut bytes = Zeroizing::new(Vec::with_capacity(length.saturating_add(1)));
-    io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read"))?;
+    io::Read::read_to_end(&mut &file, &mut bytes).map_err(io_error("read", path))?;
     Ok(bytes)
 }
 
 fn lock(directory: &Path) -> Result<fs::File, StateDirError> {
     let path = directory.join(LOCK);
-    let io_error = |call| {
-        let path = path.clone();
-        move |source: rustix::io::Errno| StateDirError::Io { call, path, source: source.into() }
-    };
-
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let mode = Mode::RUSR | Mode::WUSR;
-    let file = rustix::fs::open(&path, flags, mode).map_err(io_error("open"))?;
+    let file = rustix::fs::open(&path, flags, mode).map_err(io_error("open", &path))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => {}
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let pid = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
             return Err(StateDirError::Held { path: directory.to_owned(), pid });
         }
-        Err(other) => return Err(io_error("lock")(other)),
+        Err(other) => return Err(io_error("lock", &path)(other)),
     }
 
     let file = fs::File::from(file);
     let pid = format!("{}\n", std::process::id());
-    let written = file
-        .set_len(0)
-        .and_then(|()| std::os::unix::fs::FileExt::write_all_at(&file, pid.as_bytes(), 0));
-    written.map_err(|source| StateDirError::Io { call: "write", path, source })?;
+    file.set_len(0).map_err(io_error("write", &path))?;
+    file.write_all_at(pid.as_bytes(), 0).map_err(io_error("write", &path))?;
     Ok(file)
 }
 
@@ -179,17 +181,7 @@ impl RunDir {
     /// Creates the directory if needed and sets its mode. A rootless daemon's directory is private
     /// to its user.
     pub fn prepare(path: &Path, is_rootless: bool) -> Result<Self, StateDirError> {
-        let io_error =
-            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
-        match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            result => result.map_err(io_error("create the run directory"))?,
-        }
-
-        let metadata = fs::symlink_metadata(path).map_err(io_error("inspect"))?;
-        if !metadata.is_dir() {
-            return Err(StateDirError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
-        }
+        let metadata = create_dir(path, "create the run directory", "--run-dir")?;
 
         let user = rustix::process::geteuid().as_raw();
         if metadata.uid() != user {
@@ -257,16 +249,14 @@ impl RunDir {
     }
 
     fn set_access(&self, path: &Path, mode: u32) -> Result<(), StateDirError> {
-        let io_error =
-            |call| move |source| StateDirError::Io { call, path: path.to_owned(), source };
         // A dedicated manager's files have this group already, and its sandbox forbids the call.
-        let current = fs::metadata(path).map_err(io_error("inspect"))?.gid();
+        let current = fs::metadata(path).map_err(io_error("inspect", path))?.gid();
         if let Some(group) = self.group.filter(|group| *group != current) {
             std::os::unix::fs::chown(path, None, Some(group))
-                .map_err(io_error("change the group of"))?;
+                .map_err(io_error("change the group of", path))?;
         }
         let mode = fs::Permissions::from_mode(mode);
-        fs::set_permissions(path, mode).map_err(io_error("set the mode of"))
+        fs::set_permissions(path, mode).map_err(io_error("set the mode of", path))
     }
 }
 
