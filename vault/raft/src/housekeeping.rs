@@ -98,13 +98,14 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
         let extra_segments = (interval_bytes - SNAPSHOT_EVERY_BYTES) / segment_bytes;
         let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
         let is_long = segments > SEGMENTS_MAX.saturating_add(extra_segments);
-        is_due |= appended.saturating_sub(bytes_at_snapshot) > interval_bytes;
-        // Take a snapshot when the log first has too many segments, so that the code below can
-        // purge it. Take another after each further `SEGMENTS_MAX` segments of data, because
-        // writers can refill the log between two checks.
+
         let since_snapshot = appended.saturating_sub(bytes_at_snapshot);
-        is_due |=
-            is_long && (!was_long || since_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
+        is_due |= since_snapshot > interval_bytes;
+        // Take a snapshot when the log first has too many segments, so that it can be purged. Take
+        // another after each further `SEGMENTS_MAX` segments of data, because writers can refill
+        // the log between two checks.
+        let is_refilled = since_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX);
+        is_due |= is_long && (!was_long || is_refilled);
         was_long = is_long;
 
         peers.followers.observe(&members::raft_status(&raft));
@@ -123,30 +124,38 @@ pub(super) async fn run_housekeeping(housekeeping: Housekeeping) {
             is_due = false;
         }
 
-        let (snapshot, purged) = {
-            // Keep the borrow short, because it blocks Raft's core.
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            match &metrics.running_state {
-                Ok(()) => {}
-                Err(fatal) => return exit_if_failed(fatal),
-            }
-            (metrics.snapshot.map(|id| id.index()), metrics.purged.map(|id| id.index()))
-        };
-
-        let max_purge = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
-        let purge_index = if is_long {
-            max_purge
-        } else {
-            max_purge.min(log.index_before_tail(KEEP_BYTES).unwrap_or(0))
-        };
-        // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and
-        // must not be given a lower index in the meantime.
-        if purge_index > requested_purge.max(purged.unwrap_or(0)) {
-            requested_purge = purge_index;
-            if let Err(fatal) = raft.trigger().purge_log(purge_index).await {
-                return exit_if_failed(&fatal);
-            }
+        if let Err(fatal) = purge_log(&raft, &log, is_long, &mut requested_purge).await {
+            return exit_if_failed(&fatal);
         }
     }
+}
+
+/// Purges the entries that the newest snapshot covers. Unless the log has too many segments, it
+/// keeps the last `KEEP_BYTES`.
+async fn purge_log(
+    raft: &Raft<Types, Machine>,
+    log: &LogStore,
+    is_long: bool,
+    requested_index: &mut u64,
+) -> Result<(), Fatal<Types>> {
+    let (snapshot, purged) = {
+        // Keep the borrow short, because it blocks Raft's core.
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.running_state.clone()?;
+        (metrics.snapshot, metrics.purged)
+    };
+
+    let mut index = snapshot.map_or(0, |id| id.index().saturating_sub(KEEP_ENTRIES_MIN));
+    if !is_long {
+        index = index.min(log.index_before_tail(KEEP_BYTES).unwrap_or(0));
+    }
+
+    // Only ever raise the purge index. Raft may defer a purge while a manager is lagging, and must
+    // not be given a lower index in the meantime.
+    if index > *requested_index && index > purged.map_or(0, |id| id.index()) {
+        *requested_index = index;
+        raft.trigger().purge_log(index).await?;
+    }
+    Ok(())
 }

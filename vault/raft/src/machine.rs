@@ -12,7 +12,6 @@ use coffer_core::keys::seal::{DataKey, Epoch};
 use coffer_core::node::peer_set::MemberList;
 #[cfg(feature = "planted")]
 use coffer_core::planted::{Bug, on};
-use coffer_core::secret::Secret;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
 use coffer_core::state::event::{Change, Event};
 use coffer_core::state::{COST_MAX, State, StateBuilder};
@@ -98,6 +97,13 @@ impl Drop for DraftFile {
     }
 }
 
+impl SnapshotFile {
+    /// Refers to a snapshot that is already stored under its final name.
+    fn stored(dir: &Arc<dyn Dir>, name: String) -> Self {
+        Self { folder: Arc::clone(dir), name, draft: None, view: None }
+    }
+}
+
 impl fmt::Debug for SnapshotFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.name)
@@ -168,9 +174,7 @@ impl Machine {
         if let Some(name) = newest {
             view =
                 read_view(&name, context.folder.as_ref(), &context.keys.ring(), context.cluster)?;
-            let dir = Arc::clone(&context.folder);
-            snapshot =
-                Some((view.meta(), SnapshotFile { folder: dir, name, draft: None, view: None }));
+            snapshot = Some((view.meta(), SnapshotFile::stored(&context.folder, name)));
         }
 
         let events = Events::starting_after(view.state.index(), view.state.clock());
@@ -310,22 +314,16 @@ impl View {
 
     fn apply(&mut self, entry: Entry, effects: &mut ApplyEffects) -> Option<Outcome> {
         let id = entry.log_id;
+        let leader = id.committed_leader_id();
         let previous = self.applied.replace(id);
-        if previous
-            .is_none_or(|previous| previous.committed_leader_id() != id.committed_leader_id())
-        {
-            let starts = Arc::make_mut(&mut self.term_starts);
-            starts.push(id);
-            starts.drain(..starts.len().saturating_sub(TERM_STARTS_KEPT));
+        if previous.is_none_or(|previous| previous.committed_leader_id() != leader) {
+            push_latest(&mut self.term_starts, id);
         }
 
-        let last_leader = self.first_commands.last().map(|first| *first.id.committed_leader_id());
-        if last_leader != Some(*id.committed_leader_id())
+        if self.first_commands.last().is_none_or(|first| first.id.committed_leader_id() != leader)
             && let Some(command) = StampedId::of(&entry)
         {
-            let commands = Arc::make_mut(&mut self.first_commands);
-            commands.push(command);
-            commands.drain(..commands.len().saturating_sub(TERM_STARTS_KEPT));
+            push_latest(&mut self.first_commands, command);
         }
 
         match entry.payload {
@@ -360,10 +358,10 @@ impl View {
             );
         let mut touched =
             if is_requested || is_purge { command.action.objects() } else { Vec::new() };
-
         if let Action::Access(step) = &command.action {
             touched.extend(self.state.client_secrets_sent_by(step));
         }
+
         let named_versions = command.action.versions();
         let activates = matches!(
             command.action,
@@ -385,11 +383,8 @@ impl View {
         let canary = changes.find(|change| change.attribute == Change::CANARY);
         let needs_audit = !issued.is_empty() || canary.is_some() || attribution.is_some();
         if let Some(actor) = actor.or_else(|| needs_audit.then_some(Actor::CLUSTER)) {
-            let active_version =
-                |object: &Secret| object.canary_version().unwrap_or_else(|| object.current());
-            let version_of = |id: &ObjectId| self.state.any_value(*id).map_or(0, active_version);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
-                touched.iter().map(version_of).collect()
+                touched.iter().map(|id| activated_version(&self.state, *id)).collect()
             } else {
                 named_versions
             };
@@ -426,6 +421,19 @@ impl View {
     pub(crate) fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
+}
+
+/// Appends an item, and drops the oldest ones beyond `TERM_STARTS_KEPT`.
+fn push_latest<T: Clone>(items: &mut Arc<Vec<T>>, item: T) {
+    let items = Arc::make_mut(items);
+    items.push(item);
+    items.drain(..items.len().saturating_sub(TERM_STARTS_KEPT));
+}
+
+/// Returns the version that an activation selected: the canary's, or else the current one.
+fn activated_version(state: &State, id: ObjectId) -> u32 {
+    let Some(object) = state.any_value(id) else { return 0 };
+    object.canary_version().unwrap_or_else(|| object.current())
 }
 
 impl RaftStateMachine<Types> for Machine {
@@ -483,9 +491,11 @@ impl RaftStateMachine<Types> for Machine {
         let SnapshotFile { folder: dir, name: received_name, draft: _draft, view: decoded } =
             snapshot;
         let ring = self.context.keys.ring();
-        let cluster = self.context.cluster;
-        let reread = || read_view(&received_name, dir.as_ref(), &ring, cluster);
-        let view = decoded.map_or_else(reread, |view| Ok(*view)).map_err(io::Error::other)?;
+        let view = match decoded {
+            Some(view) => *view,
+            None => read_view(&received_name, dir.as_ref(), &ring, self.context.cluster)
+                .map_err(io::Error::other)?,
+        };
         if view.meta() != *meta {
             return Err(io::Error::other("the snapshot does not match its metadata"));
         }
@@ -493,9 +503,8 @@ impl RaftStateMachine<Types> for Machine {
         let name = snapshot_name(&view);
         // Make the file durable under its final name before anything relies on it.
         dir::replace(self.context.folder.as_ref(), &name, &dir.read(&received_name)?)?;
-        let dir = Arc::clone(&self.context.folder);
-        *self.newest.lock() =
-            Some((meta.clone(), SnapshotFile { folder: dir, name, draft: None, view: None }));
+        let stored = SnapshotFile::stored(&self.context.folder, name);
+        *self.newest.lock() = Some((meta.clone(), stored));
 
         let index = view.state.index();
         let timestamp = view.state.clock();
@@ -525,9 +534,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let view = self.view.clone();
         let context = Arc::clone(&self.context);
         let name = simulation::blocking(move || write_view(&view, &context)).await??;
-        let dir = Arc::clone(&self.context.folder);
         let meta = self.view.meta();
-        let snapshot = SnapshotFile { folder: dir, name, draft: None, view: None };
+        let snapshot = SnapshotFile::stored(&self.context.folder, name);
         *self.newest.lock() = Some((meta.clone(), snapshot.clone()));
         Ok(Snapshot { meta, snapshot })
     }

@@ -55,14 +55,7 @@ impl Store {
         let context = SnapshotContext { folder: snapshot_dir, keys, audit: audit.clone(), cluster };
         let machine = Machine::restore(context)?;
 
-        let hooks = WriterHooks {
-            entropy: Box::new(entropy::random::<32>),
-            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            pulse: DiskActivity::default(),
-        };
-        let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
-        let (recovered, writer) = opened?;
-        let mut log = LogStore::new(recovered, writer)?;
+        let mut log = open_log(log_location, log_key, log_options)?;
 
         let mut next_index = machine.applied_index().map_or(0, |index| index.saturating_add(1));
         let mut effects = ApplyEffects::default();
@@ -126,19 +119,16 @@ impl SalvagedState {
         raft_id: u64,
         key: KeyPin,
     ) -> Result<(), StartError> {
-        let unlisted_error =
-            || io::Error::other("this manager's log does not list it as a manager");
-        let manager = self.fence_others(id, raft_id, key);
-        let membership = sole_voter(manager.ok_or_else(|| StartError::Salvage(unlisted_error()))?);
+        let Some(manager) = self.fence_others(id, raft_id, key) else {
+            let error = io::Error::other("this manager's log does not list it as a manager");
+            return Err(StartError::Salvage(error));
+        };
 
         // Reusing the last log ID for the new membership is safe, because the other managers will
         // never be contacted again and so will never see it.
-        let last_id = self
-            .view
-            .applied
-            .unwrap_or_else(|| LogId::new(LeaderId { term: 0, node_id: raft_id }, 0));
-        self.view.applied = Some(last_id);
-        self.view.membership = StoredMembership::new(Some(last_id), membership);
+        let first_id = LogId::new(LeaderId { term: 0, node_id: raft_id }, 0);
+        let last_id = *self.view.applied.get_or_insert(first_id);
+        self.view.membership = StoredMembership::new(Some(last_id), sole_voter(manager));
 
         let Store { cluster, keys, log_key, log_location, log_options, snapshot_dir, audit } =
             target;
@@ -147,17 +137,24 @@ impl SalvagedState {
         let written = tokio::task::spawn_blocking(move || write_view(&view, &context)).await;
         written.map_err(io::Error::other).flatten().map_err(StartError::Salvage)?;
 
-        let hooks = WriterHooks {
-            entropy: Box::new(entropy::random::<32>),
-            fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            pulse: DiskActivity::default(),
-        };
-        let opened = log::open_with(log_location, log_key, log_options, hooks, &mut |_, _| {});
-        let (recovered, writer) = opened?;
-        let mut log = LogStore::new(recovered, writer)?;
+        let mut log = open_log(log_location, log_key, log_options)?;
 
         // Ensure that the next term is higher than any this manager has taken part in.
         let vote = Vote::new(self.vote_term, raft_id);
         log.save_vote(&vote).await.map_err(StartError::Salvage)
     }
+}
+
+fn open_log(
+    location: log::LogLocation,
+    key: LogKey,
+    options: log::Options,
+) -> Result<LogStore, StartError> {
+    let hooks = WriterHooks {
+        entropy: Box::new(entropy::random::<32>),
+        fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
+        pulse: DiskActivity::default(),
+    };
+    let (recovered, writer) = log::open_with(location, key, options, hooks, &mut |_, _| {})?;
+    Ok(LogStore::new(recovered, writer)?)
 }
