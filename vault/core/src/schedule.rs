@@ -45,18 +45,15 @@ pub struct Plan {
 pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -> Plan {
     let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
     let live = live.filter(|task| state.volume_of(task).is_none());
-    let accepts_tasks = |node: &&Arc<Node>| {
-        let status = node.status;
-        let availability = node.availability;
-        let is_available = (status, availability) == (NodeStatus::Ready, Availability::Active);
-        is_available && runs_tasks(node)
-    };
+    let available = state.nodes().filter(|node| {
+        node.status == NodeStatus::Ready && node.availability == Availability::Active
+    });
 
     let mut planner = Planner {
         state,
         now,
         new_id,
-        nodes: state.nodes().filter(accepts_tasks).collect(),
+        nodes: available.filter(|node| runs_tasks(node)).collect(),
         load: Load::of(live.map(|task| task.node)),
         reservations: Reservations::of(state),
         rejecting: RejectingNodes::of(state, now),
@@ -64,9 +61,9 @@ pub fn plan(state: &State, now: Timestamp, new_id: &mut dyn FnMut() -> TaskId) -
     };
 
     let deadlines = state.nodes().filter_map(|node| grace_deadline(node));
-    deadlines
-        .filter(|deadline| now < *deadline)
-        .for_each(|deadline| planner.schedule_wakeup(deadline));
+    for deadline in deadlines.filter(|deadline| now < *deadline) {
+        planner.schedule_wakeup(deadline);
+    }
 
     // `None` stands for all services that were removed.
     let mut services: Vec<_> = state.services().iter().map(Some).chain([None]).collect();
@@ -159,44 +156,55 @@ impl<'a> Planner<'a> {
         if service.spec.is_job() {
             return self.plan_job(service, &slots, &mut service_load);
         }
+
         let reasons = self.replacement_reasons(service, &slots);
         let mut rollout = Rollout::of(service, reasons, &slots, self.now);
         if let Some(transition) = rollout.transition {
             let since = service.update.as_ref().map_or(0, |update| update.since);
             self.push(TaskChange::UpdateTransition(service.id, since, transition));
         }
-        rollout.wake_at.into_iter().for_each(|time| self.schedule_wakeup(time));
+        if let Some(time) = rollout.wake_at {
+            self.schedule_wakeup(time);
+        }
+
         for slot in &slots {
             self.plan_slot(service, slot, &mut rollout, &mut service_load);
         }
     }
 
     fn replacement_reasons(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
-        let task = &service.spec.task;
-        let placement = &service.spec.placement;
-        let desired_versions =
-            || (self.state.initial_versions(service), self.state.values_changed_at(task));
+        let state = self.state;
+        let spec = &service.spec;
+        let tasks = slots.iter().flat_map(|slot| &slot.tasks);
 
         // Nodes that run `cofferd` update a task's values in place, but a task on a stock engine
         // must be replaced.
-        let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
-        let is_live = matches!(task.follow, Follow::Live(_));
-        let follows = !self.state.is_frozen(service.id)
-            && (task.follow == Follow::Restart
-                || is_live && tasks().any(|task| self.state.is_on_engine(task)));
-        let live = tasks().filter(|task| follows && is_live && !self.state.is_on_engine(task));
-        let live = live.map(|task| task.id).collect();
+        let follows = match spec.task.follow {
+            _ if state.is_frozen(service.id) => false,
+            Follow::Restart => true,
+            Follow::Live(_) => tasks.clone().any(|task| state.is_on_engine(task)),
+            Follow::Pinned => false,
+        };
+        let held =
+            follows.then(|| (state.initial_versions(service), state.values_changed_at(&spec.task)));
 
+        let is_live = follows && matches!(spec.task.follow, Follow::Live(_));
+        let is_constrained =
+            !spec.placement.constraints.is_empty() || !spec.placement.platforms.is_empty();
+        let mut live = BTreeSet::new();
         let mut misfits = BTreeSet::new();
-        if !placement.constraints.is_empty() || !placement.platforms.is_empty() {
-            let tasks = slots.iter().flat_map(|slot| &slot.tasks);
-            let unsuitable = tasks.filter(|task| {
-                self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
-            });
-            misfits.extend(unsuitable.map(|task| task.id));
+        for task in tasks {
+            if is_live && !state.is_on_engine(task) {
+                live.insert(task.id);
+            }
+            if is_constrained
+                && self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
+            {
+                misfits.insert(task.id);
+            }
         }
 
-        ReplacementReasons { held: follows.then(desired_versions), live, misfits }
+        ReplacementReasons { held, live, misfits }
     }
 
     /// Returns the slots that should have a task, and discards the tasks in all other slots.
@@ -396,18 +404,19 @@ impl<'a> Planner<'a> {
             return false;
         }
 
-        let task = &service.spec.task;
-        let has_capacity = |node: &&Arc<Node>| self.reservations.shortage(node, task).is_none();
+        let spec = &service.spec;
         let node = match slot.node {
-            Some(node) => {
-                let available = self.nodes.iter().find(|candidate| candidate.id == node);
-                available
-                    .filter(|node| has_capacity(node) && service.spec.admits(node))
-                    .map(|node| node.id)
-            }
+            Some(id) => self
+                .nodes
+                .iter()
+                .find(|node| node.id == id)
+                .filter(|node| {
+                    self.reservations.shortage(node, &spec.task).is_none() && spec.admits(node)
+                })
+                .map(|node| node.id),
             None => choose(
                 &self.nodes,
-                &service.spec,
+                spec,
                 service_load,
                 &self.load,
                 &self.reservations,
@@ -418,14 +427,12 @@ impl<'a> Planner<'a> {
         let Some(node) = node else { return false };
 
         self.load.add(node);
-        self.reservations.add(node, task);
+        self.reservations.add(node, &spec.task);
         service_load.add(node);
 
         let id = (self.new_id)();
-        let service = service.id;
-        let slot_number = slot.number;
         let beside = slot.live().map(|task| task.id).collect();
-        let new = NewTask { id, service, slot: slot_number, node, attempt, beside };
+        let new = NewTask { id, service: service.id, slot: slot.number, node, attempt, beside };
         self.push(TaskChange::Create(new));
         true
     }

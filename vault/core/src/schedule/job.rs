@@ -57,30 +57,28 @@ impl JobProgress {
             slots.entry((task.slot, node)).or_default().push(task);
         }
 
-        let now = state.clock();
-        let accepts_tasks = |id| {
-            eligibility(state.node(id).map(Arc::as_ref), Some(&job.spec), now)
-                == NodeEligibility::Accepts
-        };
-
         let mut progress = Self { desired: desired_tasks(state, job), ..Self::default() };
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
             let stage = stage(job, &tasks);
-            let is_running = tasks
-                .iter()
-                .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
+            match stage {
+                Stage::Completed => progress.completed = progress.completed.saturating_add(1),
+                Stage::Failed => progress.failed = progress.failed.saturating_add(1),
+                Stage::Open | Stage::Active => {}
+            }
 
             // In a global job, a node that accepts no new tasks still counts toward the total if it
             // has a running or finished task.
-            let is_extra = node.is_some_and(|node| !accepts_tasks(node))
-                && (is_running || [Stage::Completed, Stage::Failed].contains(&stage));
-            for (count, is_counted) in [
-                (&mut progress.desired, is_extra),
-                (&mut progress.completed, stage == Stage::Completed),
-                (&mut progress.failed, stage == Stage::Failed),
-            ] {
-                *count = count.saturating_add(is_counted.into());
+            let Some(node) = node else { continue };
+            let node = state.node(node).map(Arc::as_ref);
+            let is_open =
+                eligibility(node, Some(&job.spec), state.clock()) == NodeEligibility::Accepts;
+            let is_finished = matches!(stage, Stage::Completed | Stage::Failed);
+            let is_running = tasks
+                .iter()
+                .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
+            if !is_open && (is_running || is_finished) {
+                progress.desired = progress.desired.saturating_add(1);
             }
         }
 
@@ -125,8 +123,8 @@ impl<'a> Planner<'a> {
             match stage(job, &slot.tasks) {
                 Stage::Active => drop(self.fill_slot(job, slot, service_load)),
                 Stage::Open if capacity > 0 => {
-                    capacity =
-                        capacity.saturating_sub(self.fill_slot(job, slot, service_load).into());
+                    let has_started = self.fill_slot(job, slot, service_load);
+                    capacity = capacity.saturating_sub(has_started.into());
                 }
                 Stage::Open | Stage::Completed | Stage::Failed => {}
             }

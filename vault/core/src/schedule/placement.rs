@@ -106,6 +106,23 @@ enum Blocker {
 }
 
 impl Blocker {
+    /// Returns the reason that a node does not meet a service's requirements.
+    fn of_unsuitable(node: &Node, spec: &ServiceSpec) -> Self {
+        if node.machine.is_dedicated {
+            Self::Dedicated
+        } else if node.engine.is_some() && !spec.task.certificates.is_empty() {
+            Self::NoCertificates
+        } else if !spec.has_runner_on(node) {
+            Self::NoEngine
+        } else if spec.placement.admits(node) && !spec.trusts(node) {
+            Self::Unconfirmed
+        } else if !spec.placement.admits_platform(node) {
+            Self::Platform
+        } else {
+            Self::Unsuitable
+        }
+    }
+
     /// Returns whether this obstacle only prevents new tasks, without affecting existing ones.
     fn is_for_next_task(self) -> bool {
         match self {
@@ -174,28 +191,16 @@ pub(super) fn describe_blockers(state: &State, service: &Service, desired: u64) 
                 Some(Shortage::Port) => Blocker::Port,
                 Some(Shortage::Engine) => Blocker::SilentEngine,
             },
-            NodeEligibility::Unsuitable if node.machine.is_dedicated => Blocker::Dedicated,
-            NodeEligibility::Unsuitable
-                if node.engine.is_some() && !service.spec.task.certificates.is_empty() =>
-            {
-                Blocker::NoCertificates
-            }
-            NodeEligibility::Unsuitable if !service.spec.has_runner_on(node) => Blocker::NoEngine,
-            NodeEligibility::Unsuitable
-                if service.spec.placement.admits(node) && !service.spec.trusts(node) =>
-            {
-                unconfirmed = unconfirmed.or(Some(node.id));
-                Blocker::Unconfirmed
-            }
-            NodeEligibility::Unsuitable if !service.spec.placement.admits_platform(node) => {
-                Blocker::Platform
-            }
-            NodeEligibility::Unsuitable => Blocker::Unsuitable,
+            NodeEligibility::Unsuitable => Blocker::of_unsuitable(node, &service.spec),
             NodeEligibility::Keeps
             | NodeEligibility::Draining
             | NodeEligibility::Lost
             | NodeEligibility::Gone => Blocker::Closed,
         };
+
+        if blocker == Blocker::Unconfirmed {
+            unconfirmed.get_or_insert(node.id);
+        }
         let count = counts.entry(blocker).or_default();
         *count = count.saturating_add(1);
     }
@@ -274,12 +279,12 @@ pub(super) fn choose(
     streak: &RejectionStreak,
     rejecting: &RejectingNodes,
 ) -> Option<NodeId> {
-    let accepts_tasks = |node: &&&Arc<Node>| {
+    let available = nodes.iter().filter(|node| {
         service.admits(node)
             && !service_load.is_full(node.id, service.placement.max_per_node)
             && reservations.shortage(node, &service.task).is_none()
-    };
-    let mut candidates: Vec<_> = nodes.iter().filter(accepts_tasks).collect();
+    });
+    let mut candidates: Vec<_> = available.collect();
     streak.narrow(rejecting, &mut candidates);
 
     for preference in &service.placement.preferences {
@@ -296,10 +301,8 @@ pub(super) fn choose(
         candidates.retain(|node| !has_group(node) || preference.group(node) == least_loaded);
     }
 
-    let rank = |node: &&&&Arc<Node>| {
-        (service_load.tasks_on(node.id), total_load.tasks_on(node.id), node.id)
-    };
-    candidates.iter().min_by_key(rank).map(|node| node.id)
+    let ids = candidates.iter().map(|node| node.id);
+    ids.min_by_key(|id| (service_load.tasks_on(*id), total_load.tasks_on(*id), *id))
 }
 
 #[cfg(test)]

@@ -93,8 +93,8 @@ impl<'a> Rollout<'a> {
     fn advance(&mut self, update: &Update, summary: &SlotSummary, now: Timestamp) {
         let permille = summary.failures.saturating_mul(PERMILLE.into());
         let allowed = summary.slots.saturating_mul(self.rules.failures_permille.into());
-        let failed = summary.last_failure.filter(|_| permille > allowed);
-        if let Some(task) = failed.filter(|_| self.rules.on_failure != FailureAction::Continue) {
+        let must_stop = permille > allowed && self.rules.on_failure != FailureAction::Continue;
+        if must_stop && let Some(task) = summary.last_failure {
             // Do not roll back automatically if this update is itself a rollback, or if it was
             // caused by a new secret version, which other services may also be using.
             let should_roll_back = self.rules.on_failure == FailureAction::Rollback
@@ -181,9 +181,12 @@ impl<'a> Rollout<'a> {
                 summary.changing = summary.changing.saturating_add(1);
             }
 
-            let started = newest.started.filter(|_| newest.created_index > since);
-            let monitor_end = started.map(|started| started.plus(self.rules.monitor_ns));
-            summary.watched_until = summary.watched_until.max(monitor_end.unwrap_or_default());
+            if newest.created_index > since
+                && let Some(started) = newest.started
+            {
+                let monitor_end = started.plus(self.rules.monitor_ns);
+                summary.watched_until = summary.watched_until.max(monitor_end);
+            }
         }
 
         summary
