@@ -375,44 +375,39 @@ fn warn_about_certificates(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 
     for manager in &facts.managers {
-        let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
-        if facts.now_secs > manager.certificate_late_secs() {
-            let name = &manager.hostname;
-            warnings.push(warning(
-                left_secs == 0,
-                if left_secs == 0 {
-                    format!("the certificate of manager {name} has expired")
-                } else {
-                    format!(
-                        "the certificate of manager {name} expires in {}",
-                        format_approximate_duration(left_secs)
-                    )
-                },
-                format!("check the cofferd log on {name}"),
-                Topic::for_manager("certificate-expiry", name),
-            ));
+        if facts.now_secs <= manager.certificate_late_secs() {
+            continue;
         }
+        let name = &manager.hostname;
+        let left_secs = manager.certificate_expiry_secs.saturating_sub(facts.now_secs);
+        warnings.push(warning(
+            left_secs == 0,
+            format!("the certificate of manager {name} {}", describe_expiry(left_secs)),
+            format!("check the cofferd log on {name}"),
+            Topic::for_manager("certificate-expiry", name),
+        ));
     }
 
     let left_secs = facts.root_expiry_secs.saturating_sub(facts.now_secs);
     if left_secs < ROOT_WARN_SECS {
+        let hint = if left_secs == 0 {
+            "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised"
+        } else {
+            "rotate the root CA: coffer cluster ca --rotate"
+        };
         warnings.push(warning(
             left_secs == 0,
-            if left_secs == 0 {
-                "the root certificate has expired".to_owned()
-            } else {
-                format!(
-                    "the root certificate expires in {}",
-                    format_approximate_duration(left_secs)
-                )
-            },
-            if left_secs == 0 {
-                "check the date with coffer cluster time. If it is right, replace the root CA: coffer cluster ca --rotate --compromised"
-            } else {
-                "rotate the root CA: coffer cluster ca --rotate"
-            },
+            format!("the root certificate {}", describe_expiry(left_secs)),
+            hint,
             Topic::for_cluster("root-expiry"),
         ));
+    }
+}
+
+fn describe_expiry(left_secs: u64) -> String {
+    match left_secs {
+        0 => "has expired".to_owned(),
+        _ => format!("expires in {}", format_approximate_duration(left_secs)),
     }
 }
 
@@ -429,10 +424,6 @@ pub fn backup_note(facts: &HealthFacts, has_secrets: bool) -> Option<(String, St
 
 fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let now = facts.time.now;
-    let hostname_of = |id: NodeId| {
-        let manager = facts.managers.iter().find(|manager| manager.node == Some(id));
-        manager.map_or_else(|| id.to_string(), |manager| manager.hostname.clone())
-    };
 
     let age_secs = now.secs().saturating_sub(facts.founded_secs);
     if facts.backups.schedule.is_none() && age_secs >= NO_BACKUPS_WARN_SECS {
@@ -444,7 +435,9 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
         ));
     }
 
-    if let Some(schedule) = facts.backups.schedule.as_ref().filter(|_| facts.backups.is_paused) {
+    if facts.backups.is_paused
+        && let Some(schedule) = &facts.backups.schedule
+    {
         warnings.push(warning(
             false,
             "no backups are taken: their schedule came from a backup, and is paused",
@@ -466,7 +459,9 @@ fn warn_about_backups(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     }
 
     if let Some(failed) = &facts.backups.failed {
-        let host = hostname_of(failed.node);
+        let manager = facts.managers.iter().find(|manager| manager.node == Some(failed.node));
+        let host =
+            manager.map_or_else(|| failed.node.to_string(), |manager| manager.hostname.clone());
         let reason = &failed.reason;
         warnings.push(warning(
             false,
@@ -559,17 +554,11 @@ fn warn_about_api_port(name: &str, facts: &ApiFacts, warnings: &mut Vec<Warning>
         ));
     }
 
-    let clients: Vec<&str> =
-        facts.without_purpose.iter().take(CLIENTS_SHOWN).map(String::as_str).collect();
-    if !clients.is_empty() {
-        let suffix = match facts.without_purpose.len().saturating_sub(CLIENTS_SHOWN) {
-            0 => String::new(),
-            omitted => format!(" and {omitted} more"),
-        };
-        let clients = clients.join(", ");
+    if !facts.without_purpose.is_empty() {
+        let clients = truncated_list(&facts.without_purpose, CLIENTS_SHOWN);
         warnings.push(warning(
             false,
-            format!("manager {name} accepts client certificates without an extended key usage: {clients}{suffix}"),
+            format!("manager {name} accepts client certificates without an extended key usage: {clients}"),
             "reissue them with extendedKeyUsage=clientAuth (docs/compat/docker-api.md); until then, a server certificate from the same CA could also be used",
             Topic::for_manager("client-key-usage", name),
         ));
@@ -625,15 +614,11 @@ fn warn_about_stored_certificates(facts: &HealthFacts, warnings: &mut Vec<Warnin
         return;
     }
 
-    let list = expiring.iter().take(CERTIFICATES_SHOWN);
-    let list: Vec<String> = list
+    let dates: Vec<String> = expiring
+        .iter()
         .map(|(expiry_secs, object)| format!("{object} on {}", format_day(*expiry_secs)))
         .collect();
-    let suffix = match expiring.len().saturating_sub(CERTIFICATES_SHOWN) {
-        0 => String::new(),
-        omitted => format!(" and {omitted} more"),
-    };
-    let list = list.join(", ") + &suffix;
+    let list = truncated_list(&dates, CERTIFICATES_SHOWN);
 
     warnings.push(warning(
         false,

@@ -30,34 +30,32 @@ struct Checklist {
 
 impl State {
     pub fn exposure_facts(&self, rights: &Rights, now: Timestamp) -> ExposureFacts {
-        let cases = self.exposure().open_cases().filter_map(|case| {
-            let mut items: Vec<_> = case
-                .items
-                .values()
-                .filter(|item| rights.may_see_item(&case.subject, item))
-                .collect();
-            let total = items.len();
-            items.retain(|item| !item.state.is_closed());
+        let mut facts = ExposureFacts::default();
+        for case in self.exposure().open_cases() {
+            let visible =
+                case.items.values().filter(|item| rights.may_see_item(&case.subject, item));
+            let (closed, mut open): (Vec<_>, Vec<_>) =
+                visible.partition(|item| item.state.is_closed());
+            if open.is_empty() {
+                continue;
+            }
 
-            items.sort_by_key(|item| (item.kind, item.name()));
-            let open = items.iter().map(|item| format!("{} ({})", item.name(), item.state));
-            let title = rights.case_title(case).to_owned();
-            (!items.is_empty()).then(|| Checklist {
+            open.sort_by_key(|item| (item.kind, item.name()));
+            facts.cases.push(Checklist {
                 number: case.number,
-                title,
-                open: open.collect(),
-                total,
-            })
-        });
+                title: rights.case_title(case).to_owned(),
+                open: open.iter().map(|item| format!("{} ({})", item.name(), item.state)).collect(),
+                total: open.len().saturating_add(closed.len()),
+            });
+        }
 
-        let nodes = self.exposure().removed_nodes.iter().filter(|(_, node)| {
-            node.is_suspect
-                && now.since(node.at) < REMINDER_NS
-                && rights.may(Verb::Remove, Kind::Node, "")
-        });
-        let suspect_nodes = nodes.map(|(id, node)| (*id, node.hostname.clone())).collect();
-
-        ExposureFacts { cases: cases.collect(), suspect_nodes }
+        for (id, node) in &self.exposure().removed_nodes {
+            let is_recent = now.since(node.at) < REMINDER_NS;
+            if node.is_suspect && is_recent && rights.may(Verb::Remove, Kind::Node, "") {
+                facts.suspect_nodes.push((*id, node.hostname.clone()));
+            }
+        }
+        facts
     }
 }
 

@@ -80,12 +80,17 @@ fn describe_missing_managers(hostnames: &[String]) -> String {
 
 pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warning>) {
     let voters = facts.managers.iter().filter(|manager| manager.is_voter).count();
-    // Managers with different data have their own warnings. Demoting one at once would erase it.
-    let agrees = |manager: &&ManagerFacts| !manager.has_conflict && !manager.has_other_history;
     let timeout = facts.managers.iter().filter_map(|manager| manager.election_timeout).max();
 
-    for manager in facts.managers.iter().filter(agrees) {
+    for manager in &facts.managers {
+        // Managers with different data have their own warnings. Demoting one at once would erase
+        // its data.
+        if manager.has_conflict || manager.has_other_history {
+            continue;
+        }
+
         let name = &manager.hostname;
+        let lag = manager.matched.map_or(0, |matched| facts.last_index.saturating_sub(matched));
         if manager.is_down(timeout.unwrap_or_default()) {
             // Use the node ID in the hint, because a machine that was wiped and then rejoined
             // appears twice under the same hostname.
@@ -106,11 +111,7 @@ pub(super) fn warn_about_managers(facts: &HealthFacts, warnings: &mut Vec<Warnin
                 format!("check the cofferd log on {name} and on the leader, and the disk and network of both"),
                 Topic::for_manager("manager-stuck", name),
             ));
-        } else if manager
-            .matched
-            .is_some_and(|matched| facts.last_index.saturating_sub(matched) > CAUGHT_UP_ENTRIES)
-        {
-            let lag = facts.last_index.saturating_sub(manager.matched.unwrap_or(0));
+        } else if lag > CAUGHT_UP_ENTRIES {
             warnings.push(warning(
                 false,
                 format!("manager {name} is {lag} entries behind"),

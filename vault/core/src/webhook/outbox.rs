@@ -87,6 +87,7 @@ impl Outbox {
             prefers_event: false,
             turns: FairQueue::default(),
         });
+
         let mut warnings = warnings(facts);
         // That list merges identical warnings of several managers, but each ends on its own.
         warnings.extend(local_warnings(facts));
