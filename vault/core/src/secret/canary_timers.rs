@@ -40,59 +40,59 @@ pub fn decide(state: &State, now: Timestamp, timers: &mut CanaryTimers) -> Vec<D
     let followers = followers(state);
     let mut canary_targets = CanaryTargets::new();
 
-    for class in [Class::Secret, Class::Config] {
-        for object in state.canaries(class) {
-            let Some(version) = object.pending() else { continue };
-            let key = (object.id, version.number);
-            let trial = Trial { state, object, version };
-            let (mut verdict, monitor_ns) = trial
-                .verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut canary_targets);
-            if let Some(author) = state.revoked_canary_author(class, object, now) {
-                let reason = format!(
-                    "{author} started the canary but is no longer allowed to change this {class}"
-                );
-                verdict = Verdict::Failed(Failure { service: String::new(), reason });
-            }
+    let secrets = state.canaries(Class::Secret).map(|object| (Class::Secret, object));
+    let configs = state.canaries(Class::Config).map(|object| (Class::Config, object));
+    for (class, object) in secrets.chain(configs) {
+        let Some(version) = object.pending() else { continue };
+        let followers = followers.get(&object.id).map_or(&[][..], Vec::as_slice);
+        let trial = Trial { state, object, version };
+        let (mut verdict, monitor_ns) = trial.verdict(followers, &mut canary_targets);
+        if let Some(author) = state.revoked_canary_author(class, object, now) {
+            let reason = format!(
+                "{author} started the canary but is no longer allowed to change this {class}"
+            );
+            verdict = Verdict::Failed(Failure { service: String::new(), reason });
+        }
 
-            let since = previous.0.remove(&key).unwrap_or(now);
-            let is_early = now < since.plus(monitor_ns)
-                || verdict == Verdict::Healthy
-                    && followers.contains_key(&object.id)
-                    && now < since.plus(OPEN_TIMEOUT_NS)
-                    && !state.is_opened(object, version.number);
-            if verdict == Verdict::Healthy {
-                timers.0.insert(key, since);
-            }
-            if verdict == Verdict::Healthy && is_early {
+        // Any other verdict drops the timer, so the monitor period starts again.
+        let key = (object.id, version.number);
+        let since = previous.0.remove(&key).unwrap_or(now);
+        if verdict == Verdict::Healthy {
+            timers.0.insert(key, since);
+            let is_monitored = now < since.plus(monitor_ns);
+            let expects_open = !followers.is_empty() && now < since.plus(OPEN_TIMEOUT_NS);
+            if is_monitored || (expects_open && !state.is_opened(object, version.number)) {
                 verdict = Verdict::Wait;
             }
-
-            groups
-                .entry((class, object.canary_started_at(version)))
-                .or_default()
-                .push((key, verdict));
         }
+
+        groups.entry((class, object.canary_started_at(version))).or_default().push((key, verdict));
     }
 
+    decide_groups(state, groups)
+}
+
+/// Combines the verdicts of objects that were rotated together, since they pass or fail together.
+fn decide_groups(state: &State, groups: RotationGroups) -> Vec<Decision> {
     let outcomes = state.canary_outcomes().map(|(_, outcome)| outcome);
     let aborted = outcomes.filter(|outcome| outcome.result == CanaryResult::Aborted);
     let aborted: BTreeSet<_> = aborted.map(|outcome| outcome.started_at).collect();
 
-    let decisions = groups.into_iter().filter_map(|((class, started_at), objects)| {
-        // Objects that were rotated together pass or fail together.
-        let (targets, verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
-        let failure = match verdicts
-            .into_iter()
-            .chain(aborted.contains(&started_at).then(aborted_sibling))
-            .max()?
-        {
-            Verdict::Wait => return None,
-            Verdict::Healthy => None,
-            Verdict::Failed(failure) => Some(failure),
+    let mut decisions = Vec::new();
+    for ((class, started_at), objects) in groups {
+        let (targets, mut verdicts): (Vec<_>, Vec<_>) = objects.into_iter().unzip();
+        if aborted.contains(&started_at) {
+            verdicts.push(aborted_sibling());
+        }
+
+        let failure = match verdicts.into_iter().max() {
+            Some(Verdict::Wait) | None => continue,
+            Some(Verdict::Healthy) => None,
+            Some(Verdict::Failed(failure)) => Some(failure),
         };
-        Some(Decision { class, targets, failure })
-    });
-    decisions.collect()
+        decisions.push(Decision { class, targets, failure });
+    }
+    decisions
 }
 
 /// Returns the verdict for a rotation of several objects after an operator has rolled one of them
@@ -130,7 +130,9 @@ fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
         {
             let canaries = followed_objects(task)
                 .filter(|id| state.any_value(*id).is_some_and(|object| object.canary > 0));
-            canaries.for_each(|id| _ = specs_by_object.entry(id).or_default().insert(*index));
+            for id in canaries {
+                specs_by_object.entry(id).or_default().insert(*index);
+            }
         }
         for (id, specs) in specs_by_object {
             by_object.entry(id).or_default().push(Follower { service, specs });

@@ -106,21 +106,9 @@ impl State {
             .map(|grant| self.version_for(task, is_live, grant, orders).filter(|_| !is_displaced));
         let versions: Vec<_> = versions.collect();
 
-        let service = self.services.get(task.service.object());
-        let facts = TaskMetadata {
-            service: task.service,
-            service_name: self.holder_name(task.service),
-            labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
-            slot: task.slot,
-            team: service
-                .and_then(|service| service.team.as_ref())
-                .map_or("", Names::prefix)
-                .to_owned(),
-        };
-
         let is_draining = task.is_draining && spec.is_some() && !reached.has_ended();
         let (seen, changed_at) = self.last_change(task.service, grants);
-        let desired = if service.is_none() {
+        let desired = if self.services.get(task.service.object()).is_none() {
             // Do not wait for the scheduler. The node could report a volume's copy as ended first,
             // and would then never be told to remove its files.
             task.desired.max(TaskState::Remove)
@@ -132,19 +120,33 @@ impl State {
             task.desired
         };
 
+        let has_certificates = spec.as_ref().is_some_and(|spec| !spec.certificates.is_empty());
         Assignment {
-            facts: Some(Arc::new(facts)),
+            facts: Some(Arc::new(self.task_metadata(task))),
             desired,
             volume: self.volume_assignment(task, &versions),
             reached,
             versions,
             seen,
             changed_at,
-            certificates_revision: spec
-                .as_ref()
-                .filter(|spec| !spec.certificates.is_empty())
-                .map_or(0, |_| self.workload.revision_of(task.service)),
+            certificates_revision: if has_certificates {
+                self.workload.revision_of(task.service)
+            } else {
+                0
+            },
             spec,
+        }
+    }
+
+    fn task_metadata(&self, task: &Task) -> TaskMetadata {
+        let service = self.services.get(task.service.object());
+        let team = service.and_then(|service| service.team.as_ref());
+        TaskMetadata {
+            service: task.service,
+            service_name: self.holder_name(task.service),
+            labels: service.map_or_else(Labels::default, |service| service.spec.labels.clone()),
+            slot: task.slot,
+            team: team.map_or("", Names::prefix).to_owned(),
         }
     }
 
@@ -176,27 +178,28 @@ impl State {
     ) -> Option<u32> {
         if !grant.is_file() {
             // Registry credentials are no longer needed once the image has been pulled.
-            return self
-                .granted_version(task.service, grant)
-                .filter(|_| task.status.state < TaskState::Running);
+            let is_pulled = task.status.state >= TaskState::Running;
+            return if is_pulled { None } else { self.granted_version(task.service, grant) };
         }
         if self.is_on_engine(task) {
             return self.version_on_engine(task, grant);
         }
 
+        if task.desired != TaskState::Running {
+            return None;
+        }
+
         let is_new = task.status.state <= TaskState::Assigned;
-        let is_staying = task.desired == TaskState::Running;
-        if is_staying && (is_new || is_live) && self.granted.contains(&(grant.object, task.service))
-        {
-            let canary_version =
-                is_live.then(|| self.canary_version_for(task, grant, orders)).flatten();
-            return canary_version.or_else(|| self.granted_version(task.service, grant));
+        if (is_new || is_live) && self.granted.contains(&(grant.object, task.service)) {
+            if is_live && let Some(version) = self.canary_version_for(task, grant, orders) {
+                return Some(version);
+            }
+            return self.granted_version(task.service, grant);
         }
 
         // A task that has not started yet receives the versions that it was created with.
-        let is_starting = is_new && is_staying;
-        let held = task.held.iter().filter(|held| is_starting && grant.delivers(held));
-        held.map(|held| held.version).next()
+        let held = task.held.iter().find(|held| is_new && grant.delivers(held))?;
+        Some(held.version)
     }
 
     /// Returns whether a task runs on a stock Docker Engine. Engines treat secrets and configs as
@@ -226,19 +229,25 @@ impl State {
         orders: &mut CanaryOrders,
     ) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
+        if object.canary == 0 || self.is_frozen(task.service) {
+            return None;
+        }
+        if self.services.get(task.service.object())?.spec.is_job() {
+            return None;
+        }
+
         let current = VersionRef::Label(VersionLabel::current());
         let is_current = |grant: &Grant| grant.object == object.id && grant.version == current;
-        let has_current =
-            || self.task_spec(task).is_some_and(|spec| spec.grants.iter().any(is_current));
-        let is_chosen = object.canary > 0
-            && !self.is_frozen(task.service)
-            && self
-                .services
-                .get(task.service.object())
-                .is_some_and(|service| !service.spec.is_job())
-            && (is_current(grant) || grant.is_standby() && has_current())
-            && self.canary_rank(task, orders).is_some_and(|rank| rank < object.canary);
-        let pending = object.pending().filter(|_| is_chosen)?;
+        let takes_part = if grant.is_standby() {
+            self.task_spec(task)?.grants.iter().any(is_current)
+        } else {
+            is_current(grant)
+        };
+        if !takes_part || self.canary_rank(task, orders)? >= object.canary {
+            return None;
+        }
+
+        let pending = object.pending()?;
         Some(if grant.is_standby() { object.current() } else { pending.number })
     }
 
@@ -278,40 +287,35 @@ impl State {
     /// since those would fail on a bad version.
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
-        let is_canary = |held: &HeldVersion| {
-            !held.is_standby
-                && self
-                    .any_value(held.object)
-                    .is_some_and(|object| object.canary_version() == Some(held.version))
-        };
+        let mut ranked = BTreeSet::new();
+        for task in self.tasks.of_service(service) {
+            let is_staying = match self.volume_of(task) {
+                Some(_) => self.is_ready(task.node) && !self.is_displaced(task),
+                None => task.desired < TaskState::Remove && !self.is_on_engine(task),
+            };
+            if !is_staying {
+                continue;
+            }
 
-        let rank = |task: &Arc<Task>| {
             let usage = self.volume_report(task.node).and_then(|report| report.volume(&name));
             let holders = usage.map_or(&[][..], |usage| &usage.holders);
-            let has_restarts =
-                holders.iter().any(|holder| holder.on_rotation == OnRotation::Restart);
-            let holds_canary = task.held.iter().any(is_canary);
-            (
-                Reverse([
-                    holds_canary,
-                    self.is_ready(task.node),
-                    holders.iter().any(|holder| holder.failure.is_some()),
-                    has_restarts,
-                    !holders.is_empty(),
-                ]),
-                task.node,
-            )
-        };
+            let preferences = [
+                task.held.iter().any(|held| self.is_canary_version(held)),
+                self.is_ready(task.node),
+                holders.iter().any(|holder| holder.failure.is_some()),
+                holders.iter().any(|holder| holder.on_rotation == OnRotation::Restart),
+                !holders.is_empty(),
+            ];
+            ranked.insert((Reverse(preferences), task.node));
+        }
 
-        let is_staying = |task: &&Arc<Task>| match self.volume_of(task) {
-            Some(_) => self.is_ready(task.node) && !self.is_displaced(task),
-            None => task.desired < TaskState::Remove && !self.is_on_engine(task),
-        };
-
-        let ranked: BTreeSet<_> =
-            self.tasks.of_service(service).filter(is_staying).map(rank).collect();
         let mut seen = BTreeSet::new();
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
+    }
+
+    fn is_canary_version(&self, held: &HeldVersion) -> bool {
+        !held.is_standby
+            && self.any_value(held.object).and_then(Secret::canary_version) == Some(held.version)
     }
 
     /// Sanitizes a task report by removing versions of objects that the task was not granted, and

@@ -12,7 +12,7 @@ use crate::secret::{Class, Secret, VersionLabel, VersionRef};
 use crate::service::holder::HolderState;
 use crate::service::task::{HeldVersion, TaskState};
 use crate::service::volume::{CopyState, HolderKind, ReportedHolder, VolumeUse};
-use crate::service::{Delivery, Grant, Service};
+use crate::service::{Delivery, Service};
 use crate::state::State;
 use crate::time::Timestamp;
 
@@ -153,39 +153,41 @@ impl State {
     /// record.
     pub fn audit_blind_spots(&self, service: &Service, object: ObjectId) -> BTreeSet<String> {
         let name = &service.spec.name;
-        let is_volume = service.spec.is_volume();
+        let kind = service.spec.kind();
+        let mut blind_spots = BTreeSet::new();
+        for node in self.nodes_running(service) {
+            if let Some(reason) = self.reason_for_unaudited_opens(service, node) {
+                blind_spots.insert(format!("opens by {kind} {name} are not recorded: {reason}"));
+            }
+        }
 
-        let explain = |node| {
-            let host = self.node_name(node);
-            let report = self.volume_report(node);
-            let reason = if is_volume {
-                report.filter(|report| report.volumes_unaudited)?;
-                format!("{host} cannot use fanotify")
-            } else if service.spec.task.delivery == Delivery::Memory {
-                "it uses --isolation memory".to_owned()
-            } else if self.node(node)?.engine.is_some() {
-                format!("{host} is a Docker Engine")
-            } else {
-                report.filter(|report| report.tasks_unaudited)?;
-                format!("{host} does not use FUSE")
-            };
-            let kind = service.spec.kind();
-            Some(format!("opens by {kind} {name} are not recorded: {reason}"))
-        };
-
-        let describe_copy = |grant: &Grant| {
-            if grant.object == object {
-                grant.variable.as_ref().filter(|_| !is_volume)?;
-                return Some(format!(
+        for grant in &service.spec.task.grants {
+            let is_direct = grant.object == object;
+            if is_direct && grant.variable.is_some() && !service.spec.is_volume() {
+                blind_spots.insert(format!(
                     "{name} receives the value in an environment variable, so reads are not recorded"
                 ));
             }
-            self.any_value(grant.object).filter(|other| other.is_template)?;
-            Some(format!("{name} may read it through the template {}", grant.name))
-        };
+            if !is_direct && self.any_value(grant.object).is_some_and(|other| other.is_template) {
+                blind_spots
+                    .insert(format!("{name} may read it through the template {}", grant.name));
+            }
+        }
+        blind_spots
+    }
 
-        let copies = service.spec.task.grants.iter().filter_map(describe_copy);
-        self.nodes_running(service).into_iter().filter_map(explain).chain(copies).collect()
+    fn reason_for_unaudited_opens(&self, service: &Service, node: NodeId) -> Option<String> {
+        let host = self.node_name(node);
+        let report = self.volume_report(node);
+        if service.spec.is_volume() {
+            report?.volumes_unaudited.then(|| format!("{host} cannot use fanotify"))
+        } else if service.spec.task.delivery == Delivery::Memory {
+            Some("it uses --isolation memory".to_owned())
+        } else if self.node(node)?.engine.is_some() {
+            Some(format!("{host} is a Docker Engine"))
+        } else {
+            report?.tasks_unaudited.then(|| format!("{host} does not use FUSE"))
+        }
     }
 
     /// Collects the node and rotation problems that `coffer status` warns about.
@@ -204,19 +206,20 @@ impl State {
         self.add_reported_problems(&mut problems);
 
         for (class, object) in self.values_of(self.canary_outcomes.keys().copied().collect()) {
-            if self.canary_outcome(object.id).is_some_and(|outcome| {
-                outcome.result == CanaryResult::Untested
-                    && outcome.version == object.current()
-                    && object.rotation().is_some()
-            }) && !self.is_opened(object, object.current())
+            let is_untested = self.canary_outcome(object.id).is_some_and(|outcome| {
+                outcome.result == CanaryResult::Untested && outcome.version == object.current()
+            });
+            if is_untested
+                && object.rotation().is_some()
+                && !self.is_opened(object, object.current())
             {
                 problems.untested_canaries.push((class, object.name.to_string()));
             }
 
-            let outcome = self
-                .reverted_canary(object)
-                .filter(|outcome| object.version(outcome.version).is_some());
-            if outcome.is_some_and(|outcome| matches!(outcome.result, CanaryResult::Failed(_))) {
+            if let Some(outcome) = self.reverted_canary(object)
+                && matches!(outcome.result, CanaryResult::Failed(_))
+                && object.version(outcome.version).is_some()
+            {
                 problems.failed_canaries.push((class, object.name.to_string()));
             }
         }
@@ -282,8 +285,8 @@ impl State {
             for (volume, holder) in uses.flat_map(|usage| repeat(&usage.volume).zip(&usage.holders))
             {
                 self.add_problems_of(holder, node, volume, problems);
-                waiting
-                    .extend((holder.awaits_restart && holder.failure.is_none()).then_some(volume));
+                let is_waiting = holder.awaits_restart && holder.failure.is_none();
+                waiting.extend(is_waiting.then_some(volume));
             }
         }
 
@@ -334,32 +337,38 @@ impl State {
             };
             list.push(service.spec.name.to_string());
         }
+
         let uses = self.volume_reports().flat_map(|(_, report)| &report.volumes);
         let unused = uses.filter(|usage| usage.holders.iter().any(|holder| holder.lacks_variables));
-        problems.unused_variables =
-            Vec::from_iter(unused.map(|usage| usage.volume.clone()).collect::<BTreeSet<_>>());
-        for volume in self.volumes() {
-            let copies = self.copies(volume);
-            let has = |state| copies.iter().any(|(actual, ..)| *actual == state);
-            let name = || volume.spec.name.to_string();
-            let mut nodes = self.nodes().map(AsRef::as_ref).chain(self.restore.dormant_workers());
-            let is_placed = nodes.any(|node| volume.spec.admits(node));
-            problems.unplaced_volumes.extend((!is_placed).then(name));
-            problems.failed_volumes.extend(has(CopyState::Failed).then(name));
-            problems.retained_volumes.extend(has(CopyState::Retained).then(name));
+        let unused: BTreeSet<_> = unused.map(|usage| usage.volume.clone()).collect();
+        problems.unused_variables = unused.into_iter().collect();
 
+        for volume in self.volumes() {
+            let name = &volume.spec.name;
+            let mut nodes = self.nodes().map(AsRef::as_ref).chain(self.restore.dormant_workers());
+            if !nodes.any(|node| volume.spec.admits(node)) {
+                problems.unplaced_volumes.push(name.to_string());
+            }
+
+            let copies = self.copies(volume);
+            if copies.iter().any(|(state, ..)| *state == CopyState::Retained) {
+                problems.retained_volumes.push(name.to_string());
+            }
             let failed = copies.iter().find(|(state, ..)| *state == CopyState::Failed);
             if let Some((_, node, Some(copy))) = failed {
                 let error = format!("{} reports: {}", self.node_name(*node), copy.status.error);
-                problems.volume_errors.push((name(), error));
+                problems.failed_volumes.push(name.to_string());
+                problems.volume_errors.push((name.to_string(), error));
             }
         }
+
         problems.dormant_workers =
             self.restore.dormant_workers().map(|node| node.hostname.clone()).collect();
         problems.is_restore_confirmed = self.restore.is_confirmed;
         let disputed = self.restore.nodes.values().filter(|record| record.claims > 1);
         problems.claimed_twice = disputed.map(|record| record.node.id.to_string()).collect();
         problems.newer_files = self.newer_files().collect();
+
         let driverless = self.volume_reports().filter(|(_, report)| report.needs_driver);
         problems.driverless_nodes = driverless.map(|(node, _)| self.node_name(node)).collect();
     }

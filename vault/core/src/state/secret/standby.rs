@@ -105,18 +105,18 @@ impl HolderSearch<'_> {
         let tasks = services.iter().flat_map(|service| state.tasks.of_service(*service));
         let consuming = state.volume_reports.holding(id).map(|(node, _)| node);
         let nodes: BTreeSet<_> = tasks.map(|task| task.node).chain(consuming).collect();
-        let task_blockers = services.iter().filter_map(|service| self.find_task_blocker(*service));
 
-        let groups = state.holders(self.secret);
-        let holders =
-            groups.iter().filter(|(name, _)| self.waits_for(name)).flat_map(|(name, group)| {
-                group.holders.iter().filter_map(|holder| self.holder_blocker(name, holder))
-            });
-        most_urgent(
-            holders
-                .chain(task_blockers)
-                .chain(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node))),
-        )
+        let mut blockers = Vec::new();
+        for (name, group) in
+            state.holders(self.secret).iter().filter(|(name, _)| self.waits_for(name))
+        {
+            blockers.extend(
+                group.holders.iter().filter_map(|holder| self.holder_blocker(name, holder)),
+            );
+        }
+        blockers.extend(services.iter().filter_map(|service| self.find_task_blocker(*service)));
+        blockers.extend(nodes.into_iter().filter_map(|node| self.find_volume_blocker(node)));
+        most_urgent(blockers.into_iter())
     }
 
     fn waits_for(&self, service: &str) -> bool {
@@ -167,50 +167,45 @@ impl HolderSearch<'_> {
 
     fn find_volume_blocker(&self, node: NodeId) -> Option<Blocker> {
         let report = self.state.volume_report(node)?;
+        let mut blockers = Vec::new();
 
         // A container or unit may have started with these versions since the report.
-        let stale = report
-            .volumes
-            .iter()
-            .find(|usage| self.is_behind(&usage.shown) && self.waits_for(&usage.volume))
-            .map(|usage| {
-                self.lagging_holder_blocker(
-                    &usage.volume,
-                    &format!("volume {}", usage.volume),
-                    node,
-                    "check that node's log",
-                )
-            });
+        let mut volumes = report.volumes.iter();
+        if let Some(usage) =
+            volumes.find(|usage| self.is_behind(&usage.shown) && self.waits_for(&usage.volume))
+        {
+            let holder = format!("volume {}", usage.volume);
+            let advice = "check that node's log";
+            blockers.push(self.lagging_holder_blocker(&usage.volume, &holder, node, advice));
+        }
 
-        let is_relevant = |usage: &VolumeUse| {
-            let consumed = usage.holders.iter().flat_map(|holder| &holder.held);
-            usage.shown.iter().chain(consumed).any(|held| self.covers(held))
-                || self.state.may_omit(usage, self.secret.id)
-        };
-        let blind_spot = report
-            .incomplete_reason(|usage| is_relevant(usage) && self.waits_for(&usage.volume))
-            .map(|reason| {
-                self.lagging_holder_blocker(
-                    "",
-                    "a container or unit",
-                    node,
-                    &format!("repair that node ({reason})"),
-                )
-            });
+        if let Some(reason) = report.incomplete_reason(|usage| self.is_relevant(usage)) {
+            let advice = format!("repair that node ({reason})");
+            blockers.push(self.lagging_holder_blocker("", "a container or unit", node, &advice));
+        }
 
-        most_urgent(stale.into_iter().chain(blind_spot))
+        most_urgent(blockers.into_iter())
+    }
+
+    /// Returns whether a volume may have holders that the round must wait for.
+    fn is_relevant(&self, usage: &VolumeUse) -> bool {
+        let consumed = usage.holders.iter().flat_map(|holder| &holder.held);
+        let is_held = usage.shown.iter().chain(consumed).any(|held| self.covers(held));
+        (is_held || self.state.may_omit(usage, self.secret.id)) && self.waits_for(&usage.volume)
     }
 
     fn holder_blocker(&self, service: &str, holder: &Holder) -> Option<Blocker> {
-        let is_job =
-            || self.state.service_named(service).is_some_and(|service| service.spec.is_job());
+        if self.expected.is_standby
+            && self.state.service_named(service).is_some_and(|service| service.spec.is_job())
+        {
+            return None;
+        }
+
         // A failing holder may need a rollback to the version that the round would disable.
         let may_fail =
             holder.state == HolderState::Failing || holder.cause == Some(Cause::Settling);
         let needs_previous = may_fail && !self.expected.is_standby;
-        if !needs_previous && !self.is_behind(&holder.needed)
-            || self.expected.is_standby && is_job()
-        {
+        if !needs_previous && !self.is_behind(&holder.needed) {
             return None;
         }
 
