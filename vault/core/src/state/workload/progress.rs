@@ -163,73 +163,70 @@ impl State {
             self.workload.authority.as_deref().filter(|authority| authority.phase != Phase::Stable);
         let Some(&Authority { phase, changed_secs, .. }) = rotating else { return BTreeSet::new() };
 
-        let is_old = |record: &&Arc<Record>| {
-            let status = self.certificate_status(record, now_secs);
-            let is_accepted = status.is_in_use() || status == CertificateStatus::Replaced;
-            is_accepted
-                && (phase != Phase::Reissuing || !self.workload.is_under_active_root(record))
-        };
-        let mut old = self.workload.records.after(None).filter(is_old).peekable();
-        let has_old = old.peek().is_some();
-
+        let mut has_old = false;
         let mut counts = BTreeMap::new();
-        for record in old.filter(|record| record.request.holder.service().is_none()) {
-            let holder = (record.request.scope(), record.request.holder_name());
-            let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
-            *count = count.saturating_add(1);
+        for record in self.workload.records.after(None) {
+            let is_reissued =
+                phase == Phase::Reissuing && self.workload.is_under_active_root(record);
+            if is_reissued || !self.certificate_status(record, now_secs).is_accepted() {
+                continue;
+            }
+            has_old = true;
+            if record.request.holder.service().is_none() {
+                let holder = (record.request.scope(), record.request.holder_name());
+                let (_, count) = counts.entry(holder).or_insert((record.serial, 0_usize));
+                *count = count.saturating_add(1);
+            }
         }
 
-        let outside = counts.into_iter().map(|((scope, holder), (first, count))| {
+        let mut blockers = BTreeSet::new();
+        for ((scope, holder), (first, count)) in counts {
             let noun = if count == 1 { "certificate" } else { "certificates" };
             let text = format!(
                 "{holder} has {count} {noun} from the old root ({scope}), starting with {:.12}",
                 first.to_string()
             );
-            Blocker { needs_operator: true, scope: scope.to_owned(), text }
-        });
+            blockers.insert(Blocker { needs_operator: true, scope: scope.to_owned(), text });
+        }
 
-        let tasks = self.services.iter().flat_map(|service| self.task_certificates(service));
         let is_late = now_secs.saturating_sub(changed_secs) > TASK_PROGRESS_SECS;
+        let certificates = self.services.iter().flat_map(|service| self.task_certificates(service));
         let tasks =
-            tasks.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
-        let tasks = tasks.chain(self.root_file_blockers(phase)).map(|blocker| Blocker {
-            needs_operator: blocker.needs_operator || is_late,
-            ..blocker
-        });
-
-        // Once the old root has no valid certificate left, an operator has nothing to protect.
-        tasks.filter(|blocker| has_old || !blocker.needs_operator).chain(outside).collect()
+            certificates.filter_map(|certificate| self.task_blocker(&certificate, phase, now_secs));
+        let copies = self.tasks.iter().filter_map(|task| self.root_file_blocker(task, phase));
+        for mut blocker in tasks.chain(copies) {
+            blocker.needs_operator |= is_late;
+            // Once the old root has no valid certificate left, an operator has nothing to protect.
+            if has_old || !blocker.needs_operator {
+                blockers.insert(blocker);
+            }
+        }
+        blockers
     }
 
-    /// Finds the volumes whose holders may lack the new root, other than through a certificate
-    /// that is being renewed.
-    fn root_file_blockers(&self, phase: Phase) -> Vec<Blocker> {
-        let Phase::Distributing { since_index, .. } = phase else { return Vec::new() };
-        let blocker = |task: &Arc<Task>| {
-            let volume = self.volume_of(task).filter(|_| !task.status.state.has_ended())?;
-            let contents = &volume.spec.task;
-            let scope = volume.spec.name.to_string();
-            let copy = format!("volume {scope} on {}", self.node_name(task.node));
-            let is_stuck = self.is_displaced(task) || !task.status.error.is_empty();
-            if !contents.has_roots && (!is_stuck || contents.certificates.is_empty()) {
-                return None;
-            }
+    /// Checks whether the holders of a volume's copy may lack the new root, other than through a
+    /// certificate that is being renewed.
+    fn root_file_blocker(&self, task: &Task, phase: Phase) -> Option<Blocker> {
+        let Phase::Distributing { since_index, .. } = phase else { return None };
+        let volume = self.volume_of(task)?;
+        let contents = &volume.spec.task;
+        let is_stuck = self.is_displaced(task) || !task.status.error.is_empty();
+        let needs_root = contents.has_roots || (is_stuck && !contents.certificates.is_empty());
+        if task.status.state.has_ended() || !needs_root {
+            return None;
+        }
 
-            if is_stuck || task.seen < since_index {
-                let needs_operator = is_stuck || !self.is_ready(task.node);
-                return Some(Blocker {
-                    needs_operator,
-                    scope,
-                    text: format!("{copy} has not received the new root"),
-                });
-            }
+        let scope = volume.spec.name.to_string();
+        let copy = format!("volume {scope} on {}", self.node_name(task.node));
+        if is_stuck || task.seen < since_index {
+            let needs_operator = is_stuck || !self.is_ready(task.node);
+            let text = format!("{copy} has not received the new root");
+            return Some(Blocker { needs_operator, scope, text });
+        }
 
-            self.volume_report(task.node)?.volume(&scope)?.holders.first()?;
-            let text = format!("the users of {copy} may not have reloaded {ROOTS_FILE}");
-            Some(Blocker { needs_operator: true, scope, text })
-        };
-
-        self.tasks.iter().filter_map(blocker).collect()
+        let has_holders = !self.volume_report(task.node)?.volume(&scope)?.holders.is_empty();
+        let text = format!("the users of {copy} may not have reloaded {ROOTS_FILE}");
+        has_holders.then_some(Blocker { needs_operator: true, scope, text })
     }
 
     fn task_blocker(
@@ -253,39 +250,33 @@ impl State {
         let task = format!("{noun} {name} on {}", self.node_name(certificate.task.node));
         let is_notified = certificate.grant.signal.is_some() || certificate.grant.exec.is_some();
 
-        let (needs_operator, text) =
-            match certificate.holding.map(|holding| (&holding.report, holding.at_secs)) {
-                Some((report, _)) if !report.error.is_empty() => {
-                    (true, format!("{task}: {}", report.error))
-                }
-                None => (false, format!("{task} is starting")),
-                Some((report, _)) if report.revision < required_revision => (
-                    !self.is_ready(certificate.task.node),
-                    format!("{task} has not received the new files"),
-                ),
-                Some((report, _))
-                    if report.loaded_revision < required_revision
-                        && certificate.service.spec.is_volume() =>
-                {
-                    (true, format!("the users of volume {scope} may not have reloaded its files"))
-                }
-                Some((report, _)) if report.loaded_revision < required_revision && !is_notified => {
-                    (true, format!("{task} has no signal or command, and was not restarted"))
-                }
-                Some((report, at_secs))
-                    if report.loaded_revision < required_revision
-                        || now_secs.abs_diff(at_secs) < RELOAD_SECS =>
-                {
-                    (false, format!("{task} is reloading"))
-                }
-                Some(_) if phase != Phase::Reissuing => return None,
-                Some(_) => {
-                    let holders = self.certificate_holders(certificate, now_secs);
-                    let stale =
-                        holders.iter().find(|holder| holder.other_versions().next().is_some())?;
-                    (false, format!("{task} still uses an old certificate: {}", stale.reason()))
-                }
-            };
+        let Some(holding) = certificate.holding else {
+            return Some(Blocker {
+                needs_operator: false,
+                scope,
+                text: format!("{task} is starting"),
+            });
+        };
+        let report = &holding.report;
+        let is_loaded = report.loaded_revision >= required_revision;
+        let (needs_operator, text) = if !report.error.is_empty() {
+            (true, format!("{task}: {}", report.error))
+        } else if report.revision < required_revision {
+            let is_down = !self.is_ready(certificate.task.node);
+            (is_down, format!("{task} has not received the new files"))
+        } else if !is_loaded && certificate.service.spec.is_volume() {
+            (true, format!("the users of volume {scope} may not have reloaded its files"))
+        } else if !is_loaded && !is_notified {
+            (true, format!("{task} has no signal or command, and was not restarted"))
+        } else if !is_loaded || now_secs.abs_diff(holding.at_secs) < RELOAD_SECS {
+            (false, format!("{task} is reloading"))
+        } else if phase == Phase::Reissuing {
+            let holders = self.certificate_holders(certificate, now_secs);
+            let stale = holders.iter().find(|holder| holder.other_versions().next().is_some())?;
+            (false, format!("{task} still uses an old certificate: {}", stale.reason()))
+        } else {
+            return None;
+        };
 
         Some(Blocker { needs_operator, scope, text })
     }
@@ -296,34 +287,34 @@ impl State {
             return CertificateProblems::default();
         };
 
-        let is_failing = |certificate: TaskCertificateState<'_>| {
-            certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
-                || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
-        };
-        let is_unloaded = |certificate: TaskCertificateState<'_>| {
-            self.uses_expiring_certificate(&certificate, now_secs)
-        };
-        let services = |predicate: &dyn Fn(TaskCertificateState<'_>) -> bool| {
-            let matching = self
-                .services
-                .iter()
-                .filter(|service| self.task_certificates(service).any(predicate));
-            matching.map(|service| service.spec.name.to_string()).collect()
-        };
+        let mut failing = Vec::new();
+        let mut unloaded = Vec::new();
+        for service in self.services.iter() {
+            let is_failing = self.task_certificates(service).any(|certificate| {
+                certificate.holding.is_some_and(|holding| !holding.report.error.is_empty())
+                    || certificate.record.is_some_and(|record| record.is_overdue(now_secs))
+            });
+            if is_failing {
+                failing.push(service.spec.name.to_string());
+            }
+            let mut certificates = self.task_certificates(service);
+            if certificates
+                .any(|certificate| self.uses_expiring_certificate(&certificate, now_secs))
+            {
+                unloaded.push(service.spec.name.to_string());
+            }
+        }
 
+        let restored =
+            self.acme.keys_after(None).filter(|key| key.block == Some(KeyBlock::Restored));
         let left_secs = authority.signer().expiry_secs.saturating_sub(now_secs);
         CertificateProblems {
-            failing: services(&is_failing),
-            unloaded: services(&is_unloaded),
+            failing,
+            unloaded,
             cut_off: self.expired_on_lost_nodes(now_secs),
             overdue: self.overdue_external_certificates(now_secs),
             revoked_keys: self.revoked_keys_with_certificates(now_secs),
-            restored_keys: self
-                .acme
-                .keys_after(None)
-                .filter(|key| key.block == Some(KeyBlock::Restored))
-                .map(|key| (key.spec.scope().to_owned(), key.id))
-                .collect(),
+            restored_keys: restored.map(|key| (key.spec.scope().to_owned(), key.id)).collect(),
             ca_left_secs: (left_secs < SIGNER_WARN_SECS).then_some(left_secs),
             is_ca_exposed: self.is_exposed_to_former_manager(authority),
             is_rotation_stalled: matches!(authority.phase, Phase::Distributing { .. })
