@@ -231,6 +231,10 @@ impl Stamp {
         self.record_event_with_changes(kind, action, id, name, None);
     }
 
+    fn record_node_event(&mut self, action: EventAction, node: &Node) {
+        self.record_event(ObjectKind::Node, action, node.id.object(), node.hostname.as_str());
+    }
+
     /// Like `record_event`, but also records which attributes changed.
     fn record_event_with_changes(
         &mut self,
@@ -355,12 +359,7 @@ impl State {
         let CreateCluster { cluster, node } = create_args;
         let id = cluster.id.object();
         stamp.record_event(ObjectKind::Cluster, EventAction::Create, id, "default");
-        stamp.record_event(
-            ObjectKind::Node,
-            EventAction::Create,
-            node.id.object(),
-            node.hostname.as_str(),
-        );
+        stamp.record_node_event(EventAction::Create, &node);
 
         for certificate in [&cluster.root_certificate, &node.certificate] {
             self.record_issued(stamp.at, certificate);

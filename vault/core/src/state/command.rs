@@ -167,6 +167,23 @@ pub struct NewVersion {
     pub expected: Option<u64>,
 }
 
+impl NewVersion {
+    /// Creates a version that becomes current immediately, whatever the caller last saw.
+    pub(super) fn activated(id: ObjectId, number: u32, sealed: Sealed, form: Form) -> Self {
+        Self {
+            id,
+            number,
+            sealed,
+            form,
+            activate: true,
+            canary: 0,
+            label: None,
+            expires: None,
+            expected: None,
+        }
+    }
+}
+
 /// A request to destroy one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DestroyVersion {

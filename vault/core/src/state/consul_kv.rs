@@ -150,13 +150,7 @@ impl State {
             return Ok(());
         }
 
-        let activate = true;
-        let canary = 0;
-        let label = None;
-        let expected = None;
-        let expires = None;
-        let version =
-            NewVersion { id, number, sealed, form, activate, canary, label, expires, expected };
+        let version = NewVersion::activated(id, number, sealed, form);
         let mut config = self.with_version(stamp, Class::Config, before, version)?;
         config.change_lifecycle(|lifecycle| lifecycle.key.flags = flags);
         self.store_objects(stamp, Class::Config, vec![config]);

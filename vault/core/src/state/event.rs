@@ -82,17 +82,10 @@ pub(crate) fn diff_node(before: &Node, after: &Node) -> Option<Arc<[Change]>> {
         NodeStatus::Ready => "ready",
     };
 
-    let old_and_new = |describe: &dyn Fn(&Node) -> &'static str| {
-        (describe(before).into(), describe(after).into())
-    };
-    let (old_role, new_role) = old_and_new(&role);
-    let (old_state, new_state) = old_and_new(&state);
-    let (old_availability, new_availability) = old_and_new(&availability);
-
     changes([
-        ("role", old_role, new_role),
-        ("availability", old_availability, new_availability),
-        ("state", old_state, new_state),
+        ("role", role(before).into(), role(after).into()),
+        ("availability", availability(before).into(), availability(after).into()),
+        ("state", state(before).into(), state(after).into()),
     ])
 }
 

@@ -126,19 +126,7 @@ impl State {
         self.require_replaceable(&before, cas)?;
 
         let id = key.id;
-        let label = None;
-        let expected = None;
-        let version = NewVersion {
-            id,
-            number,
-            sealed,
-            form,
-            activate: true,
-            canary: 0,
-            label,
-            expected,
-            expires: None,
-        };
+        let version = NewVersion::activated(id, number, sealed, form);
         let mut secret = self.with_version(stamp, Class::Secret, &before, version)?;
 
         if let Some(origin) = origin {

@@ -81,12 +81,7 @@ impl State {
         let trust = NodeTrust { last_seen_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
 
-        stamp.record_event(
-            ObjectKind::Node,
-            EventAction::Create,
-            id.object(),
-            joined.hostname.as_str(),
-        );
+        stamp.record_node_event(EventAction::Create, &joined);
         self.record_issued(stamp.at, &joined.certificate);
         self.nodes.insert(joined);
         self.workload_index = stamp.index;
@@ -132,24 +127,18 @@ impl State {
         self.revoke_certificates(stamp.at, id, None);
         self.record_issued(stamp.at, &node.certificate);
 
-        let Node {
-            pins, certificate, certificate_expiry_secs, token, level, engine, trust, ..
-        } = node;
-        let status = NodeStatus::Down;
-        self.change_node(
-            stamp,
-            Node {
-                level,
-                status,
-                pins,
-                certificate,
-                certificate_expiry_secs,
-                token,
-                engine,
-                trust,
-                ..before
-            },
-        );
+        let returned = Node {
+            status: NodeStatus::Down,
+            level: node.level,
+            pins: node.pins,
+            certificate: node.certificate,
+            certificate_expiry_secs: node.certificate_expiry_secs,
+            token: node.token,
+            engine: node.engine,
+            trust: node.trust,
+            ..before
+        };
+        self.change_node(stamp, returned);
 
         self.workload_index = stamp.index;
         Ok(Outcome::Created(vec![id.object()]))
@@ -353,12 +342,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         if let Some(node) = self.dormant_record(id) {
             self.restore.nodes.remove(&id);
-            stamp.record_event(
-                ObjectKind::Node,
-                EventAction::Remove,
-                id.object(),
-                node.hostname.as_str(),
-            );
+            stamp.record_node_event(EventAction::Remove, &node);
             return Ok(Outcome::Done);
         }
 
@@ -379,12 +363,7 @@ impl State {
         self.prune_removed_nodes(self.trusted_time(stamp.at).secs());
         self.removed.insert(id, node.certificate_expiry_secs);
 
-        stamp.record_event(
-            ObjectKind::Node,
-            EventAction::Remove,
-            id.object(),
-            node.hostname.as_str(),
-        );
+        stamp.record_node_event(EventAction::Remove, &node);
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }

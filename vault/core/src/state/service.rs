@@ -81,11 +81,8 @@ impl State {
         };
 
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
-        self.put_service(
-            stamp,
-            EventAction::Update,
-            Service { meta, previous, changed_by, ..changed },
-        );
+        let service = Service { meta, previous, changed_by, ..changed };
+        self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
     }
 
@@ -136,20 +133,13 @@ impl State {
 
         let previous = Some(Arc::new(service.spec.clone()));
         let changed_by = stamp.author.clone();
-        let changed = self.with_new_spec(
-            stamp,
-            service,
-            ServiceSpec::clone(&previous_spec),
-            Cause::Rollback,
-            "manually requested rollback".to_owned(),
-        )?;
+        let spec = ServiceSpec::clone(&previous_spec);
+        let message = "manually requested rollback".to_owned();
+        let changed = self.with_new_spec(stamp, service, spec, Cause::Rollback, message)?;
 
         let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
-        self.put_service(
-            stamp,
-            EventAction::Update,
-            Service { meta, previous, changed_by, ..changed },
-        );
+        let service = Service { meta, previous, changed_by, ..changed };
+        self.put_service(stamp, EventAction::Update, service);
         Ok(Outcome::Done)
     }
 
@@ -205,11 +195,10 @@ impl State {
             specs.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
         let spec_index = matching_index.filter(|_| !spec.is_job()).unwrap_or(stamp.index);
 
-        let running = || {
-            let tasks = self.tasks.of_service(service.id);
-            tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.spec_index)
-        };
-        let used: BTreeSet<u64> = running().collect();
+        // Keep only the specs that tasks may still be running.
+        let running =
+            self.tasks.of_service(service.id).filter(|task| !task.status.state.has_ended());
+        let used: BTreeSet<u64> = running.map(|task| task.spec_index).collect();
         let current_index = service.spec_index;
         specs.retain(|index, _| {
             *index != spec_index && (*index == current_index || used.contains(index))
@@ -237,19 +226,13 @@ impl State {
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
     /// numbers.
     fn resolve_grants(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
-        let missing = |class| {
-            let grants = spec.task.grants.iter().filter(move |grant| grant.class == class);
-            let missing = grants.filter(|grant| self.granted_object(grant).is_none());
-            missing.map(|grant| grant.name.to_string()).collect::<Vec<_>>()
-        };
-        match (missing(Class::Secret), missing(Class::Config)) {
-            (names, _) if !names.is_empty() => {
-                return Err(Refusal::GrantedSecretsMissing { names });
-            }
-            (_, names) if !names.is_empty() => {
-                return Err(Refusal::GrantedConfigsMissing { names });
-            }
-            _ => {}
+        let names = self.missing_objects(&spec, Class::Secret);
+        if !names.is_empty() {
+            return Err(Refusal::GrantedSecretsMissing { names });
+        }
+        let names = self.missing_objects(&spec, Class::Config);
+        if !names.is_empty() {
+            return Err(Refusal::GrantedConfigsMissing { names });
         }
 
         let mut numbers = BTreeMap::new();
@@ -266,14 +249,23 @@ impl State {
             return Ok(spec);
         }
 
-        let pinned = spec.task.grants.iter().enumerate().map(|(index, grant)| {
+        let mut task = TaskSpec::clone(&spec.task);
+        for (index, grant) in task.grants.iter_mut().enumerate() {
             // Registry credentials are never pinned, because an old version may no longer work.
-            let number = numbers.get(&index).copied().filter(|_| grant.is_file());
-            let number = number.map(|(_, number)| VersionRef::Number(number));
-            Grant { version: number.unwrap_or_else(|| grant.version.clone()), ..grant.clone() }
-        });
-        let task = TaskSpec { grants: pinned.collect(), ..TaskSpec::clone(&spec.task) };
+            if grant.is_file()
+                && let Some((_, number)) = numbers.get(&index)
+            {
+                grant.version = VersionRef::Number(*number);
+            }
+        }
         Ok(ServiceSpec { task: Arc::new(task), ..spec })
+    }
+
+    /// Returns the names of the granted secrets or configs that do not exist.
+    fn missing_objects(&self, spec: &ServiceSpec, class: Class) -> Vec<String> {
+        let grants = spec.task.grants.iter().filter(|grant| grant.class == class);
+        let missing = grants.filter(|grant| self.granted_object(grant).is_none());
+        missing.map(|grant| grant.name.to_string()).collect()
     }
 
     /// Returns the object that a grant refers to, if its name still matches.
@@ -481,14 +473,11 @@ impl State {
             return pause_update(stamp, service, update, task, reason);
         }
 
-        let mut regained = previous_spec
-            .task
-            .grants
-            .iter()
-            .filter(|grant| !service.spec.task.grants.contains(grant));
-        if let Some(case) =
-            regained.find_map(|grant| self.case_exposing(grant.object, self.version_of(grant)?))
-        {
+        let grants = &service.spec.task.grants;
+        let mut regained = previous_spec.task.grants.iter().filter(|grant| !grants.contains(grant));
+        let case =
+            regained.find_map(|grant| self.case_exposing(grant.object, self.version_of(grant)?));
+        if let Some(case) = case {
             let reason = format!(
                 "; it is not rolled back, since that would deliver an exposed version (case {case})"
             );
@@ -502,13 +491,9 @@ impl State {
             return pause_update(stamp, service, update, task, &reason);
         }
 
-        match self.with_new_spec(
-            stamp,
-            service.clone(),
-            ServiceSpec::clone(&previous_spec),
-            Cause::Rollback,
-            failure_message(update.kind_name(), "rolled back", task),
-        ) {
+        let spec = ServiceSpec::clone(&previous_spec);
+        let message = failure_message(update.kind_name(), "rolled back", task);
+        match self.with_new_spec(stamp, service.clone(), spec, Cause::Rollback, message) {
             // Bump the version index, so that a client that read the failed spec cannot
             // accidentally restore it with its next update.
             Ok(changed) => {

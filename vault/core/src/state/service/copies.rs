@@ -31,8 +31,7 @@ impl State {
     /// nothing new from that moment, even before the scheduler has noticed.
     pub(crate) fn is_displaced(&self, task: &Task) -> bool {
         self.volume_of(task).is_some_and(|volume| {
-            task.desired > TaskState::Running
-                || !self.node(task.node).is_some_and(|node| volume.spec.admits(node))
+            task.desired > TaskState::Running || !self.is_placed_on(volume, task.node)
         })
     }
 
@@ -66,27 +65,45 @@ impl State {
         copies.extend(live.map(|task| (task.node, Some(task.as_ref()))));
 
         let (last_change, _) = self.last_change(volume.id, &volume.spec.task.grants);
-        let state_of = |node, copy: Option<&Task>| match copy {
-            _ if !self.is_ready(node) => CopyState::Down,
-            Some(copy) if copy.desired >= TaskState::Remove => CopyState::Removing,
-            Some(copy) if copy.status.state < TaskState::Running => CopyState::Updating,
-            Some(copy) if !self.node(node).is_some_and(|node| volume.spec.admits(node)) => {
-                if copy.seen < volume.meta.version_index {
-                    CopyState::Removing
-                } else {
-                    CopyState::Retained
-                }
-            }
-            Some(copy) if copy.seen >= last_change && copy.desired == TaskState::Running => {
-                if copy.status.error.is_empty() { CopyState::Ready } else { CopyState::Failed }
-            }
-            Some(_) | None => CopyState::Updating,
-        };
-
-        let copies = copies.into_iter().map(|(node, copy)| (state_of(node, copy), node, copy));
-        let mut copies: Vec<_> = copies.collect();
+        let mut copies: Vec<_> = copies
+            .into_iter()
+            .map(|(node, copy)| (self.copy_state(volume, node, copy, last_change), node, copy))
+            .collect();
         copies.sort_by_key(|(state, ..)| *state);
         copies
+    }
+
+    /// Returns the state of a volume on one node. `last_change` is the index of its latest change.
+    fn copy_state(
+        &self,
+        volume: &Service,
+        node: NodeId,
+        copy: Option<&Task>,
+        last_change: u64,
+    ) -> CopyState {
+        if !self.is_ready(node) {
+            return CopyState::Down;
+        }
+        let Some(copy) = copy else { return CopyState::Updating };
+
+        if copy.desired >= TaskState::Remove {
+            CopyState::Removing
+        } else if copy.status.state < TaskState::Running {
+            CopyState::Updating
+        } else if !self.is_placed_on(volume, node) {
+            let has_seen_placement = copy.seen >= volume.meta.version_index;
+            if has_seen_placement { CopyState::Retained } else { CopyState::Removing }
+        } else if copy.seen < last_change || copy.desired != TaskState::Running {
+            CopyState::Updating
+        } else if copy.status.error.is_empty() {
+            CopyState::Ready
+        } else {
+            CopyState::Failed
+        }
+    }
+
+    fn is_placed_on(&self, volume: &Service, node: NodeId) -> bool {
+        self.node(node).is_some_and(|node| volume.spec.admits(node))
     }
 
     /// Rejects a change that takes a volume from a node that has, or may have, holders of it.
@@ -97,21 +114,20 @@ impl State {
             .flat_map(|(id, report)| report.volumes.iter().map(move |usage| (id, report, usage)));
         for (id, report, usage) in uses {
             let is_placed = |state: &Self| {
-                let pair = state.service_named(&usage.volume).zip(state.node(id));
-                pair.is_some_and(|(volume, node)| volume.spec.admits(node))
+                let volume = state.service_named(&usage.volume);
+                volume.is_some_and(|volume| state.is_placed_on(volume, id))
             };
             if !is_placed(self) || is_placed(after) {
                 continue;
             }
 
-            let names =
+            let reported =
                 usage.holders.iter().map(|holder| format!("{} {}", holder.kind, holder.name));
-            let names = names.chain(
-                (usage.is_truncated || !report.blind_spot.is_empty())
-                    .then(|| "unknown holders".to_owned()),
-            );
+            let is_incomplete = usage.is_truncated || !report.blind_spot.is_empty();
+            let unknown = is_incomplete.then(|| "unknown holders".to_owned());
 
             let node = self.node_name(id);
+            let names = reported.chain(unknown);
             if rights.may(Verb::See, Kind::Service, &usage.volume) {
                 holders.extend(
                     names.map(|name| format!("{name} on {node} (volume {})", usage.volume)),

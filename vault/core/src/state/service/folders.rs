@@ -210,7 +210,7 @@ impl State {
         let text = format!(
             "a container uses {name}, and could not start again without it. Remove its line from the app's env file and run 'docker compose up -d' first, or run: coffer secret rm --force {name}"
         );
-        Err(RefusalKind::Invalid.with_message(text).into())
+        Err(invalid(text))
     }
 
     /// Returns the memory of the grants that a new name adds.
@@ -287,35 +287,10 @@ impl State {
             return Ok((spec, false));
         }
 
-        let before = existing.map(|service| &service.spec.task);
-        let invalid = |text: String| Refusal::from(RefusalKind::Invalid.with_message(text));
-        let is_new =
-            |folder: &&Folder| before.is_none_or(|task| !task.environment.folders.contains(folder));
-        for folder in task.environment.folders.iter().filter(is_new) {
-            if self.secrets_in(folder).next().is_none() {
-                return Err(invalid(format!(
-                    "the folder {folder} has no secrets: check its spelling with 'coffer secret ls', or fill it first"
-                )));
-            }
-        }
-
-        for folder in spec.live_folders() {
-            let others = self
-                .followed
-                .iter()
-                .filter(|(_, id)| existing.is_none_or(|service| service.id != *id));
-            let is_followed =
-                existing.is_some_and(|service| service.spec.live_folders().contains(folder));
-            if !is_followed
-                && others.filter(|(other, _)| other.overlaps(folder)).count() >= FOLLOWERS_MAX
-            {
-                return Err(invalid(format!(
-                    "{FOLLOWERS_MAX} volumes and services already follow {folder}, which is the limit: grant its secrets by name"
-                )));
-            }
-        }
+        self.check_new_folders(existing, &spec)?;
 
         // Scaling or restarting a pinned service keeps its versions.
+        let before = existing.map(|service| &service.spec.task);
         let is_kept = before.is_some_and(|before| {
             task.follow == Follow::Pinned
                 && **before == TaskSpec { forced: before.forced, ..TaskSpec::clone(task) }
@@ -324,22 +299,48 @@ impl State {
             return Ok((spec, existing.is_some_and(|service| service.is_incomplete)));
         }
 
-        let may_add = stamp.approves_folders
-            && existing.is_none_or(|service| !self.is_frozen(service.id))
-            || existing.is_some_and(|service| self.is_approved(service, &spec));
+        let may_add = match existing {
+            Some(service) if stamp.approves_folders => !self.is_frozen(service.id),
+            Some(service) => self.is_approved(service, &spec),
+            None => stamp.approves_folders,
+        };
         let expansion = self.expand(&spec, before.map_or(&[], |task| &task.grants), may_add);
         let is_changed = before.is_none_or(|before| before.environment != task.environment);
         if is_changed && expansion.problems.contains(&FolderProblem::Outgrown) {
-            return Err(invalid(format!(
-                "{} {}: {}",
-                spec.kind(),
-                spec.name,
-                FolderProblem::Outgrown
-            )));
+            let text = format!("{} {}: {}", spec.kind(), spec.name, FolderProblem::Outgrown);
+            return Err(invalid(text));
         }
 
         let spec = expansion.spec.checked().map_err(|error| invalid(error.to_string()))?;
         Ok((spec, expansion.is_incomplete))
+    }
+
+    /// Rejects a folder that a spec adds if it is empty, or is followed too often already.
+    fn check_new_folders(
+        &self,
+        existing: Option<&Service>,
+        spec: &ServiceSpec,
+    ) -> Result<(), Refusal> {
+        let previous = existing.map_or(&[][..], |service| &service.spec.task.environment.folders);
+        for folder in &spec.task.environment.folders {
+            if !previous.contains(folder) && self.secrets_in(folder).next().is_none() {
+                return Err(invalid(format!(
+                    "the folder {folder} has no secrets: check its spelling with 'coffer secret ls', or fill it first"
+                )));
+            }
+        }
+
+        let existing_id = existing.map(|service| service.id);
+        let followed = existing.map_or(&[][..], |service| service.spec.live_folders());
+        for folder in spec.live_folders().iter().filter(|folder| !followed.contains(folder)) {
+            let others = self.followed.iter().filter(|(_, id)| Some(*id) != existing_id);
+            if others.filter(|(other, _)| other.overlaps(folder)).count() >= FOLLOWERS_MAX {
+                return Err(invalid(format!(
+                    "{FOLLOWERS_MAX} volumes and services already follow {folder}, which is the limit: grant its secrets by name"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Updates the followers of the secrets that this log entry has changed.
@@ -355,37 +356,38 @@ impl State {
             (!self.keeps_grants(service, &events)).then(|| Arc::clone(service))
         });
         let affected: Vec<_> = affected.collect();
+
         // The writer does not become an author of the followers.
         let caller = stamp.caller.take();
         for service in affected {
-            let may_add = self.is_approved(&service, &service.spec);
-            let Expansion { spec, is_incomplete, .. } =
-                self.expand(&service.spec, &service.spec.task.grants, may_add);
-            if spec == service.spec && is_incomplete == service.is_incomplete {
-                continue;
-            }
-            let service = Service { is_incomplete, ..Service::clone(&service) };
-            if spec == service.spec {
-                self.services.insert(service.id.object(), Arc::new(service));
-                continue;
-            }
-            let meta = Meta { created_at: service.meta.created_at, ..stamp.meta() };
-            let service = Service { meta, ..service };
-            self.restore.record_removals(&service, Some(&spec));
-            let changed = if spec.is_volume() {
-                Service { spec, ..service }
-            } else {
-                self.with_resolved_spec(
-                    stamp,
-                    service,
-                    spec,
-                    Cause::Values,
-                    "a folder changed".to_owned(),
-                )
-            };
-            self.put_service(stamp, EventAction::Update, changed);
+            self.refresh_grants(stamp, &service);
         }
         stamp.caller = caller;
+    }
+
+    /// Gives a volume or service the grants that its folders now call for.
+    fn refresh_grants(&mut self, stamp: &mut Stamp, before: &Service) {
+        let may_add = self.is_approved(before, &before.spec);
+        let Expansion { spec, is_incomplete, .. } =
+            self.expand(&before.spec, &before.spec.task.grants, may_add);
+        if spec == before.spec {
+            if is_incomplete != before.is_incomplete {
+                let service = Service { is_incomplete, ..before.clone() };
+                self.services.insert(service.id.object(), Arc::new(service));
+            }
+            return;
+        }
+
+        let meta = Meta { created_at: before.meta.created_at, ..stamp.meta() };
+        let service = Service { meta, is_incomplete, ..before.clone() };
+        self.restore.record_removals(&service, Some(&spec));
+        let changed = if spec.is_volume() {
+            Service { spec, ..service }
+        } else {
+            let message = "a folder changed".to_owned();
+            self.with_resolved_spec(stamp, service, spec, Cause::Values, message)
+        };
+        self.put_service(stamp, EventAction::Update, changed);
     }
 
     /// Returns whether these events are only rotations that leave a follower's grants as they are.
@@ -407,4 +409,8 @@ impl State {
         }
         ungranted.is_empty() && self.fits(task)
     }
+}
+
+fn invalid(text: String) -> Refusal {
+    RefusalKind::Invalid.with_message(text).into()
 }
