@@ -49,15 +49,10 @@ pub(crate) async fn run(host: &Host, args: AuditArgs) -> Result<(), Failure> {
             return show_reads(host, name, records, query).await;
         }
     };
+
     let format = LineFormat::parse(args.format.as_deref())?;
-    out::until_stdout_closes(show(
-        host,
-        build_query(&args, logs, node)?,
-        &format,
-        args.cursor_file.as_deref(),
-        None,
-    ))
-    .await
+    let query = build_query(&args, logs, node)?;
+    out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), None)).await
 }
 
 /// Shows who has read a secret or config.
@@ -91,20 +86,15 @@ async fn show_reads(
         query.since.get_or_insert(0);
     }
 
-    if records || args.lines.is_some() || args.follow || args.cursor_file.is_some() {
-        let format = LineFormat::parse(args.format.as_deref())?;
-        let limit = args.lines.filter(|_| !args.follow);
-        return out::until_stdout_closes(show(
-            host,
-            query,
-            &format,
-            args.cursor_file.as_deref(),
-            limit,
-        ))
-        .await;
+    let lists_records =
+        records || args.lines.is_some() || args.follow || args.cursor_file.is_some();
+    if !lists_records {
+        return readers::summarize(host, query, args.format.as_deref()).await;
     }
 
-    readers::summarize(host, query, args.format.as_deref()).await
+    let format = LineFormat::parse(args.format.as_deref())?;
+    let limit = args.lines.filter(|_| !args.follow);
+    out::until_stdout_closes(show(host, query, &format, args.cursor_file.as_deref(), limit)).await
 }
 
 /// Builds an audit query from the flags. `logs` and `node` are used unless a flag overrides them.
@@ -147,10 +137,9 @@ async fn show(
 ) -> Result<(), Failure> {
     // A followed stream never ends normally, unless `-n` is combined with a starting point
     // (`--since` or a cursor). In that case, it ends after that many records.
-    let is_endless =
-        query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
-    let has_default_limit =
-        !query.follow && query.limit == 0 && query.since.is_none() && query.after.is_none();
+    let has_start = query.since.is_some() || query.after.is_some();
+    let is_endless = query.follow && (query.limit == 0 || !has_start);
+    let has_default_limit = !query.follow && query.limit == 0 && !has_start;
 
     let mut stream = Client::connect(host).await?.audit(query).await?;
     if *format == LineFormat::Plain {

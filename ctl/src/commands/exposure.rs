@@ -35,21 +35,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 pub(crate) async fn run(host: &Host, args: ExposureArgs) -> Result<(), Failure> {
-    let Some(command) = args.command else {
-        let format = Format::parse(args.format.as_deref(), args.quiet)?;
-        let since = args.since.map(|since| since.resolve(clock::now_ns()));
-        let client = Client::connect(host).await?;
-        let mut report =
-            client.exposure(&args.subject.unwrap_or_default(), since, !args.quiet).await?;
-        report.items.retain(|item| !args.quiet || item.closed.is_none());
-        if args.format.is_none() && !args.quiet {
-            report::page(&report).print()?;
-        } else {
-            report::print_formatted(&report, &format)?;
-        }
-        let is_finished = report.items.iter().all(|item| item.closed.is_some());
-        return if is_finished { Ok(()) } else { Err(Failure::silent(UNFINISHED)) };
-    };
+    let Some(command) = args.command else { return show(host, args).await };
 
     match command {
         ExposureCommand::Open { subject, since, reason, yes } => {
@@ -107,6 +93,25 @@ pub(super) async fn confirm_resumption(
 
 fn request(change: Change, subject: &str) -> ChangeCaseRequest {
     ChangeCaseRequest { change: change.into(), subject: subject.to_owned(), ..Default::default() }
+}
+
+/// Prints a report, and fails if it has open items.
+async fn show(host: &Host, args: ExposureArgs) -> Result<(), Failure> {
+    let format = Format::parse(args.format.as_deref(), args.quiet)?;
+    let since = args.since.map(|since| since.resolve(clock::now_ns()));
+
+    let client = Client::connect(host).await?;
+    let mut report = client.exposure(&args.subject.unwrap_or_default(), since, !args.quiet).await?;
+    report.items.retain(|item| !args.quiet || item.closed.is_none());
+
+    if args.format.is_none() && !args.quiet {
+        report::page(&report).print()?;
+    } else {
+        report::print_formatted(&report, &format)?;
+    }
+
+    let is_finished = report.items.iter().all(|item| item.closed.is_some());
+    if is_finished { Ok(()) } else { Err(Failure::silent(UNFINISHED)) }
 }
 
 /// Shows what will stop working, and opens the case.

@@ -28,10 +28,16 @@ const LINES_MAX: usize = 100_000;
 /// access.
 type Key = (String, String, u64, &'static str);
 
+/// The number of accesses, and the times of the first and last one.
+struct Accesses {
+    times: u64,
+    first_at: i64,
+    last_at: i64,
+}
+
 #[derive(Default)]
 struct Summary {
-    /// For each key, the number of accesses and the times of the first and last one.
-    lines: BTreeMap<Key, (u64, i64, i64)>,
+    lines: BTreeMap<Key, Accesses>,
     /// Explanations of why the summary may be incomplete.
     gaps: BTreeSet<String>,
 }
@@ -93,7 +99,7 @@ impl Summary {
 
     fn count(&mut self, record: &AuditRecord, version: u64) {
         let mut reader = record::who(record);
-        let mut node = record::host(record);
+        let node = record::host(record);
         if let Some(open) = record.open.as_ref().filter(|open| !open.gap.is_empty()) {
             let text =
                 format!("opens of v{version} by {reader} on {node} may be missing: {}", open.gap);
@@ -116,32 +122,33 @@ impl Summary {
             );
         }
 
-        if self.lines.len() >= LINES_MAX
-            && !self.lines.contains_key(&(reader.clone(), node.clone(), version, access))
-        {
-            (reader, node) = ("(others)".to_owned(), "-".to_owned());
+        let mut key = (reader, node, version, access);
+        if self.lines.len() >= LINES_MAX && !self.lines.contains_key(&key) {
+            key = ("(others)".to_owned(), "-".to_owned(), version, access);
         }
-        let line =
-            self.lines.entry((reader, node, version, access)).or_insert((0, record.at, record.at));
-        *line = (line.0.saturating_add(record.times), line.1.min(record.at), line.2.max(record.at));
+
+        let none = Accesses { times: 0, first_at: record.at, last_at: record.at };
+        let line = self.lines.entry(key).or_insert(none);
+        line.times = line.times.saturating_add(record.times);
+        line.first_at = line.first_at.min(record.at);
+        line.last_at = line.last_at.max(record.at);
     }
 
     fn listing(&self, now: i64) -> Listing {
-        let to_row =
-            |((reader, node, version, access), (times, first, last)): (&Key, &(u64, i64, i64))| {
-                let version = if *version == 0 { "-".to_owned() } else { version.to_string() };
-                let cells = vec![
-                    out::printable(reader),
-                    out::printable(node),
-                    version,
-                    (*access).to_owned(),
-                    times.to_string(),
-                    human::age(now, *last),
-                    human::rfc3339(*first),
-                    human::rfc3339(*last),
-                ];
-                Row { cells, labels: Labels::new(), mark: "" }
-            };
-        Listing { columns: COLUMNS, rows: self.lines.iter().map(to_row).collect() }
+        let mut rows = Vec::new();
+        for ((reader, node, version, access), line) in &self.lines {
+            let cells = vec![
+                out::printable(reader),
+                out::printable(node),
+                if *version == 0 { "-".to_owned() } else { version.to_string() },
+                (*access).to_owned(),
+                line.times.to_string(),
+                human::age(now, line.last_at),
+                human::rfc3339(line.first_at),
+                human::rfc3339(line.last_at),
+            ];
+            rows.push(Row { cells, labels: Labels::new(), mark: "" });
+        }
+        Listing { columns: COLUMNS, rows }
     }
 }
