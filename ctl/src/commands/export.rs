@@ -49,39 +49,54 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
         return Box::pin(super::import::compose::export(host, args)).await;
     }
 
-    let parse = |(number, text): (usize, &String)| {
-        text.trim().parse::<x25519::Recipient>().map_err(|_| ExportError::Recipient(number))
-    };
-    let recipients = (1..).zip(&args.recipients).map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut recipients: Vec<x25519::Recipient> = Vec::new();
+    for (number, text) in (1..).zip(&args.recipients) {
+        recipients.push(text.trim().parse().map_err(|_| ExportError::Recipient(number))?);
+    }
     if args.output.is_none() && io::stdout().is_terminal() {
         return Err(ExportError::Terminal.into());
     }
+
     let client = Client::connect(host).await?;
-
-    let (folders, mut names): (Vec<_>, Vec<_>) =
-        args.names.into_iter().partition(|name| Folder::parse(name).is_ok());
-    let mut selections: Vec<_> =
-        folders.into_iter().map(|folder| vec![("name".to_owned(), folder)]).collect();
-    if selections.is_empty() && names.is_empty() {
-        selections.push(args.filters);
-    }
-    for filters in selections {
-        let secrets = client.list_secrets(Class::Secret, filters.clone()).await?;
-        names.extend(super::read::current_versions(&secrets));
-        super::read::warn_about_configs(&client, filters).await;
-    }
-
+    let names = select(&client, args.names, args.filters).await?;
     if names.is_empty() {
         return Err(ExportError::Nothing.into());
     }
+
     let Some(path) = &args.output else {
         return seal(&client, &names, &recipients, &out::unbuffered()?).await;
     };
     let file = private_file::create(path)?;
     let sealed = seal(&client, &names, &recipients, &file).await;
-    sealed.and_then(|()| Ok(file.sync_all()?)).inspect_err(|_| drop(fs::remove_file(path)))?;
+    if let Err(failure) = sealed.and_then(|()| Ok(file.sync_all()?)) {
+        fs::remove_file(path).ok();
+        return Err(failure);
+    }
+
     let plural = if names.len() == 1 { "" } else { "s" };
     Ok(out::line(format_args!("Exported {} secret{plural} to {}.", names.len(), path.display()))?)
+}
+
+/// Expands the folders among `names`. Without any names, lists the secrets that match `filters`.
+async fn select(
+    client: &Client,
+    names: Vec<String>,
+    filters: Vec<(String, String)>,
+) -> Result<Vec<String>, Failure> {
+    let (folders, mut names): (Vec<_>, Vec<_>) =
+        names.into_iter().partition(|name| Folder::parse(name).is_ok());
+    let mut selections: Vec<_> =
+        folders.into_iter().map(|folder| vec![("name".to_owned(), folder)]).collect();
+    if selections.is_empty() && names.is_empty() {
+        selections.push(filters);
+    }
+
+    for filters in selections {
+        let secrets = client.list_secrets(Class::Secret, filters.clone()).await?;
+        names.extend(super::read::current_versions(&secrets));
+        super::read::warn_about_configs(client, filters).await;
+    }
+    Ok(names)
 }
 
 /// Writes the encrypted archive. An interrupted archive lacks its final chunk, which age detects

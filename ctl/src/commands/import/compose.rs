@@ -207,21 +207,12 @@ async fn compare(
     let mut differing = Vec::new();
 
     for entry in &plan.entries {
-        let source = format!(
-            "{}:{} {}",
-            plan.project.env_files[entry.file].name.display(),
-            entry.line,
-            entry.name
-        );
+        let file = plan.project.env_files[entry.file].name.display();
+        let source = format!("{file}:{} {}", entry.line, entry.name);
         let class = Class::Secret;
         if let Some(detail) = entry.blocker.clone() {
-            report.add(Line {
-                class,
-                source,
-                name: String::new(),
-                outcome: Outcome::Stays,
-                detail,
-            });
+            let outcome = Outcome::Stays;
+            report.add(Line { class, source, name: String::new(), outcome, detail });
             continue;
         }
 
@@ -232,7 +223,9 @@ async fn compare(
             Some(_) if is_changed => Outcome::Differs,
             Some(_) => Outcome::Same,
         };
-        differing.extend((outcome == Outcome::Differs).then(|| entry.path.clone()));
+        if outcome == Outcome::Differs {
+            differing.push(entry.path.clone());
+        }
 
         let users =
             uses.iter().filter(|(_, references)| references.contains(entry.reference.as_str()));
@@ -242,13 +235,8 @@ async fn compare(
         } else {
             format!("for {}", truncated_list(&users, 3))
         };
-        report.add(Line {
-            class,
-            source,
-            name: format!("{folder}{}", entry.path),
-            outcome,
-            detail,
-        });
+        let name = format!("{folder}{}", entry.path);
+        report.add(Line { class, source, name, outcome, detail });
     }
 
     if !differing.is_empty() && !args.rotate {

@@ -57,10 +57,9 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         import_object(&mut target, Class::Config, &config, value).await;
     }
 
-    let needs_value = |secret: &SwarmValue| {
+    let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(|secret| {
         secret.blocker.is_none() && target.needs_value(Class::Secret, &secret.name)
-    };
-    let (to_read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(needs_value);
+    });
     for secret in others {
         import_object(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
     }

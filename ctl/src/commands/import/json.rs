@@ -35,26 +35,25 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
     let mut depth = 0_usize;
     let mut in_string = false;
     let mut is_escaped = false;
+    let mut end = json.len();
 
-    let mut chars = json.char_indices();
-    let end = chars.find(|(_, c)| {
-        if in_string {
-            in_string = *c != '"' || is_escaped;
-            is_escaped = *c == '\\' && !is_escaped;
-            return false;
-        }
+    for (offset, c) in json.char_indices() {
         match c {
-            '"' => in_string = true,
+            _ if is_escaped => is_escaped = false,
+            '"' => in_string = !in_string,
+            _ if in_string => is_escaped = c == '\\',
             '{' | '[' => depth += 1,
-            '}' | ']' | ',' | ':' if depth == 0 => return true,
+            '}' | ']' | ',' | ':' if depth == 0 => {
+                end = offset;
+                break;
+            }
             '}' | ']' => depth -= 1,
             _ => {}
         }
-        false
-    });
+    }
 
     let is_complete = depth == 0 && !in_string;
-    let (value, after) = json.split_at_checked(end.map_or(json.len(), |(offset, _)| offset))?;
+    let (value, after) = json.split_at_checked(end)?;
     let value = value.trim_end_matches(BLANKS);
     (is_complete && !value.is_empty()).then_some((value, after))
 }

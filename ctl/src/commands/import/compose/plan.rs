@@ -117,13 +117,6 @@ impl<'a> Plan<'a> {
         let is_redefined = env_file.value_of(name).is_some_and(|last| last.span != content.span);
         let has_valid_name = path.chars().all(placeholder::is_path_char)
             && SecretName::parse(&format!("{folder}{path}")).is_ok();
-        let is_taken = self.entries[..index]
-            .iter()
-            .any(|other| other.blocker.is_none() && other.path == *path)
-            || self.project.env_files.iter().enumerate().any(|(other, env_file)| {
-                other != *file
-                    && env_file.references().any(|used| placeholder::split(used).1 == path)
-            });
         let reaches_plugin = self.project.interpolated.contains(file)
             && config::services(&self.config)
                 .any(|(_, service)| !service["provider"].is_null() || !service["models"].is_null());
@@ -140,7 +133,7 @@ impl<'a> Plan<'a> {
             "it refers to other variables, and gets their values"
         } else if is_redefined {
             "a later line overrides it"
-        } else if !has_valid_name || is_taken {
+        } else if !has_valid_name || self.is_path_taken(index) {
             "its name does not make a valid name of its own for a secret"
         } else if self.project.raw_files.contains(&env_file.path) {
             "a service reads its file with format: raw"
@@ -154,6 +147,21 @@ impl<'a> Plan<'a> {
             return parse_value(content.text.as_bytes()).err().map(|error| error.to_string());
         };
         Some(reason.to_owned())
+    }
+
+    /// Returns whether an earlier entry moves to this one's path, or another file refers to it.
+    fn is_path_taken(&self, index: usize) -> bool {
+        let Entry { file, path, .. } = &self.entries[index];
+        let earlier = &self.entries[..index];
+        if earlier.iter().any(|other| other.blocker.is_none() && other.path == *path) {
+            return true;
+        }
+
+        let other_files =
+            self.project.env_files.iter().enumerate().filter(|(other, _)| other != file);
+        other_files
+            .flat_map(|(_, env_file)| env_file.references())
+            .any(|used| placeholder::split(used).1 == path)
     }
 
     /// Tries the values in groups, and halves each group that fails.

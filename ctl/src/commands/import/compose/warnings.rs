@@ -44,6 +44,7 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
             truncated_list(&literal, NAMES_SHOWN)
         ));
     }
+
     if let Some(file) = plan.project.ignored_override() {
         warnings.push(format!("Compose ignores {file}, because COMPOSE_FILE does not list it"));
     }
@@ -54,15 +55,12 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
             "these placeholders belong to no volume, and will get the values in {folder}: {list}"
         ));
     }
+
     for path in &plan.project.raw_files {
         warnings.push(format!("the values in {} stay, because it has format: raw", path.display()));
     }
-    if plan.config["secrets"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .any(|(_, secret)| secret["file"].is_string())
-    {
+    let secrets = plan.config["secrets"].as_object();
+    if secrets.is_some_and(|secrets| secrets.values().any(|secret| secret["file"].is_string())) {
         warnings.push(format!("the files under secrets: stay on disk; {FILES_GUIDE}"));
     }
 
@@ -73,9 +71,10 @@ pub(super) fn list(plan: &Plan<'_>, folder: &Folder) -> Vec<String> {
 
     let changed: BTreeSet<_> = plan.moved().map(|entry| entry.file).collect();
     for file in changed.into_iter().map(|index| &plan.project.env_files[index]) {
-        warnings.extend(other_readers(plan, file).into_iter().map(|reader| {
-            format!("{reader}, and will see placeholders in {}. Use --keep for the values that it reads there", file.name.display())
-        }));
+        let name = file.name.display();
+        for reader in other_readers(plan, file) {
+            warnings.push(format!("{reader}, and will see placeholders in {name}. Use --keep for the values that it reads there"));
+        }
     }
     warnings
 }
