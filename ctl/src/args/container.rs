@@ -306,15 +306,12 @@ impl ChangeContainerArgs {
         replace(mounts, self.mount_add, |mount| mount.target.clone(), &self.mount_rm);
         replace(ulimits, self.ulimit_add, |ulimit| ulimit.name.clone(), &self.ulimit_rm);
 
+        let ports = &mut options.ports;
         for removed in &self.publish_rm {
-            options
-                .ports
-                .retain(|port| port.protocol != removed.protocol || port.target != removed.target);
+            ports.retain(|port| port.protocol != removed.protocol || port.target != removed.target);
         }
-        options
-            .ports
-            .retain(|port| !self.publish_add.iter().any(|added| supersedes(*added, *port)));
-        options.ports.extend(self.publish_add);
+        ports.retain(|port| !self.publish_add.iter().any(|added| supersedes(*added, *port)));
+        ports.extend(self.publish_add);
 
         options.networks.retain(|attachment| !self.network_rm.contains(&attachment.network));
         if self.network_rm.iter().any(|name| Network::predefined(name) == Some(options.network)) {

@@ -422,28 +422,30 @@ pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
         if let Some((_, usage)) = USAGES.iter().find(|(name, _)| *name == subcommand.get_name()) {
             subcommand = subcommand.override_usage(*usage);
         }
-        subcommand.mut_args(|mut arg| {
-            if let Some(help) = arg.get_help().map(reword) {
-                arg = arg.help(help);
-            }
-            if ["generate", "deleted", "purge", "folder_yes", "folder_force", "changed_prefix"]
-                .contains(&arg.get_id().as_str())
-                || expiry::FLAGS.contains(&arg.get_id().as_str())
-            {
-                arg = arg.hide(true);
-            }
-            if arg.get_help_heading() == Some(schedule::HEADING) {
-                arg = arg.hide(true);
-            }
-            let names = arg.get_value_names().and_then(|names| names.first());
-            let has_value_name =
-                |(secret, _): &&(&str, &str)| names.is_some_and(|name| name == secret);
-            match VALUE_NAMES.iter().find(has_value_name) {
-                Some((_, config)) => arg.value_name(*config),
-                None => arg,
-            }
-        })
+
+        subcommand.mut_args(reword_arg)
     })
+}
+
+fn reword_arg(mut arg: clap::Arg) -> clap::Arg {
+    const SECRET_ONLY: &[&str] =
+        &["generate", "deleted", "purge", "folder_yes", "folder_force", "changed_prefix"];
+
+    if let Some(help) = arg.get_help().map(reword) {
+        arg = arg.help(help);
+    }
+
+    let id = arg.get_id().as_str();
+    let is_for_schedule = arg.get_help_heading() == Some(schedule::HEADING);
+    if SECRET_ONLY.contains(&id) || expiry::FLAGS.contains(&id) || is_for_schedule {
+        arg = arg.hide(true);
+    }
+
+    let name = arg.get_value_names().and_then(|names| names.first());
+    match VALUE_NAMES.iter().find(|(secret, _)| name.is_some_and(|name| name == secret)) {
+        Some((_, config)) => arg.value_name(*config),
+        None => arg,
+    }
 }
 
 fn reword(text: impl ToString) -> String {

@@ -1,6 +1,6 @@
 //! Applies the flags for folders to a volume or service.
 
-use coffer_core::environment::{Environment, Folder};
+use coffer_core::environment::Environment;
 use coffer_core::name::Folded;
 use coffer_core::service::TaskSpec;
 
@@ -35,17 +35,23 @@ pub(super) async fn follow(
         environment.fixed_names.clear();
         environment.field_sources.clear();
     }
+    if !is_fixed {
+        return Ok(());
+    }
 
-    // A folder that is added later also starts with the names that it has then.
-    let is_new = |folder: &&Folder| args.fixed_names.is_some() || !previous.contains(folder);
-    for followed in environment.folders.iter().filter(|_| is_fixed).filter(is_new) {
+    for followed in &environment.folders {
+        // A folder that is added later also starts with the names that it has then.
+        if args.fixed_names.is_none() && previous.contains(followed) {
+            continue;
+        }
+
         let secrets = folder::list(client, followed).await?;
         let names = secrets.values().map(|secret| Folded::of(&secret.spec().name));
         environment.fixed_names.extend(names);
     }
 
     // The managers fix the fields of a volume that has any fixed name.
-    if is_fixed && environment.fixed_names.is_empty() {
+    if environment.fixed_names.is_empty() {
         environment.fixed_names.extend(field_source.map(|grant| grant.name.folded()));
     }
     Ok(())

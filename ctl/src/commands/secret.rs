@@ -159,6 +159,7 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
     let reference = name.clone();
+
     let mut values = if let Some(length) = args.content.generate {
         vec![(name, generate(class, args.schedule.length.unwrap_or(length))?)]
     } else {
@@ -168,15 +169,16 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         }
         values
     };
+
     let user = schedule.as_ref().and_then(|schedule| schedule.first_user.as_deref());
     match user {
         Some(user) => schedule::add_user(&mut values, user)?,
         None => fields::wrap(&mut values, args.content.field.as_ref())?,
     }
-    let labels = labels.into_iter().collect();
+
     let client = Client::connect(host).await?;
     let options = CreateOptions {
-        labels,
+        labels: labels.into_iter().collect(),
         version_limit,
         template_driver,
         expiry: expiry::change(&client, args.expiry).await?,

@@ -141,21 +141,21 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
 
     let mut contents = TaskSpec::clone(&ServiceSpec::from(decode_volume(spec)?).task);
     for (class, removed) in [(Class::Secret, &args.secret_rm), (Class::Config, &args.config_rm)] {
-        let is_granted = |text: &str| {
-            contents
-                .files_of(class)
-                .any(|grant| grant.name.folded() == Folded::of(grant::split_field(text).0))
-        };
-        if let Some(missing) = removed.iter().find(|text| !is_granted(text)) {
+        let granted: Vec<_> = contents.files_of(class).map(|grant| grant.name.folded()).collect();
+        let missing =
+            removed.iter().find(|text| !granted.contains(&Folded::of(grant::split_field(text).0)));
+        if let Some(missing) = missing {
             return Err(Failure::new(format_args!(
                 "volume {name} has no {class} {missing}: see 'coffer volume inspect --pretty {name}'"
             )));
         }
     }
+
     let added = [args.secret_add, args.config_add];
     service::change_files(&client, &mut contents, [&args.secret_rm, &args.config_rm], added)
         .await?;
     args.certificates.apply(&mut contents.certificates, None)?;
+
     following::unfollow(&mut contents.environment, &args.unfollow)?;
     contents.environment.has_variables = args.env.unwrap_or(contents.environment.has_variables);
     following::follow(&client, &mut contents, &args.follow).await?;
@@ -163,6 +163,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
         contents.grants.iter_mut().for_each(|grant| grant.variable = None);
     }
     contents.has_roots = args.ca.unwrap_or(contents.has_roots);
+
     let spec = VolumeSpec { placement, ..encode_volume(&name, &contents) };
     client.update_volume(spec, version_index, args.force).await?;
     if args.skip_failing {
@@ -171,6 +172,7 @@ async fn update(host: &Host, args: UpdateVolumeArgs) -> Result<(), Failure> {
     if let Some(holder) = args.leave_stopped {
         client.leave_stopped(&name, holder).await?;
     }
+
     out::line(&args.reference)?;
     let volume = wait_for_nodes(&client, args.wait, &name).await?;
     if args.env == Some(true) && !args.wait.quiet {

@@ -11,6 +11,7 @@ use coffer_core::secret::{Class, fields};
 use super::{Variable, current_versions};
 use crate::client::{Client, ReadSecret};
 use crate::exit::Failure;
+use crate::plaintext::Plaintext;
 
 /// An error from turning a prefix into variables.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,28 +36,21 @@ pub(super) async fn variables(client: &Client, names: &Names) -> Result<Vec<Vari
     for secret in read_matching(client, names).await? {
         let rest = secret.name.as_str().get(names.prefix().len()..).unwrap_or_default();
         if !secret.is_object {
-            let source = secret.name.to_string();
             let text = if rest.is_empty() { secret.name.last_segment() } else { rest };
             // Only paths are case-sensitive.
             let text =
                 if secret.name.is_path() { text.to_owned() } else { text.to_ascii_uppercase() };
-            variables.push(Variable {
-                name: to_variable_name(&text, &source)?,
-                source,
-                value: secret.value,
-            });
+            variables.push(variable(&text, secret.name.to_string(), secret.value)?);
             continue;
         }
+
         for (field, value) in fields::split(secret.value.expose())? {
             let source = format!("{} (field {})", secret.name, field.escape_debug());
             let text = if rest.is_empty() { field } else { format!("{rest}_{field}") };
-            variables.push(Variable {
-                name: to_variable_name(&text.to_ascii_uppercase(), &source)?,
-                source,
-                value: value.into(),
-            });
+            variables.push(variable(&text.to_ascii_uppercase(), source, value.into())?);
         }
     }
+
     let mut sources = BTreeMap::new();
     for Variable { name, source, .. } in &variables {
         if let Some(other) = sources.insert(name, source) {
@@ -78,6 +72,7 @@ async fn read_matching(client: &Client, names: &Names) -> Result<Vec<ReadSecret>
     }
 }
 
-fn to_variable_name(text: &str, source: &str) -> Result<VariableName, PrefixError> {
-    variable_for(text).ok_or_else(|| PrefixError::Invalid(source.to_owned()))
+fn variable(text: &str, source: String, value: Plaintext) -> Result<Variable, PrefixError> {
+    let Some(name) = variable_for(text) else { return Err(PrefixError::Invalid(source)) };
+    Ok(Variable { name, source, value })
 }

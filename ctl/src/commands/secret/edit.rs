@@ -55,9 +55,8 @@ pub(crate) enum EditError {
 
 /// Edits a config and prints its new version number. If saving fails, the edited file is kept.
 async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
-    match class {
-        Class::Secret => return secret::edit(host, reference).await,
-        Class::Config => {}
+    if class.is_secret() {
+        return secret::edit(host, reference).await;
     }
 
     let mut config = Client::connect(host).await?.inspect_secret(class, reference).await?;

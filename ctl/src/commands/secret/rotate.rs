@@ -20,9 +20,7 @@ const STDIN: &str = "-";
 
 /// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
-    // These flags take no files, so every argument is a name.
-    let has_no_files = args.content.generate.is_some() || !args.field_rm.is_empty();
-    let sources = if has_no_files {
+    let sources = if has_no_files(&args) {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
         parse_sources(class, &args.typed)?
@@ -31,20 +29,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         return Err(SecretError::IfVersionWithSeveral(class).into());
     }
 
-    let mut values = Vec::new();
-    for (name, file) in &sources {
-        let value = match args.content.generate {
-            Some(length) => generate(class, length)?,
-            None if !args.field_rm.is_empty() => fields::removal_patch(&args.field_rm),
-            None => Plaintext::read_or_prompt(class, name, file.map(Path::new))?,
-        };
-        values.push(((*name).to_owned(), value));
-    }
-
-    if !has_no_files && !args.content.json {
-        newline::trim_or_warn(&mut values, args.content.trim_newline)?;
-    }
-    fields::wrap(&mut values, args.content.field.as_ref())?;
+    let values = read_values(class, &args, &sources)?;
 
     let client = Client::connect(host).await?;
     if args.content.generate.is_some()
@@ -69,13 +54,39 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
 
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     let rotated: Vec<_> = sources.iter().map(|(name, _)| *name).zip(numbers).collect();
-    out::text(
-        rotated.iter().map(|(name, number)| format_result(name, *number)).collect::<String>(),
-    )?;
+    let lines = rotated.iter().map(|(name, number)| format_result(name, *number));
+    out::text(lines.collect::<String>())?;
 
     let goal = Goal { canary: args.canary.is_some() && !args.detach, holders: args.wait };
-    Ok(Box::pin(wait::until(&client, class, &rotated, goal, Duration::from_nanos(args.timeout)))
-        .await?)
+    let timeout = Duration::from_nanos(args.timeout);
+    Ok(Box::pin(wait::until(&client, class, &rotated, goal, timeout)).await?)
+}
+
+/// Returns whether the flags supply the values, so that every argument is a name.
+fn has_no_files(args: &RotateArgs) -> bool {
+    args.content.generate.is_some() || !args.field_rm.is_empty()
+}
+
+fn read_values(
+    class: Class,
+    args: &RotateArgs,
+    sources: &[(&str, Option<&str>)],
+) -> Result<Vec<(String, Plaintext)>, Failure> {
+    let mut values = Vec::new();
+    for (name, file) in sources {
+        let value = match args.content.generate {
+            Some(length) => generate(class, length)?,
+            None if !args.field_rm.is_empty() => fields::removal_patch(&args.field_rm),
+            None => Plaintext::read_or_prompt(class, name, file.map(Path::new))?,
+        };
+        values.push(((*name).to_owned(), value));
+    }
+
+    if !has_no_files(args) && !args.content.json {
+        newline::trim_or_warn(&mut values, args.content.trim_newline)?;
+    }
+    fields::wrap(&mut values, args.content.field.as_ref())?;
+    Ok(values)
 }
 
 fn content_from_args(args: &RotateArgs) -> Content {

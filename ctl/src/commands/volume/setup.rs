@@ -76,14 +76,7 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
 
     let program = std::env::current_exe().map_err(Failure::startup)?;
     let run_dir = host.path().parent().unwrap_or_else(|| Path::new("/"));
-    let mut paths = program.ancestors().chain(script_path.ancestors());
-    if let Some(path) = paths.find(|path| is_open_to_others(path)) {
-        let text = format!(
-            "the engine runs this program as root, but another user can replace it through {}: install Coffer first",
-            path.display()
-        );
-        out::notice("warning: ", &text);
-    }
+    warn_if_replaceable(&program, &script_path);
 
     let script = script(&program, run_dir);
     let is_current = settings["runtimes"][RUNTIME] == json!({ "path": script_path })
@@ -116,6 +109,17 @@ pub(crate) async fn run(host: &Host, args: &SetupDockerArgs) -> Result<(), Failu
         );
     }
     Ok(())
+}
+
+fn warn_if_replaceable(program: &Path, script_path: &Path) {
+    let mut paths = program.ancestors().chain(script_path.ancestors());
+    if let Some(path) = paths.find(|path| is_open_to_others(path)) {
+        let text = format!(
+            "the engine runs this program as root, but another user can replace it through {}: install Coffer first",
+            path.display()
+        );
+        out::notice("warning: ", &text);
+    }
 }
 
 fn script(program: &Path, run_dir: &Path) -> String {
