@@ -151,13 +151,8 @@ async fn restore(
     out::progress(restored_text(&restored))?;
 
     if let Some(key) = &restored.unlock_key {
-        lock::print_and_activate(
-            &client,
-            Dialect::Coffer,
-            "\nThe unlock key has also been rotated. ",
-            key,
-        )
-        .await?;
+        let preface = "\nThe unlock key has also been rotated. ";
+        lock::print_and_activate(&client, Dialect::Coffer, preface, key).await?;
         lock::wait_for_disks(&client, false).await?;
     }
 

@@ -157,30 +157,24 @@ async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Resu
 
 /// Updates a node, and prints the name or ID that the user passed.
 pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
-    let availability =
-        |word: String| Availability::from_word(&word).ok_or(NodeError::Availability(word));
-    let availability = args.availability.map(availability).transpose()?.map(Into::into);
-    let role = |word: String| NodeRole::from_word(&word).ok_or(NodeError::Role(word));
-    let role = args.role.map(role).transpose()?.map(Into::into);
+    let UpdateNodeArgs { label_rm, reference, force, .. } = args;
+    let mut change = UpdateNodeRequest { label_rm, force, ..UpdateNodeRequest::default() };
 
-    let mut label_add = Labels::new();
+    if let Some(word) = args.availability {
+        let parsed = Availability::from_word(&word).ok_or(NodeError::Availability(word))?;
+        change.set_availability(parsed);
+    }
+    if let Some(word) = args.role {
+        change.set_role(NodeRole::from_word(&word).ok_or(NodeError::Role(word))?);
+    }
+
     for label in args.label_add {
         let (key, value) = label.split_once('=').unwrap_or((&label, ""));
         if key.is_empty() {
             return Err(NodeError::Label(label).into());
         }
-        label_add.insert(key.to_owned(), value.to_owned());
+        change.label_add.insert(key.to_owned(), value.to_owned());
     }
-
-    let UpdateNodeArgs { label_rm, reference, force, .. } = args;
-    let change = UpdateNodeRequest {
-        role,
-        availability,
-        label_add,
-        label_rm,
-        force,
-        ..UpdateNodeRequest::default()
-    };
 
     let client = Client::connect(host).await?;
     role_progress::show(host, &reference, client.update_node(&reference, change)).await?;

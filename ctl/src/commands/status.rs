@@ -58,32 +58,20 @@ fn is_healthy(status: &StatusResponse) -> bool {
 /// Returns the warnings to show. The daemon provides them, except for a locked manager or a
 /// disconnected worker, whose warnings are generated here.
 pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
-    let urgent = |text: &str, hint: &str| {
-        vec![Warning {
-            text: text.to_owned(),
-            hint: hint.to_owned(),
-            urgent: true,
-            id: String::new(),
-        }]
-    };
-
-    if status.locked {
-        let locked = urgent(
-            "this manager is locked",
-            "unlock it with the cluster's unlock key: coffer cluster unlock",
-        );
-        return [locked, status.warnings.clone()].concat();
-    }
-
-    if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
-        let disconnected = urgent(
+    let (text, hint) = if status.locked {
+        ("this manager is locked", "unlock it with the cluster's unlock key: coffer cluster unlock")
+    } else if status.worker.as_ref().is_some_and(|worker| worker.manager_addr.is_empty()) {
+        (
             "this node cannot reach any manager; cofferd will keep retrying",
             "check the network, this node's clock and cofferd's log. If the managers' addresses have changed, restart cofferd with --manager-addr. After a restore, do not leave: run the command that 'coffer backup confirm' prints. If this node was removed, leave and join again",
-        );
-        return [disconnected, status.warnings.clone()].concat();
-    }
+        )
+    } else {
+        return status.warnings.clone();
+    };
 
-    status.warnings.clone()
+    let first =
+        Warning { text: text.to_owned(), hint: hint.to_owned(), urgent: true, id: String::new() };
+    [vec![first], status.warnings.clone()].concat()
 }
 
 /// Describes a node that has no status, so that a script always gets its state.
@@ -175,21 +163,18 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
         page.line(Tone::Plain, "");
     }
 
-    let warnings = warnings.iter().map(|warning| {
-        if warning.urgent { ("!! ", Tone::Bad, warning) } else { ("!  ", Tone::Warning, warning) }
-    });
-    for (mark, tone, entry) in
-        warnings.chain(status.notes.iter().map(|note| ("-  ", Tone::Plain, note)))
-    {
-        page.entry(tone, mark, &entry.text);
-        page.entry(Tone::Plain, "   ", &entry.hint);
-        page.line(Tone::Plain, "");
+    for warning in &warnings {
+        let (tone, mark) = if warning.urgent { (Tone::Bad, "!! ") } else { (Tone::Warning, "!  ") };
+        append_warning(&mut page, tone, mark, warning);
+    }
+    for note in &status.notes {
+        append_warning(&mut page, Tone::Plain, "-  ", note);
     }
 
-    for (label, text) in
-        summary(status, now).iter().filter(|(label, _)| is_verbose || *label != "Raft")
-    {
-        page.entry(Tone::Plain, &format!("{label:<10}"), text);
+    for (label, text) in summary(status, now) {
+        if is_verbose || label != "Raft" {
+            page.entry(Tone::Plain, &format!("{label:<10}"), &text);
+        }
     }
 
     if !status.locked && status.worker.is_none() {
@@ -205,6 +190,12 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64, is_verbose: bo
     }
 
     page
+}
+
+fn append_warning(page: &mut Page, tone: Tone, mark: &str, warning: &Warning) {
+    page.entry(tone, mark, &warning.text);
+    page.entry(Tone::Plain, "   ", &warning.hint);
+    page.line(Tone::Plain, "");
 }
 
 /// Returns the labeled lines that describe the cluster.

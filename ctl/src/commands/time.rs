@@ -25,25 +25,10 @@ enum SetBackError {
 
 pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let mut time = client.time(None).await?;
+    let time = client.time(None).await?;
 
-    if args.set_back && time.is_ahead {
-        out::progress(format_args!("{}\n{}", summary(&time), effects(&time)))?;
-        if !args.yes {
-            if !io::stdin().is_terminal() {
-                return Err(SetBackError::ConfirmationRequired.into());
-            }
-            let question = format!("Set the cluster's time back to {}?", date(time.clocks));
-            if !is_confirmed(host, &question) {
-                return Err(SetBackError::Canceled.into());
-            }
-        }
-
-        time = client.time(Some(Change::SetBack(time.clocks))).await?;
-        return Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?);
-    }
     if args.set_back {
-        return Ok(out::line("The cluster's time is not ahead of the managers' clocks.")?);
+        return set_back(host, &client, &time, args.yes).await;
     }
 
     if args.end_hold && time.hold_since.is_none() {
@@ -62,6 +47,29 @@ pub(crate) async fn run(host: &Host, args: TimeArgs) -> Result<(), Failure> {
         out::line(format_args!("\n{}", effects(&time)))?;
     }
     Ok(())
+}
+
+async fn set_back(
+    host: &Host,
+    client: &Client,
+    time: &TimeResponse,
+    yes: bool,
+) -> Result<(), Failure> {
+    if !time.is_ahead {
+        return Ok(out::line("The cluster's time is not ahead of the managers' clocks.")?);
+    }
+
+    out::progress(format_args!("{}\n{}", summary(time), effects(time)))?;
+    if !yes && !io::stdin().is_terminal() {
+        return Err(SetBackError::ConfirmationRequired.into());
+    }
+    let question = format!("Set the cluster's time back to {}?", date(time.clocks));
+    if !yes && !is_confirmed(host, &question) {
+        return Err(SetBackError::Canceled.into());
+    }
+
+    let time = client.time(Some(Change::SetBack(time.clocks))).await?;
+    Ok(out::line(format_args!("The cluster's time is now {}.", date(time.now)))?)
 }
 
 fn summary(time: &TimeResponse) -> String {

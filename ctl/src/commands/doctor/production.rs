@@ -34,10 +34,10 @@ pub(super) async fn check(host: &Host, ignored: &[String]) -> Result<Vec<Finding
     ];
     findings.extend(cluster::to_findings(&status));
 
-    for finding in
-        findings.iter_mut().filter(|finding| ignored.iter().any(|name| name == finding.check))
-    {
-        *finding = Finding { grade: Grade::Unseen, ..Finding::fine(finding.check, "ignored") };
+    for finding in &mut findings {
+        if ignored.iter().any(|name| name == finding.check) {
+            *finding = Finding { grade: Grade::Unseen, ..Finding::fine(finding.check, "ignored") };
+        }
     }
     findings.dedup();
     Ok(findings)
@@ -113,32 +113,26 @@ fn audit_sink(status: &StatusResponse) -> Finding {
 
 fn manager_tasks(status: &StatusResponse, nodes: &[Node]) -> Finding {
     let check = "manager-tasks";
-    let closed = nodes.iter();
-    let closed =
-        closed.filter(|node| node.is_dedicated || node.availability() == Availability::Drain);
-    let closed: BTreeSet<_> = closed.map(|node| &node.id).collect();
+    let closed: BTreeSet<_> = nodes
+        .iter()
+        .filter(|node| node.is_dedicated || node.availability() == Availability::Drain)
+        .map(|node| &node.id)
+        .collect();
 
     let exposed = status.managers.iter().filter(|manager| !closed.contains(&manager.node_id));
     let commands: Vec<_> = exposed
         .map(|manager| format!("coffer node update --availability drain {}", manager.node_id))
         .collect();
-    if commands.is_empty() {
-        if let Some(warning) =
-            status.warnings.iter().find(|warning| warning.id == "tasks-not-stopping")
-        {
-            return Finding::bad(
-                check,
-                "a task that does not stop may still be on a manager",
-                &warning.hint,
-            );
-        }
-        return Finding::fine(check, "the managers are dedicated or drained");
+    if !commands.is_empty() {
+        let problem = "anyone who may deploy can run commands on a manager, which holds every key";
+        return Finding::bad(check, problem, commands.join(" && "));
     }
-    Finding::bad(
-        check,
-        "anyone who may deploy can run commands on a manager, which holds every key",
-        commands.join(" && "),
-    )
+
+    let Some(warning) = status.warnings.iter().find(|warning| warning.id == "tasks-not-stopping")
+    else {
+        return Finding::fine(check, "the managers are dedicated or drained");
+    };
+    Finding::bad(check, "a task that does not stop may still be on a manager", &warning.hint)
 }
 
 fn socket_group(subjects: &[Subject]) -> Finding {

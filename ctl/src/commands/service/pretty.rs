@@ -13,59 +13,46 @@ use crate::{human, out};
 /// Renders a service with one line per non-empty field.
 pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
+    let task = &spec.task;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
-    let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
 
-    let running = service.running_tasks;
-    let desired = service.desired_tasks;
-    let tasks = match service.job {
-        None => format!("{running} of {desired} running"),
-        Some(job) => {
-            format!(
-                "{} of {desired} completed, {} failed, {running} running",
-                job.completed, job.failed
-            )
-        }
-    };
-
-    let update = service.update.as_ref().map(|update| update_text(update, now_ns));
-    let networks = spec.task.networks().iter().map(|attachment| attachment.network.as_str());
-
-    let fields = [
+    let mut fields = vec![
         ("ID", service.id.clone()),
         ("Name", spec.name.to_string()),
-        ("Labels", labels.collect::<Vec<_>>().join(", ")),
+        ("Labels", comma_list(labels)),
         ("Mode", spec.mode.word().to_owned()),
-        ("Tasks", tasks),
+        ("Tasks", task_counts(service)),
         ("Waits", service.blocker.clone()),
-        ("Last update", update.unwrap_or_default()),
+        (
+            "Last update",
+            service.update.as_ref().map_or_default(|update| update_text(update, now_ns)),
+        ),
         ("Placement", placement(&spec.placement)),
         ("Command", command_line(spec)),
-        ("Networks", networks.collect::<Vec<_>>().join(", ")),
-        ("Ports", ports(&spec.task)),
-        ("Limits", limits(spec.task.launch_settings().options.limits)),
-        (
-            "Folders",
-            spec.task
-                .environment
-                .folders
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join(", "),
-        ),
-        ("Secrets", files(Class::Secret).join(", ")),
-        ("Configs", files(Class::Config).join(", ")),
+        ("Networks", comma_list(task.networks().iter().map(|joined| joined.network.as_str()))),
+        ("Ports", ports(task)),
+        ("Limits", limits(task.launch_settings().options.limits)),
+        ("Folders", comma_list(&task.environment.folders)),
+        ("Secrets", comma_list(task.files_of(Class::Secret).map(file_text))),
+        ("Configs", comma_list(task.files_of(Class::Config).map(file_text))),
     ];
+    fields.extend(task.certificates.iter().map(|grant| ("Certificate", cert_grant::text(grant))));
+    fields.extend(service.warnings.iter().map(|text| ("Warning", text.clone())));
 
-    let certificates =
-        spec.task.certificates.iter().map(|grant| ("Certificate", cert_grant::text(grant)));
-    let warnings = service.warnings.iter().map(|text| ("Warning", text.clone()));
-
-    let present =
-        fields.into_iter().chain(certificates).chain(warnings).filter(|(_, text)| !text.is_empty());
-    let lines = present.map(|(label, text)| format!("{label:<14}{}\n", out::printable(&text)));
+    fields.retain(|(_, text)| !text.is_empty());
+    let lines = fields.iter().map(|(label, text)| format!("{label:<14}{}\n", out::printable(text)));
     lines.collect()
+}
+
+fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn task_counts(service: &Service) -> String {
+    let running = service.running_tasks;
+    let desired = service.desired_tasks;
+    let Some(job) = service.job else { return format!("{running} of {desired} running") };
+    format!("{} of {desired} completed, {} failed, {running} running", job.completed, job.failed)
 }
 
 /// Formats a service's secret or config. Includes the version unless it is `current`, and the

@@ -68,18 +68,22 @@ pub(super) async fn roll_back_all(
     let mut is_complete = true;
 
     for change in applied.iter().rev() {
-        // Stop calling an unresponsive daemon, since every call would time out.
-        let undone = if is_responsive { Some(change.undo(client).await) } else { None };
-        is_complete &= matches!(undone, Some(Ok(())));
         let description = change.text();
-        failure = failure.with_note(match undone {
-            Some(Ok(())) => format!("Rolled back: {description}"),
-            Some(Err(error)) => {
+        // Stop calling an unresponsive daemon, since every call would time out.
+        if !is_responsive {
+            failure = failure.with_note(format!("Not rolled back: {description}"));
+            continue;
+        }
+
+        let note = match change.undo(client).await {
+            Ok(()) => format!("Rolled back: {description}"),
+            Err(error) => {
+                is_complete = false;
                 is_responsive = !is_unresponsive(&error);
                 format!("Not rolled back: {description}: {error}")
             }
-            None => format!("Not rolled back: {description}"),
-        });
+        };
+        failure = failure.with_note(note);
     }
 
     if is_complete {
