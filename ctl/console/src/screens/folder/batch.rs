@@ -179,15 +179,16 @@ impl Batch {
     }
 
     pub(super) async fn reach(&self, cluster: &Cluster, notices: &v1::FolderNotices) -> Reach {
-        let mut names = self
-            .holders
-            .iter()
-            .map(|(is_volume, name)| {
-                format!("{} {name}", if *is_volume { "volume" } else { "service" })
-            })
-            .collect::<BTreeSet<_>>();
-        let holding = self.holders.iter().filter(|(is_volume, _)| *is_volume);
-        let mut references = holding.map(|(_, name)| name.clone()).collect::<Vec<_>>();
+        let mut names = BTreeSet::new();
+        let mut references = Vec::new();
+        for (is_volume, name) in &self.holders {
+            if *is_volume {
+                names.insert(format!("volume {name}"));
+                references.push(name.clone());
+            } else {
+                names.insert(format!("service {name}"));
+            }
+        }
 
         // A follower that holds no changed value gets it from another folder, but gets new names.
         if self.before.values().any(Option::is_none) {
