@@ -92,11 +92,12 @@ impl<'a> Certificate<'a> {
             return Err(CertificateError::Malformed);
         }
 
-        if !parsed.extensions().iter().all(|extension| {
-            is_supported(extension.parsed_extension())
-                || (!extension.critical && is_ignorable(extension.parsed_extension()))
-        }) {
-            return Err(CertificateError::Extension);
+        for extension in parsed.extensions() {
+            let content = extension.parsed_extension();
+            let can_ignore = !extension.critical && is_ignorable(content);
+            if !is_supported(content) && !can_ignore {
+                return Err(CertificateError::Extension);
+            }
         }
 
         let to_secs = |secs: i64| u64::try_from(secs).map_err(|_| CertificateError::Dates);

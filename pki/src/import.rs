@@ -232,6 +232,7 @@ fn require_ca_extensions(root: &X509Certificate<'_>) -> Result<(), ImportError> 
             return Err(ImportError::CriticalExtension { oid: extension.oid.to_id_string() });
         }
     }
+
     match (is_authority, may_sign) {
         (false, _) => Err(ImportError::NotCa),
         (true, false) => Err(ImportError::NoSigning),

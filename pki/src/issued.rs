@@ -252,31 +252,31 @@ pub fn verify<'a>(
     head: Digest,
 ) -> Result<Option<u64>, ChainError> {
     let mut first = None;
-    let mut previous = (0, CHAIN_START);
+    let mut last = 0_u64;
+    let mut chain = CHAIN_START;
 
     for record in records {
         let number = record.number;
-        if first.is_none() && number != 1 {
-            (first, previous) = (Some(number), (number, record.chain));
-            continue;
+        // If earlier records are gone, the first one has no predecessor to check it against.
+        if first.is_some() || number == 1 {
+            let expected = last.saturating_add(1);
+            if number != expected {
+                return Err(ChainError::Missing { number: expected });
+            }
+            if record.chain != record.chain_digest(chain) {
+                return Err(ChainError::Changed { number });
+            }
         }
 
         first = first.or(Some(number));
-        let next = previous.0.saturating_add(1);
-        if number != next {
-            return Err(ChainError::Missing { number: next });
-        }
-        if record.chain != record.chain_digest(previous.1) {
-            return Err(ChainError::Changed { number });
-        }
-        previous = (number, record.chain);
+        last = number;
+        chain = record.chain;
     }
 
-    match previous {
-        (last, _) if last < count => Err(ChainError::Missing { number: last.saturating_add(1) }),
-        (last, chain) if (last, chain) != (count, head) => Err(ChainError::Head),
-        _ => Ok(first),
+    if last < count {
+        return Err(ChainError::Missing { number: last.saturating_add(1) });
     }
+    if last == count && chain == head { Ok(first) } else { Err(ChainError::Head) }
 }
 
 #[cfg(test)]

@@ -181,27 +181,30 @@ fn parse_order(body: Object<'_>) -> Result<NewOrder, Problem> {
         return Err(malformed("'notBefore' is not supported: certificates are valid immediately"));
     }
 
-    let parse_identifier = |entry: &Value| {
-        Some(Identifier {
-            kind: as_printable_string(entry.get("type")?)?,
-            value: as_printable_string(entry.get("value")?)?,
-        })
-    };
     let identifiers = entries.iter().map(parse_identifier).collect::<Option<_>>().ok_or_else(|| {
         malformed(format!(
             "an identifier needs a 'type' and a 'value' of at most {TEXT_BYTES_MAX} ASCII characters"
         ))
     })?;
 
-    let as_secs = |time: &Value| {
-        OffsetDateTime::parse(time.as_str()?, &Rfc3339).ok()?.unix_timestamp().try_into().ok()
-    };
     Ok(NewOrder {
         identifiers,
         not_after_secs: body.member("notAfter", as_secs)?,
         profile: body.member("profile", as_printable_string)?,
         replaces: body.member("replaces", as_printable_string)?,
     })
+}
+
+fn parse_identifier(entry: &Value) -> Option<Identifier> {
+    Some(Identifier {
+        kind: as_printable_string(entry.get("type")?)?,
+        value: as_printable_string(entry.get("value")?)?,
+    })
+}
+
+/// Parses an RFC 3339 time into Unix seconds.
+fn as_secs(time: &Value) -> Option<u64> {
+    OffsetDateTime::parse(time.as_str()?, &Rfc3339).ok()?.unix_timestamp().try_into().ok()
 }
 
 fn parse_revocation(body: Object<'_>) -> Result<Operation<'static>, Problem> {

@@ -115,28 +115,21 @@ impl Csr {
         };
 
         let content = &request.certification_request_info;
-        let signature = &request.signature_value;
-        let (key, algorithm, is_signed) = match content.subject_pki.raw.strip_prefix(ED25519_PUBLIC)
+        let signature = &request.signature_value.data;
+        let spki = &content.subject_pki;
+        let (key, algorithm, is_signed) = if let Some(point) = spki.raw.strip_prefix(ED25519_PUBLIC)
         {
-            Some(point) => {
-                let is_signed = ed25519::is_signed(point, content.raw, &signature.data);
-                (SubjectKey::ed25519(point), ED25519.to_vec(), is_signed)
-            }
-            None => {
-                let key =
-                    AuthorityKey::from_spki(&content.subject_pki).map_err(|_| CsrError::Key)?;
-                let scheme = SignatureScheme::from_identifier(&request.signature_algorithm);
-                let scheme = scheme.ok_or(CsrError::Algorithm)?;
-                (
-                    SubjectKey::from_authority_key(&key),
-                    scheme.der(),
-                    key.has_signed(scheme, content.raw, &signature.data),
-                )
-            }
+            let is_signed = ed25519::is_signed(point, content.raw, signature);
+            (SubjectKey::ed25519(point), ED25519.to_vec(), is_signed)
+        } else {
+            let key = AuthorityKey::from_spki(spki).map_err(|_| CsrError::Key)?;
+            let scheme = SignatureScheme::from_identifier(&request.signature_algorithm)
+                .ok_or(CsrError::Algorithm)?;
+            let is_signed = key.has_signed(scheme, content.raw, signature);
+            (SubjectKey::from_authority_key(&key), scheme.der(), is_signed)
         };
 
-        if content.version.0 != 0 || encode::signed(content.raw, &algorithm, &signature.data) != der
-        {
+        if content.version.0 != 0 || encode::signed(content.raw, &algorithm, signature) != der {
             return Err(CsrError::Malformed);
         }
         if is_signed { Ok(Self { key, names: names(&request) }) } else { Err(CsrError::Signature) }
