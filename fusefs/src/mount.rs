@@ -16,6 +16,7 @@ use rustix::mount::{
 };
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use rustix::path::Arg;
+use rustix::process::{getegid, geteuid};
 use rustix::thread::LinkNameSpaceType;
 
 /// The device that connects a FUSE server to the kernel.
@@ -46,21 +47,14 @@ pub(crate) fn create_superblock(
     owner: Option<(u32, u32)>,
 ) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
-    let current_ids = || {
-        let uid = rustix::process::geteuid();
-        let gid = rustix::process::getegid();
-        (uid.as_raw(), gid.as_raw())
-    };
 
-    let (uid, gid) = owner.unwrap_or_else(current_ids);
-    let uid = uid.to_string();
-    let gid = gid.to_string();
+    let (uid, gid) = owner.unwrap_or_else(|| (geteuid().as_raw(), getegid().as_raw()));
     for (key, value) in [
         ("source", "fusefs"),
         ("fd", &device.as_raw_fd().to_string()),
         ("rootmode", "40000"),
-        ("user_id", &uid),
-        ("group_id", &gid),
+        ("user_id", &uid.to_string()),
+        ("group_id", &gid.to_string()),
     ] {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value)?;
     }

@@ -373,25 +373,21 @@ impl Tree {
             return Err(FsError::NameTooLong);
         }
         let Some(directory) = self.directories.get(&parent) else {
-            return Err(if self.is_file(parent) {
-                FsError::NotADirectory
-            } else {
-                FsError::NoEntry
-            });
+            let is_file = self.is_file(parent);
+            return Err(if is_file { FsError::NotADirectory } else { FsError::NoEntry });
         };
         let name = str::from_utf8(name).map_err(|_| FsError::NoEntry)?;
 
         if name == SET_DIRECTORY {
             return self.lookup_revision_directory(parent, directory.subtree);
         }
-        if name == EVENTS {
-            let subtree = self.subtrees.get(&directory.subtree);
-            let subtree = subtree.filter(|subtree| subtree.top == parent);
-            let ino = subtree.ok_or(FsError::NoEntry)?.events;
-            return Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true });
-        }
 
-        let ino = directory.listing.get(name).ok_or(FsError::NoEntry)?.ino;
+        let ino = if name == EVENTS {
+            let subtree = self.subtrees.get(&directory.subtree);
+            subtree.filter(|subtree| subtree.top == parent).ok_or(FsError::NoEntry)?.events
+        } else {
+            directory.listing.get(name).ok_or(FsError::NoEntry)?.ino
+        };
         Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true })
     }
 
