@@ -62,7 +62,7 @@ use coffer_core::cluster::Cluster;
 use coffer_core::cluster::renewal::RenewalLimiter;
 use coffer_core::feature::{self, LevelTooLow};
 use coffer_core::id::{NodeId, ObjectId};
-use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open};
+use coffer_core::keys::seal::{Kind, OpenError, Plaintext, SealContext, Sealed, open, seal};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::labels::LabelsError;
 use coffer_core::limits::DISK_HANGS_AFTER;
@@ -77,6 +77,7 @@ use coffer_core::state::command::{Action, Actor, Command, Refusal};
 use coffer_core::template::TemplateError;
 use coffer_memory::GuardError;
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
+use coffer_os::entropy;
 use coffer_os::state_dir::StateDirError;
 use coffer_pki::rotation::Generation;
 use coffer_raft::{Consensus, ConsensusOptions, Freshness, ProposeError, StartError, View};
@@ -620,6 +621,11 @@ impl Manager {
         let ring = self.keys.ring();
         let key = ring.key(epoch).ok_or(ValueError::Epoch { epoch: epoch.0 })?;
         Ok(open(key, context, sealed)?)
+    }
+
+    /// Seals a value under the data key that `state` uses.
+    fn seal_value(&self, state: &State, context: &SealContext, value: &Plaintext) -> Sealed {
+        seal(self.keys.ring().sealing_key(state.key_in_use()), context, entropy::random(), value)
     }
 
     fn seal_context(&self, class: Class, object: ObjectId, version: u32) -> SealContext {

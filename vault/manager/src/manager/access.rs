@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use coffer_core::access::{CodeDigest, PolicyChange, RefusalKind, Rights};
 use coffer_core::cluster::{ApiRoot, Cluster};
-use coffer_core::keys::seal::{Kind, Plaintext, seal};
+use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::kv::ValueTooLarge;
 use coffer_core::limits::PAGE_BYTES_MAX;
 use coffer_core::node::connection_slots::LimitKey;
@@ -106,11 +106,12 @@ impl Manager {
         let versions: Vec<_> = versions.filter(|version| unique.insert(*version)).collect();
         let index = self.record_read(context, &view.state, &rights, versions).await?;
 
-        let opened = resolved.into_iter().map(|(secret, version)| {
+        let mut values = Vec::with_capacity(resolved.len());
+        for (secret, version) in resolved {
             let value = self.open_version(Class::Secret, secret.id, version)?;
-            Ok(ReadValue { secret: Arc::clone(secret), number: version.number, value })
-        });
-        Ok((opened.collect::<Result<_, ValueError>>()?, index))
+            values.push(ReadValue { secret: Arc::clone(secret), number: version.number, value });
+        }
+        Ok((values, index))
     }
 
     /// Returns the digest under which the cluster stores an invitation code.
@@ -202,17 +203,9 @@ impl Manager {
         let seal_context = Cluster::seal_context(cluster, Kind::ApiRootKey);
 
         for _ in 0..SEAL_ATTEMPTS {
-            let in_use = self.consensus.view().state.key_in_use();
-            let key = seal(
-                self.keys.ring().sealing_key(in_use),
-                &seal_context,
-                entropy::random(),
-                &value,
-            );
-            let action = Action::Cluster(ClusterAction::SetApiRoot(
-                ApiRoot { certificate: certificate.clone(), key, is_exposed: false },
-                replaces,
-            ));
+            let key = self.seal_value(&self.consensus.view().state, &seal_context, &value);
+            let root = ApiRoot { certificate: certificate.clone(), key, is_exposed: false };
+            let action = Action::Cluster(ClusterAction::SetApiRoot(root, replaces));
             match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(Refusal::OldKey)) => {}
                 other => return Ok(other.map(drop)?),

@@ -11,11 +11,10 @@ use coffer_core::cluster::restore::{ClaimError, RestoreChange};
 use coffer_core::cluster::root::NodeTrust;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
-use coffer_core::keys::seal::{Kind, Plaintext, seal};
+use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::labels::Labels;
 use coffer_core::node::raft_peer::RaftPeer;
 use coffer_core::node::{Availability, Engine, KeyPin, Machine, Node, NodeStatus, Role};
-use coffer_core::secret::Meta;
 use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, ObjectKind, Refusal};
 use coffer_core::time::Timestamp;
 use coffer_os::entropy;
@@ -33,6 +32,7 @@ use coffer_tls::Tls;
 use tokio::time::timeout;
 
 use super::external_ca::{self, ExternalError};
+use super::init::placeholder_meta;
 use super::{CallError, Manager, RequestContext, SEAL_ATTEMPTS, ValueError};
 use crate::client::ca::RecordClaim;
 
@@ -164,7 +164,7 @@ fn build_issued_chain(
     let der = pem_to_der(&certificate)?;
     let claim = Claim::from_der(der.first().map_or(&[], Vec::as_slice))?;
     let pin = KeyPin(*public_key.digest().bytes());
-    cluster.cross_signed_certificates().into_iter().for_each(|link| certificate.push_str(link));
+    certificate.extend(cluster.cross_signed_certificates());
     let expiry_secs = claim.not_after_secs;
     let issuer = cluster.signer().generation;
     Ok(Issued { pin, certificate, expiry_secs, role, request: Vec::new(), issuer })
@@ -229,14 +229,9 @@ impl Manager {
 
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
         let issued = self.issue(cluster, id, role, request, &public_key).await?;
-        let meta = Meta {
-            version_index: 0,
-            created_at: Timestamp::default(),
-            updated_at: Timestamp::default(),
-        };
         let node = Node {
             id,
-            meta,
+            meta: placeholder_meta(),
             hostname: String::new(),
             role,
             availability,
@@ -257,27 +252,36 @@ impl Manager {
             trust: NodeTrust { issuer: issued.issuer, ..NodeTrust::default() },
         };
 
-        let admitted = match self.act(Action::Node(NodeAction::Admit(Box::new(node)))).await {
+        let id = self.propose_admission(Box::new(node), returning.is_some()).await?;
+        tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
+        Ok(id)
+    }
+
+    /// Commits a node's record, and returns its ID.
+    async fn propose_admission(
+        &self,
+        node: Box<Node>,
+        is_returning: bool,
+    ) -> Result<NodeId, AdmitError> {
+        let id = node.id;
+        match self.act(Action::Node(NodeAction::Admit(node))).await {
+            // If a concurrent call with the same key won, use the node that it created.
+            Ok(admitted) => Ok(admitted.objects.first().map_or(id, |id| NodeId::from(*id))),
             Err(CallError::Refused(refusal @ Refusal::TokenInvalid { .. })) => {
-                return Err(refuse_token(&refusal));
+                Err(refuse_token(&refusal))
             }
             // The token was pruned in the meantime.
             Err(CallError::Refused(Refusal::NotFound { kind: ObjectKind::Token, .. })) => {
-                return Err(AdmitError::Token);
+                Err(AdmitError::Token)
             }
-            Err(CallError::Refused(Refusal::KeyTaken)) => return Err(AdmitError::KeyTaken),
+            Err(CallError::Refused(Refusal::KeyTaken)) => Err(AdmitError::KeyTaken),
             // Another claim to the same record won.
-            Err(CallError::Refused(Refusal::NameTaken { .. })) if returning.is_some() => {
+            Err(CallError::Refused(Refusal::NameTaken { .. })) if is_returning => {
                 self.act(RestoreChange::ReportSecondClaim(id).into()).await?;
-                return Err(ClaimError::Claimed(id).into());
+                Err(ClaimError::Claimed(id).into())
             }
-            admitted => admitted?,
-        };
-
-        // If a concurrent call with the same key won, use the node that it created.
-        let id = admitted.objects.first().map_or(id, |id| NodeId::from(*id));
-        tracing::info!(node = %id, ?role, token = token_id.map(tracing::field::display), "a node joined");
-        Ok(id)
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the record that a worker gets back after a restore, or `None` if it has none.
@@ -345,9 +349,8 @@ impl Manager {
         }
 
         let pin = KeyPin(*public_key.digest().bytes());
-        match view.state.node_with_key(pin) {
-            Some(other) if other.id != id => return Err(AdmitError::KeyTaken),
-            _ => {}
+        if view.state.node_with_key(pin).is_some_and(|other| other.id != id) {
+            return Err(AdmitError::KeyTaken);
         }
 
         let mut issued = self.issue(cluster, id, node.role, request, &public_key).await?;
@@ -377,14 +380,11 @@ impl Manager {
             let view = self.read().await?;
             let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
             let value = Plaintext::new(secret.expose().to_vec());
-            let ring = self.keys.ring();
-            let seal_context = Cluster::seal_context(cluster.id, kind);
-            let key = ring.sealing_key(view.state.key_in_use());
-            let sealed = seal(key, &seal_context, entropy::random(), &value);
-            match self
-                .act_for(context.clone(), Action::Cluster(ClusterAction::RotateToken(role, sealed)))
-                .await
-            {
+            let sealed =
+                self.seal_value(&view.state, &Cluster::seal_context(cluster.id, kind), &value);
+
+            let action = Action::Cluster(ClusterAction::RotateToken(role, sealed));
+            match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return Ok(other?.index),
             }
@@ -440,22 +440,17 @@ impl Manager {
             return Err(AdmitError::Token);
         }
 
-        let default_grant = |role| Ok(JoinGrant { role, token: None, returning: None });
-        match (is_manager, is_worker, stored) {
-            (true, ..) => default_grant(Role::Manager),
-            (false, true, _) => default_grant(Role::Worker),
-            (false, false, None) => Err(AdmitError::Token),
-            (false, false, Some(token)) if token.revoked_at.is_some() => {
-                let id = token.id;
-                let status = JoinTokenStatus::Revoked;
-                Err(refuse_token(&Refusal::TokenInvalid { id, status }))
-            }
-            (false, false, Some(token)) => Ok(JoinGrant {
-                role: token.role,
-                token: Some(token.id),
-                returning: token.returning,
-            }),
+        if is_manager || is_worker {
+            let role = if is_manager { Role::Manager } else { Role::Worker };
+            return Ok(JoinGrant { role, token: None, returning: None });
         }
+
+        let stored = stored.ok_or(AdmitError::Token)?;
+        if stored.revoked_at.is_some() {
+            let status = JoinTokenStatus::Revoked;
+            return Err(refuse_token(&Refusal::TokenInvalid { id: stored.id, status }));
+        }
+        Ok(JoinGrant { role: stored.role, token: Some(stored.id), returning: stored.returning })
     }
 
     /// Issues a certificate through the current signer, which is this manager or an external CA.

@@ -7,7 +7,7 @@ use coffer_audit::{Audit, Settings};
 use coffer_core::audit::{AuditChange, Checkpoint, Log, PublishedHeads, Report};
 use coffer_core::cluster::Cluster;
 use coffer_core::id::NodeId;
-use coffer_core::keys::seal::{Kind, Plaintext, seal};
+use coffer_core::keys::seal::{Kind, Plaintext};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_os::{entropy, fail_stop, simulation};
@@ -108,17 +108,14 @@ impl Manager {
             return Ok(());
         }
 
-        self.act(Action::Audit(AuditChange::Publish {
-            node,
-            keep_secs,
-            reports: Box::new(reports),
-        }))
-        .await?;
+        let publish = AuditChange::Publish { node, keep_secs, reports: Box::new(reports) };
+        self.act(Action::Audit(publish)).await?;
 
         if !self.audit.sinks().is_empty() {
             let key = Box::pin(self.audit_key()).await?;
-            let line = checkpoint(&self.read().await?.state, node, &key);
-            line.inspect(|line| self.audit.send_checkpoint(line));
+            if let Some(line) = checkpoint(&self.read().await?.state, node, &key) {
+                self.audit.send_checkpoint(&line);
+            }
         }
         Ok(())
     }
@@ -137,9 +134,7 @@ impl Manager {
             let mut seed = vec![0; 32];
             entropy::fill(&mut seed);
             let seed = Plaintext::new(seed);
-            let in_use = view.state.key_in_use();
-            let sealed =
-                seal(self.keys.ring().sealing_key(in_use), &seal_context, entropy::random(), &seed);
+            let sealed = self.seal_value(&view.state, &seal_context, &seed);
 
             match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}

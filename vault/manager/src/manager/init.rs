@@ -262,7 +262,7 @@ pub(super) fn create_csr(document: &KeyDocument) -> Result<(String, PublicKey), 
 }
 
 /// Returns placeholder metadata, which is overwritten when the entry is applied.
-fn placeholder_meta() -> Meta {
+pub(super) fn placeholder_meta() -> Meta {
     Meta { version_index: 0, created_at: Timestamp::default(), updated_at: Timestamp::default() }
 }
 

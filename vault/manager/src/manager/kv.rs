@@ -3,7 +3,7 @@
 
 use coffer_core::access::{AccessRefusal, Kind, RequiredRight, Verb};
 use coffer_core::id::ObjectId;
-use coffer_core::keys::seal::{Plaintext, seal};
+use coffer_core::keys::seal::Plaintext;
 use coffer_core::kv::{self, Key, KvAction, MountName, Origin, Put};
 use coffer_core::name::{Folded, SecretName};
 use coffer_core::secret::fields;
@@ -108,10 +108,12 @@ impl Manager {
         write: &KvWrite,
     ) -> Result<Option<KvAction>, AccessError> {
         let secret = state.secrets().get(key.id).map(AsRef::as_ref);
-        let merged = secret
-            .filter(|_| write.is_patch)
-            .map(|secret| self.patch_latest_version(state, secret, &write.object));
-        let merged = merged.transpose()?.flatten();
+        let merged = match secret {
+            Some(secret) if write.is_patch => {
+                self.patch_latest_version(state, secret, &write.object)?
+            }
+            _ => None,
+        };
         if write.is_patch && merged.is_none() {
             return Ok(None);
         }
@@ -124,10 +126,9 @@ impl Manager {
         let form = self.form_of(Class::Secret, key.id, raw.is_none(), value)?;
 
         let (number, origin) = write.imported.unzip();
-        let ring = self.keys.ring();
         let number = number.unwrap_or_else(|| secret.map_or(1, |secret| secret.next));
         let context = self.seal_context(Class::Secret, key.id, number);
-        let sealed = seal(ring.sealing_key(state.key_in_use()), &context, entropy::random(), value);
+        let sealed = self.seal_value(state, &context, value);
         Ok(Some(KvAction::Put(Box::new(Put { key, number, sealed, form, cas: write.cas, origin }))))
     }
 

@@ -2,7 +2,7 @@
 
 use coffer_core::cluster::root::{BeginRotation, EXTERNAL_MAX, RootRefusal, RotationStep};
 use coffer_core::cluster::{Cluster, Signer};
-use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
+use coffer_core::keys::seal::{Kind, Plaintext, Sealed};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
 use coffer_os::entropy;
@@ -152,15 +152,10 @@ impl Manager {
         loop {
             let begin = self.plan_root(&self.read().await?, options).await?;
             let id = begin.id;
-            let result = self
-                .act_for(
-                    context.clone(),
-                    Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(begin)))),
-                )
-                .await;
+            let step = RotationStep::Begin(Box::new(begin));
 
             tries_left -= 1;
-            match result {
+            match self.act_for(context.clone(), Action::Cluster(ClusterAction::Root(step))).await {
                 Err(CallError::Refused(
                     Refusal::OldKey | Refusal::Root(RootRefusal::OutOfStep),
                 )) if tries_left > 0 => {}
@@ -203,20 +198,19 @@ impl Manager {
         let to = Generation(next.ok_or_else(|| Refusal::from(RootRefusal::Exhausted))?);
         let new = new_root(cluster, to, options, self.wall_time().secs())?;
 
-        let (link, back_link) = if options.is_compromised {
-            Default::default()
+        let (mut link, back_link) = if options.is_compromised {
+            (String::new(), String::new())
         } else {
-            let (link, back_link) = self.cross_sign(cluster, &new)?;
-            let link = if link.is_empty() {
-                self.cross_sign_externally(cluster, &new).await?
-            } else {
-                link
-            };
-            (link, back_link)
+            self.cross_sign(cluster, &new)?
         };
+        if link.is_empty() && !options.is_compromised {
+            link = self.cross_sign_externally(cluster, &new).await?;
+        }
 
         let seal_context = Cluster::root_seal_context(cluster.id, to);
-        let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
+        let key = new.key.map(|key| {
+            self.seal_value(&view.state, &seal_context, &Plaintext::new(key.expose().to_vec()))
+        });
         let mode =
             if options.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
         Ok(BeginRotation {
@@ -239,10 +233,12 @@ impl Manager {
         let random = entropy::source();
         let old_pem = cluster.root_certificate.as_str();
         let new_pem = new.certificate.as_str();
-        let old_key = cluster.root_key.as_ref();
-        let old_key = old_key.map(|_| self.open_root(cluster, cluster.roots.generation));
-        let old_key = old_key.transpose()?;
+        let old_key = match cluster.root_key {
+            Some(_) => Some(self.open_root(cluster, cluster.roots.generation)?),
+            None => None,
+        };
         let now_secs = self.wall_time().secs();
+
         let sign = |subject_pem, issuer_pem, key: Option<&[u8]>| -> Result<String, RootError> {
             let Some(key) = key else { return Ok(String::new()) };
             let key = SigningKey::parse(key, &random)?;
@@ -262,19 +258,14 @@ impl Manager {
         new: &NewRoot,
     ) -> Result<String, RootError> {
         let signer = Signer { external: &cluster.roots.external, ..cluster.signer() };
-        let body = match &new.key {
-            Some(key) => {
-                let random = entropy::source();
-                build_cross_sign_request(
-                    &new.certificate,
-                    &SigningKey::parse(key.expose(), &random)?,
-                )
-            }
-            None => None,
-        };
+        let Some(key) = &new.key else { return Ok(String::new()) };
+        let random = entropy::source();
+        let body =
+            build_cross_sign_request(&new.certificate, &SigningKey::parse(key.expose(), &random)?);
         let Some(body) = body.filter(|_| !signer.external.is_empty()) else {
             return Ok(String::new());
         };
+
         let cross_certificate =
             external_ca::cross_sign(&signer, self.tls.as_ref(), &body, &new.certificate).await;
         Ok(cross_certificate.unwrap_or_default())
@@ -292,12 +283,9 @@ impl Manager {
         if !external_cas.is_empty() {
             self.try_external(&cluster.root_certificate, &external_cas).await?;
         }
-        Ok(self
-            .act_for(
-                context,
-                Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external_cas))),
-            )
-            .await?)
+
+        let step = RotationStep::SignBy(external_cas);
+        Ok(self.act_for(context, Action::Cluster(ClusterAction::Root(step))).await?)
     }
 
     /// Tests an external CA before anything depends on it, by having it sign a certificate for a
@@ -312,18 +300,15 @@ impl Manager {
         let signer = Signer { certificate, key: None, external: external_cas, ..cluster.signer() };
         let document = KeyDocument::generate(&entropy::source())?;
         let (request, public_key) = create_csr(&document)?;
-        let cluster = cluster.id.as_str();
+
         let node = self.node_id();
-        let role = Role::Worker;
-        let identity = RequestedIdentity { cluster, node: node.as_str(), role };
-        external_ca::sign(
-            &signer,
-            Some(self.tls.as_ref()),
-            &identity,
-            request.as_bytes(),
-            &public_key,
-        )
-        .await?;
+        let identity = RequestedIdentity {
+            cluster: cluster.id.as_str(),
+            node: node.as_str(),
+            role: Role::Worker,
+        };
+        let tls = Some(self.tls.as_ref());
+        external_ca::sign(&signer, tls, &identity, request.as_bytes(), &public_key).await?;
         Ok(())
     }
 
@@ -352,11 +337,10 @@ impl Manager {
             let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
             let is_changed = finish.signer != cluster.roots.generation;
             let tokens = is_changed.then(|| Box::new(self.new_tokens(&view, cluster)));
+            let step = RotationStep::Finish(id, phase, tokens);
+
             tries_left -= 1;
-            match self
-                .act(Action::Cluster(ClusterAction::Root(RotationStep::Finish(id, phase, tokens))))
-                .await
-            {
+            match self.act(Action::Cluster(ClusterAction::Root(step))).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other.map(drop),
             }
@@ -367,19 +351,9 @@ impl Manager {
     fn new_tokens(&self, view: &View, cluster: &Cluster) -> [Sealed; 2] {
         [Kind::WorkerToken, Kind::ManagerToken].map(|kind| {
             let secret = TokenSecret::new(entropy::random());
-            self.seal_new(view, &Cluster::seal_context(cluster.id, kind), secret.expose())
+            let value = Plaintext::new(secret.expose().to_vec());
+            self.seal_value(&view.state, &Cluster::seal_context(cluster.id, kind), &value)
         })
-    }
-
-    fn seal_new(
-        &self,
-        view: &View,
-        seal_context: &coffer_core::keys::seal::SealContext,
-        value: &[u8],
-    ) -> Sealed {
-        let ring = self.keys.ring();
-        let key = ring.sealing_key(view.state.key_in_use());
-        seal(key, seal_context, entropy::random(), &Plaintext::new(value.to_vec()))
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use coffer_core::access::{AccessRefusal, RefusalKind, RequiredRight};
 use coffer_core::id::{ObjectId, ServiceId};
-use coffer_core::keys::seal::{Plaintext, Sealed, seal, wipe_stack};
+use coffer_core::keys::seal::{Plaintext, Sealed, wipe_stack};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_core::workload::limits::SWEEP_BATCH;
@@ -304,10 +304,9 @@ impl Manager {
     /// Seals a key for `Workload::keys`, under a new ID.
     pub(super) fn seal_workload_key(&self, state: &State, key: &[u8]) -> (ObjectId, Sealed) {
         let id = ObjectId::from_entropy(entropy::random());
-        let ring = self.keys.ring();
         let context = Workload::seal_context(self.membership.cluster, id);
         let value = Plaintext::new(key.to_vec());
-        (id, seal(ring.sealing_key(state.key_in_use()), &context, entropy::random(), &value))
+        (id, self.seal_value(state, &context, &value))
     }
 
     pub(super) fn open_workload_key(
