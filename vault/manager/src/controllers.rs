@@ -104,17 +104,15 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             }
         };
 
-        if next == Next::Now {
-            continue;
-        }
-        let pause = delay_until_next(next);
-        if let Next::After(pause) = next {
-            if timeout(pause, consensus_stopped(&mut leadership)).await.is_ok() {
-                return;
-            }
-            continue;
-        }
-
+        let pause = match next {
+            Next::Now => continue,
+            Next::After(pause) => match timeout(pause, consensus_stopped(&mut leadership)).await {
+                Ok(()) => return,
+                Err(_) => continue,
+            },
+            Next::Change => None,
+            Next::Within(pause) => Some(pause),
+        };
         tokio::select! {
             changed = views.wait_for(|view| controller.watched(&view.state) != watched) => {
                 if changed.is_err() { return }

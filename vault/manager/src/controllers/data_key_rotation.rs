@@ -230,10 +230,9 @@ fn next_batch(
                 return Ok(batch.values);
             }
             let kind = Kind::of_values(class);
-            let version_number = version.number;
             let context =
-                SealContext { cluster: cluster.id, kind, object, version: version_number };
-            let location = SealedAt::Version(class, object, version_number);
+                SealContext { cluster: cluster.id, kind, object, version: version.number };
+            let location = SealedAt::Version(class, object, version.number);
             batch.add(location, &context, &version.sealed)?;
         }
     }

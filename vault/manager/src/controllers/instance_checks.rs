@@ -70,12 +70,11 @@ impl Controller for InstanceChecks {
             timers.report(&state, now, now_ms)
         });
 
-        if let Some(report) = report.flatten().map(RegistrationAction::Report)
-            && let raft_status = manager.consensus().raft_status()
-            && raft_status.is_leader
-            && !raft_status.has_lost_quorum()
-        {
-            manager.change_registrations(RequestContext::default(), report).await?;
+        let Some(report) = report.flatten() else { return Ok(Next::After(TICK)) };
+        let raft_status = manager.consensus().raft_status();
+        if raft_status.is_leader && !raft_status.has_lost_quorum() {
+            let action = RegistrationAction::Report(report);
+            manager.change_registrations(RequestContext::default(), action).await?;
         }
         Ok(Next::After(TICK))
     }

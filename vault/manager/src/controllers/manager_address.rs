@@ -44,10 +44,8 @@ pub async fn announce(
         };
         let Some(node) = record else { return };
 
-        if !advertised.is_empty()
-            && advertised != node.addr
-            && !is_reachable(&manager, &advertised).await
-        {
+        let has_moved = !advertised.is_empty() && advertised != node.addr;
+        if has_moved && !is_reachable(&manager, &advertised).await {
             if !std::mem::replace(&mut has_warned, true) {
                 warn_of_wrong_address(&manager, &advertised);
             }
@@ -60,14 +58,15 @@ pub async fn announce(
             machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
         description.addr.clone_from(if advertised.is_empty() { &node.addr } else { &advertised });
 
-        let is_recorded = description.is_recorded_in(&node)
-            || manager
-                .act(Action::Node(NodeAction::DescribeManager(id, description.clone())))
-                .await
-                .is_ok();
-        if !is_recorded {
-            sleep(RETRY_DELAY).await;
-        } else if !wait_for_engine_change(&manager, &mut silent_since).await {
+        if !description.is_recorded_in(&node) {
+            let action = Action::Node(NodeAction::DescribeManager(id, description.clone()));
+            if manager.act(action).await.is_err() {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+        }
+
+        if !wait_for_engine_change(&manager, &mut silent_since).await {
             return;
         }
     }

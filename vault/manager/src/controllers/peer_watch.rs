@@ -62,8 +62,9 @@ async fn watch(manager: &Manager) {
             manager.probes().forget_old_disk();
         }
 
-        if demotion(manager) == Some(Demotion::Started) || !has_leader && Instant::now() >= probe_at
-        {
+        let is_being_demoted = demotion(manager) == Some(Demotion::Started);
+        let is_probe_due = !has_leader && Instant::now() >= probe_at;
+        if is_being_demoted || is_probe_due {
             let replies = manager.probe_peers().await;
             if is_removed(manager, &replies) {
                 return;
@@ -76,7 +77,9 @@ async fn watch(manager: &Manager) {
             probe_at = Instant::now() + PROBE_EVERY;
 
             let problem = problem(manager, &replies).filter(|_| !has_leader);
-            if let Some(text) = problem.as_ref().filter(|_| problem != logged) {
+            if problem != logged
+                && let Some(text) = &problem
+            {
                 tracing::warn!("{text}");
             }
             logged = problem;

@@ -166,9 +166,8 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
             propose_step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
         }
         RotationAction::Finish(finish) => {
-            ignore_stale_step(
-                manager.finish_root_rotation(rotation.id, rotation.phase, finish).await,
-            )?;
+            let result = manager.finish_root_rotation(rotation.id, rotation.phase, finish).await;
+            ignore_stale_step(result)?;
             tracing::info!(root = finish.signer.0, "the root rotation is complete");
         }
     }
