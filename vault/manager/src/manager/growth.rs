@@ -112,10 +112,9 @@ impl Manager {
             let step = TrashStep::MakeRoom(writer.clone());
             let change = TrashChange { ids: ids.to_vec(), seen: index, step };
             let action = Action::Secret(SecretAction::Trash(change));
+            let command = Command { at: stamp, era, request: None, actor: None, action };
             // A refusal means that a concurrent change purged these secrets, so it is ignored.
-            self.consensus
-                .propose(Command { at: stamp, era, request: None, actor: None, action })
-                .await?;
+            self.consensus.propose(command).await?;
         }
 
         self.catch_up().await.map(drop)

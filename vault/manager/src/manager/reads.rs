@@ -71,25 +71,26 @@ impl Manager {
             Attribution::of(rights, binding, String::new())
         };
         let classify = || self.audit.count_repeat(&key, &actor, attribute);
-        if classify() != ReadKind::Repeat
-            && let queue = self.first_reads.get_or_create(key.clone(), Mutex::default)
-            && let _guard = queue.lock().await
-            && let kind @ (ReadKind::First | ReadKind::NewSource) = classify()
-        {
-            let allowance = self.charge_read(&context, rights, count)?;
-            let index = Box::pin(self.act_for(context, action)).await?.index;
-            self.audit.allow_repeats(key, &actor, allowance);
-            // Further sources have their own bound, so that any number of clients can poll.
-            if let Some(allowance) = allowance.filter(|_| kind == ReadKind::NewSource) {
-                self.rate_limits.refund(RateLimitKind::Reads, allowance.caller);
-            }
-            return Ok(index);
+        if classify() == ReadKind::Repeat {
+            return Ok(finish_repeat(&context, state));
         }
 
-        if let Some(audited) = context.audited {
-            audited.is_logged.store(true, Ordering::Relaxed);
+        // An identical read may be committed while this one waits for the lock.
+        let queue = self.first_reads.get_or_create(key.clone(), Mutex::default);
+        let _guard = queue.lock().await;
+        let kind = classify();
+        if kind == ReadKind::Repeat {
+            return Ok(finish_repeat(&context, state));
         }
-        Ok(state.index())
+
+        let allowance = self.charge_read(&context, rights, count)?;
+        let index = Box::pin(self.act_for(context, action)).await?.index;
+        self.audit.allow_repeats(key, &actor, allowance);
+        // Further sources have their own bound, so that any number of clients can poll.
+        if let Some(allowance) = allowance.filter(|_| kind == ReadKind::NewSource) {
+            self.rate_limits.refund(RateLimitKind::Reads, allowance.caller);
+        }
+        Ok(index)
     }
 
     /// Applies the rate limit. It protects the audit log from flooding, so a read of many values
@@ -101,8 +102,9 @@ impl Manager {
         values: usize,
     ) -> Result<Option<ReadAllowance>, CallError> {
         let Some(key) = limit_key(context, rights) else { return Ok(None) };
-        (0..=values / VALUES_PER_READ)
-            .try_for_each(|_| self.charge_rate_limit(RateLimitKind::Reads, key))?;
+        for _ in 0..=values / VALUES_PER_READ {
+            self.charge_rate_limit(RateLimitKind::Reads, key)?;
+        }
         let remaining = self.rate_limits.remaining(RateLimitKind::Reads, key, self.now().secs());
         Ok(Some(ReadAllowance { caller: key, left: remaining }))
     }
@@ -155,4 +157,12 @@ impl Manager {
         opened?;
         Ok(value)
     }
+}
+
+/// Marks a read that was counted as a repeat as audited, and returns a log index that includes it.
+fn finish_repeat(context: &RequestContext, state: &State) -> u64 {
+    if let Some(audited) = &context.audited {
+        audited.is_logged.store(true, Ordering::Relaxed);
+    }
+    state.index()
 }

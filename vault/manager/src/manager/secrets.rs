@@ -80,10 +80,8 @@ impl Manager {
         }
         for tries_left in (0..SEAL_ATTEMPTS).rev() {
             let objects = self.seal_first(class, &drafts)?;
-            match self
-                .act_for(context.clone(), Action::Secret(SecretAction::Create(class, objects)))
-                .await
-            {
+            let action = Action::Secret(SecretAction::Create(class, objects));
+            match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
                 other => return other,
             }
@@ -99,24 +97,25 @@ impl Manager {
         let mut random = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(random.as_flattened_mut());
 
-        let seal_one = |(draft, random): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
+        let mut objects = Vec::with_capacity(drafts.len());
+        for (draft, random) in drafts.iter().zip(&random) {
             let (entropy, nonce) =
                 random.split_first_chunk().expect("the buffer holds an ID and a nonce");
             let id = ObjectId::from_entropy(*entropy);
-            let seal_context = self.seal_context(class, id, 1);
             let nonce = nonce.try_into().expect("the rest is a nonce");
-            let form = self.form_of(class, id, draft.is_object, &draft.value)?;
-            let sealed = seal(key, &seal_context, nonce, &draft.value);
-            let NewSecret { name, labels, limit, is_template, .. } = draft;
-            let name = name.clone();
-            let labels = labels.clone();
-            let limit = *limit;
-            let is_template = *is_template;
-            let expiry = draft.expiry;
-            Ok(NewObject { id, name, labels, limit, is_template, expiry, sealed, form })
-        };
 
-        drafts.iter().zip(&random).map(seal_one).collect()
+            objects.push(NewObject {
+                id,
+                name: draft.name.clone(),
+                labels: draft.labels.clone(),
+                limit: draft.limit,
+                is_template: draft.is_template,
+                expiry: draft.expiry,
+                form: self.form_of(class, id, draft.is_object, &draft.value)?,
+                sealed: seal(key, &self.seal_context(class, id, 1), nonce, &draft.value),
+            });
+        }
+        Ok(objects)
     }
 
     /// Atomically adds a new version to each object.
@@ -138,10 +137,8 @@ impl Manager {
             }
             let sealed =
                 self.seal_next(&view.state, &context, class, &versions, readers, label.as_ref())?;
-            match self
-                .act_for(context.clone(), Action::Secret(SecretAction::Rotate(class, sealed)))
-                .await
-            {
+            let action = Action::Secret(SecretAction::Rotate(class, sealed));
+            match self.act_for(context.clone(), action).await {
                 Err(CallError::Refused(refusal)) if refusal.needs_reseal() && tries_left > 0 => {}
                 other => return other,
             }
@@ -166,21 +163,25 @@ impl Manager {
         };
         let rights = self.rights(state, context);
 
-        let seal_one = |version: &NextVersion| {
+        let mut sealed = Vec::with_capacity(versions.len());
+        for version in versions {
             let object = rights.find_secret(state, class, &version.reference)?;
             check_template(object.is_template, &version.value)?;
-            let id = object.id;
-            let number = object.next;
-            let seal_context = self.seal_context(class, id, number);
-            let form = self.form_of(class, id, version.is_object, &version.value)?;
-            let sealed = seal(key, &seal_context, entropy::random(), &version.value);
-            let label = label.cloned();
-            let expires = version.expires;
-            let expected = version.expected;
-            Ok(NewVersion { id, number, sealed, form, activate, canary, label, expires, expected })
-        };
 
-        versions.iter().map(seal_one).collect()
+            let seal_context = self.seal_context(class, object.id, object.next);
+            sealed.push(NewVersion {
+                id: object.id,
+                number: object.next,
+                form: self.form_of(class, object.id, version.is_object, &version.value)?,
+                sealed: seal(key, &seal_context, entropy::random(), &version.value),
+                activate,
+                canary,
+                label: label.cloned(),
+                expires: version.expires,
+                expected: version.expected,
+            });
+        }
+        Ok(sealed)
     }
 
     /// Returns the form of a new value, with its fingerprints and any certificate's expiry if it is
@@ -255,11 +256,8 @@ impl Manager {
         class: Class,
         reference: &str,
     ) -> Result<ObjectId, CallError> {
-        Ok(self
-            .find_values(context, class, &[reference])
-            .await?
-            .pop()
-            .expect("one reference resolves to one ID"))
+        let mut ids = self.find_values(context, class, &[reference]).await?;
+        Ok(ids.pop().expect("one reference resolves to one ID"))
     }
 
     /// Atomically makes the given versions current.

@@ -184,10 +184,12 @@ impl Manager {
         };
 
         let rights = self.rights(&before, context);
-        match (action, context.is_forced) {
-            (Action::Secret(_), true) => return Ok(()),
-            (Action::Secret(_), false) | (_, true) => {}
-            (_, false) => before.refuse_displacement(&after, &rights)?,
+        let changes_secret = matches!(action, Action::Secret(_));
+        if changes_secret && context.is_forced {
+            return Ok(());
+        }
+        if !changes_secret && !context.is_forced {
+            before.refuse_displacement(&after, &rights)?;
         }
 
         // A template can fail depending on a value, so each refusal tells something about it.
@@ -208,7 +210,7 @@ impl Manager {
         }
 
         let mut text = failure.describe(volume, &rights) + ". Nothing was changed";
-        if matches!(action, Action::Secret(_)) {
+        if changes_secret {
             text.push_str(". With --force, the volume keeps its present files");
         }
         Err(Refusal::from(RefusalKind::Invalid.with_message(text)).into())
@@ -238,20 +240,15 @@ impl Manager {
 
             let mut failures = self.render_volume(after, volume).await?;
             failures.retain(|failure| may_change || templates.contains(&failure.grant.object));
-            // A template that is already broken must not block other changes.
-            let old_failures = match before.services().get(volume.id.object()) {
-                Some(previous) if !failures.is_empty() => {
-                    self.render_volume(before, previous).await?
-                }
-                _ => Vec::new(),
-            };
 
-            let is_new = |new: &RenderFailure| {
-                old_failures
-                    .iter()
-                    .all(|old| (&new.grant, new.version) != (&old.grant, old.version))
-            };
-            if let Some(failure) = failures.into_iter().find(is_new) {
+            // A template that is already broken must not block other changes.
+            if !failures.is_empty()
+                && let Some(previous) = before.services().get(volume.id.object())
+            {
+                let old_failures = self.render_volume(before, previous).await?;
+                failures.retain(|new| !old_failures.iter().any(|old| old.has_same_input(new)));
+            }
+            if let Some(failure) = failures.into_iter().next() {
                 return Ok(Some((volume, failure)));
             }
         }
@@ -427,6 +424,10 @@ impl Input {
 }
 
 impl RenderFailure {
+    fn has_same_input(&self, other: &Self) -> bool {
+        self.grant == other.grant && self.version == other.version
+    }
+
     fn describe(&self, volume: &Service, rights: &Rights) -> String {
         let Grant { class, name, .. } = &self.grant;
         let volume = &volume.spec.name;

@@ -48,22 +48,23 @@ impl Manager {
             let objects = action.objects();
 
             // No template can block an undo, but an exposed value still needs the caller's consent.
-            if !changes.restored.is_empty() {
+            let is_undo = !changes.restored.is_empty();
+            if is_undo {
                 self.check_permission(&context, &action).await?;
                 self.protect_from_exposed(&context, &rights, &action)?;
             }
-            let context =
-                context.clone().forced_if(context.is_forced || !changes.restored.is_empty());
+            let context = context.clone().forced_if(context.is_forced || is_undo);
+
             let (index, after) = if changes.is_dry_run {
                 // A dry run takes as much CPU time as the change itself.
                 let slot = self.take_queue_slot(&context, &rights, &action).await;
-                let is_safe = self.protect_placeholders(&context, &action);
+                let protected = self.protect_placeholders(&context, &action);
                 let after = self.simulate(&before, &context, action).await;
                 slot.finish();
-                (
-                    before.index(),
-                    after.and_then(|after| is_safe.map(|()| after)).map_err(CallError::from)?,
-                )
+
+                let after = after.map_err(CallError::from)?;
+                protected.map_err(CallError::from)?;
+                (before.index(), after)
             } else {
                 match self.act_for(context.clone(), action).await {
                     Err(CallError::Refused(refusal)) if refusal.needs_reseal() => continue,
@@ -91,7 +92,9 @@ impl Manager {
 
         for (reference, index) in &changes.removed {
             let id = rights.find_secret(state, class, reference)?.id;
-            expected.extend((*index != 0).then_some((id, *index)));
+            if *index != 0 {
+                expected.insert(id, *index);
+            }
             steps.push(SecretAction::Remove(class, id));
         }
 
@@ -175,20 +178,15 @@ fn plan_restore(
     let class = Class::Secret;
     let Ok(secret) = rights.find_secret(state, class, name) else {
         let ids = rights.find_deleted(state, name, 1)?;
-        if ids
-            .iter()
-            .filter_map(|id| state.trash().get(*id))
-            .any(|deleted| deleted.secret.current() != number)
-        {
+        let mut trashed = ids.iter().filter_map(|id| state.trash().get(*id));
+        if trashed.any(|deleted| deleted.secret.current() != number) {
             let text =
                 format!("{name} was removed with another version than {number}: undelete it first");
             return Err(RefusalKind::Invalid.with_message(text).into());
         }
-        return Ok(SecretAction::Trash(TrashChange {
-            ids,
-            seen: state.index(),
-            step: TrashStep::Undelete,
-        }));
+
+        let change = TrashChange { ids, seen: state.index(), step: TrashStep::Undelete };
+        return Ok(SecretAction::Trash(change));
     };
 
     Ok(if number == secret.current() || state.rollback_targets(secret).contains(&number) {

@@ -42,10 +42,9 @@ impl Manager {
                 expected: Some(patch.expected.unwrap_or(index)),
             };
 
-            match self
-                .rotate_secrets(context.clone(), class, vec![next], readers, label.clone())
-                .await
-            {
+            let rotating =
+                self.rotate_secrets(context.clone(), class, vec![next], readers, label.clone());
+            match rotating.await {
                 Err(CallError::Refused(Refusal::OutOfSequence)) if patch.expected.is_none() => {}
                 other => return Ok(other?),
             }
