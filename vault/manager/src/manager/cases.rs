@@ -48,6 +48,23 @@ impl Decision {
         let changed = entries.iter().map(|entry| entry.item.name().to_owned()).collect();
         Ok(Decided { changed, problems: Vec::new() })
     }
+
+    /// Returns whether the decision makes sense for this kind of item.
+    fn applies_to(self, state: &State, item: &Item) -> bool {
+        match self {
+            Self::Confirm => {
+                item.is_secret() || [ItemKind::Key, ItemKind::Config].contains(&item.kind)
+            }
+            Self::Accept => item.kind >= ItemKind::Key,
+            Self::Reopen => true,
+            Self::Adopt => item.kind == ItemKind::Creation,
+            Self::Rotate | Self::Force => {
+                let secret = item.secret().and_then(|id| state.secrets().get(id));
+                item.kind == ItemKind::Certificates
+                    || secret.is_some_and(|secret| secret.rotation().is_some())
+            }
+        }
+    }
 }
 
 impl Manager {
@@ -89,13 +106,10 @@ impl Manager {
         note: &str,
     ) -> Result<Decided, CallError> {
         let rights = self.rights(state, context);
-        let case = report
-            .case
-            .as_ref()
-            .filter(|case| case.closed_at.is_none() || decision == Decision::Reopen);
-        let case = case
-            .ok_or_else(|| invalid("this subject has no open case. See: coffer exposure ls"))?
-            .number;
+        let case = match &report.case {
+            Some(case) if case.closed_at.is_none() || decision == Decision::Reopen => case.number,
+            _ => return Err(invalid("this subject has no open case. See: coffer exposure ls")),
+        };
         let entries = select(state, &rights, report, decision, patterns)?;
 
         let duplicates = Duplicates::for_caller(&rights);
@@ -114,15 +128,15 @@ impl Manager {
                     Err(refusal) => decided.problems.push(refusal.to_string()),
                 }
             }
-            work.extend(items.chunks(CASE_BATCH_MAX).map(|items| {
-                let keys = items.iter().map(|item| item.key.to_string()).collect();
+            for batch in items.chunks(CASE_BATCH_MAX) {
+                let keys = batch.iter().map(|item| item.key.to_string()).collect();
                 let settle = CaseAction::Settle { case, keys, is_accepted, note: note.to_owned() };
-                (items.to_vec(), vec![Action::Case(settle)])
-            }));
+                work.push((batch.to_vec(), vec![Action::Case(settle)]));
+            }
         } else {
-            work.extend(
-                entries.iter().map(|entry| (vec![&entry.item], actions(case, entry, decision))),
-            );
+            for entry in entries {
+                work.push((vec![&entry.item], actions(case, entry, decision)));
+            }
         }
 
         for (items, actions) in work {
@@ -173,57 +187,59 @@ fn select<'a>(
     decision: Decision,
     patterns: &[String],
 ) -> Result<Vec<&'a Entry>, CallError> {
-    let open = || report.entries.iter().filter(|entry| !entry.item.state.is_closed());
-    let is_rotation = matches!(decision, Decision::Rotate | Decision::Force);
-    let is_login = |item: &Item| {
-        let is_credential =
-            ["login:", "token:", "invitation:"].iter().any(|kind| item.key.starts_with(kind));
-        item.kind == ItemKind::Access || is_credential && item.state == ItemState::Active
+    if matches!(decision, Decision::Rotate | Decision::Force) {
+        require_safe_rotation(report)?;
+    }
+
+    let is_reopening = decision == Decision::Reopen;
+    let matches = |item: &Item, pattern: &str| {
+        item.name() == pattern
+            || matches_item(pattern, item.name()) && decision.applies_to(state, item)
     };
-    if is_rotation && open().any(|entry| is_login(&entry.item)) {
+    let mut selected = Vec::new();
+    for entry @ Entry { item, .. } in &report.entries {
+        let is_candidate =
+            if is_reopening { item.state.is_settled() } else { !item.state.is_closed() };
+        if is_candidate
+            && patterns.iter().any(|pattern| matches(item, pattern))
+            && rights.may_see_item(&report.subject, item)
+        {
+            selected.push(entry);
+        }
+    }
+
+    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
+        if !selected.iter().any(|entry| matches(&entry.item, pattern)) {
+            let status = if is_reopening { "confirmed or accepted" } else { "open" };
+            return Err(invalid(format!(
+                "no {status} item matches {pattern:?}, so nothing was changed. Use its full name from the report, such as prod/shop/DB or volume:shop"
+            )));
+        }
+    }
+    Ok(selected)
+}
+
+/// Rejects a rotation while the subject could still get the new values.
+fn require_safe_rotation(report: &Report) -> Result<(), CallError> {
+    let mut open =
+        report.entries.iter().map(|entry| &entry.item).filter(|item| !item.state.is_closed());
+    if open.clone().any(allows_login) {
         return Err(invalid(
             "the subject may still have a login or token, and would get the new values. An admin must first remove or adopt those that the case lists as active",
         ));
     }
-    let is_unreviewed = |entry: &Entry| entry.item.key.starts_with(VARIABLES_PREFIX);
-    if is_rotation && open().any(is_unreviewed) {
+    if open.any(|item| item.key.starts_with(VARIABLES_PREFIX)) {
         return Err(invalid(
             "a variable from the subject could pass the new values on. First review and confirm each 'variables:' item of the case",
         ));
     }
+    Ok(())
+}
 
-    let applies = |item: &Item| match decision {
-        Decision::Confirm => {
-            item.is_secret() || [ItemKind::Key, ItemKind::Config].contains(&item.kind)
-        }
-        Decision::Accept => item.kind >= ItemKind::Key,
-        Decision::Reopen => true,
-        Decision::Adopt => item.kind == ItemKind::Creation,
-        Decision::Rotate | Decision::Force => {
-            let secret = item.secret().and_then(|id| state.secrets().get(id));
-            item.kind == ItemKind::Certificates
-                || secret.is_some_and(|secret| secret.rotation().is_some())
-        }
-    };
-    let matches = |item: &Item, pattern: &str| {
-        item.name() == pattern || matches_item(pattern, item.name()) && applies(item)
-    };
-    let candidates = report.entries.iter().filter(|Entry { item, .. }| {
-        if decision == Decision::Reopen { item.state.is_settled() } else { !item.state.is_closed() }
-    });
-    let selected = candidates.filter(|Entry { item, .. }| {
-        patterns.iter().any(|pattern| matches(item, pattern))
-            && rights.may_see_item(&report.subject, item)
-    });
-    let selected: Vec<_> = selected.collect();
-    let is_unused = |pattern: &&String| {
-        *pattern != "*" && !selected.iter().any(|entry| matches(&entry.item, pattern))
-    };
-    let Some(pattern) = patterns.iter().find(is_unused) else { return Ok(selected) };
-    let status = if decision == Decision::Reopen { "confirmed or accepted" } else { "open" };
-    Err(invalid(format!(
-        "no {status} item matches {pattern:?}, so nothing was changed. Use its full name from the report, such as prod/shop/DB or volume:shop"
-    )))
+fn allows_login(item: &Item) -> bool {
+    let is_credential =
+        ["login:", "token:", "invitation:"].iter().any(|kind| item.key.starts_with(kind));
+    item.kind == ItemKind::Access || is_credential && item.state == ItemState::Active
 }
 
 /// Returns the commands that reopen, adopt or rotate an item.

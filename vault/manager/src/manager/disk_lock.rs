@@ -350,9 +350,9 @@ async fn retire_old_keys(manager: &Arc<Manager>) -> Result<(), FollowError> {
         let audit_key = manager.audit().oldest_disk_key().unwrap_or(newest);
         let oldest = log_key.min(audit_key);
         if oldest > locking.disk_key.oldest_stored() {
-            locking.change(
-                locking.disk_key.prepare_removal_before(oldest, &mut entropy::random::<24>)?,
-            )?;
+            let removal =
+                locking.disk_key.prepare_removal_before(oldest, &mut entropy::random::<24>)?;
+            locking.change(removal)?;
         }
         Ok(())
     })

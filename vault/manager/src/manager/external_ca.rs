@@ -94,12 +94,8 @@ async fn try_urls(
     let mut failures = Vec::new();
     for url in signer.external {
         let exchange = async {
-            let tls = authority_client_config(
-                signer.certificate,
-                node_tls,
-                now_secs(),
-                signer.allows_tls12,
-            )?;
+            let Signer { certificate, allows_tls12, .. } = *signer;
+            let tls = authority_client_config(certificate, node_tls, now_secs(), allows_tls12)?;
             let route = https::route_to(url).await?;
             let sending =
                 https::send(url, route, Some(tls), https::post_json(url), body.to_owned());

@@ -96,10 +96,11 @@ impl Manager {
 
         let view = self.read_as(Freshness::AtLeast(index)).await?;
         let policy = view.state.policy();
-        if let Some((added, response)) =
-            policy.issuer(&issuer.name).filter(|stored| **stored == issuer).zip(response)
+        if let Some(response) = response
+            && let Some(stored) = policy.issuer(&issuer.name)
+            && *stored == issuer
         {
-            self.issuer_keys.insert(policy, added, response);
+            self.issuer_keys.insert(policy, stored, response);
         }
         Ok(index)
     }
@@ -117,17 +118,23 @@ impl Manager {
         let view = self.read().await?;
         let policy = view.state.policy();
 
-        let is_candidate = |issuer: &&Arc<Issuer>| {
-            issuer.url.as_str() == jwt.claimed_issuer() && issuer.client.is_none()
-        };
-        let mut entry = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
         // Try every issuer with this URL. Kubernetes clusters often share an issuer URL, and can
         // only be told apart by their keys.
-        for issuer in policy.issuers().filter(is_candidate) {
-            match (self.verify_jwt_login(policy, issuer, &jwt, request, &context).await, &entry) {
-                (result, Err(JwtLoginError::UnknownIssuer(_))) => entry = result,
-                (Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature)), _) => {}
-                (result, _) => entry = result,
+        let mut entry = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
+        for issuer in policy.issuers() {
+            if issuer.url.as_str() != jwt.claimed_issuer() || issuer.client.is_some() {
+                continue;
+            }
+
+            // Prefer the error from an issuer that has signed the JWT.
+            let result = self.verify_jwt_login(policy, issuer, &jwt, request, &context).await;
+            let is_first = matches!(entry, Err(JwtLoginError::UnknownIssuer(_)));
+            let has_wrong_key = matches!(
+                result,
+                Err(JwtLoginError::Jwt(JwtError::UnknownKey | JwtError::Signature))
+            );
+            if is_first || !has_wrong_key {
+                entry = result;
             }
             if entry.is_ok() {
                 break;
@@ -186,10 +193,10 @@ impl Manager {
             let keys = keys.ok_or_else(|| JwtLoginError::NoKeys(issuer.name.clone()))?;
             Ok::<_, JwtLoginError>(jwt.verify(&keys, expected, self.wall_time().secs()))
         };
-        Ok(match verify(false).await? {
-            Err(JwtError::UnknownKey | JwtError::Signature) => verify(true).await?,
-            verified => verified,
-        }?)
+        match verify(false).await? {
+            Err(JwtError::UnknownKey | JwtError::Signature) => Ok(verify(true).await??),
+            verified => Ok(verified?),
+        }
     }
 
     pub(super) async fn complete_jwt_login(

@@ -271,13 +271,12 @@ impl Sessions {
         });
 
         leader.live.retain(|id, live| {
-            let session_info =
-                state.node(*id).map(|node| session_info(state, node, &managers, &roots));
-            if session_info.is_none() {
+            let Some(node) = state.node(*id) else {
                 // Send the removed node an empty assignment list as its final message.
                 NodeAssignments::of(state, *id).notify(&live.assigned);
-            }
-            session_info.is_some_and(|session_info| live.notify(session_info))
+                return false;
+            };
+            live.notify(session_info(state, node, &managers, &roots))
         });
         leader.presence.retain(|id| state.node(id).is_some());
 
@@ -362,9 +361,8 @@ impl Manager {
             let leader = leader.as_mut().ok_or(SessionError::NotLeader)?;
             leader.presence.begin_session(id, session, now)?;
             let assigned = Arc::default();
-            let window = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live =
-                LiveSession { session, session_info, assigned, stream_task: None, written: window };
+            let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
+            let live = LiveSession { session, session_info, assigned, stream_task: None, written };
             leader.live.insert(id, live);
         }
 

@@ -176,22 +176,17 @@ impl<'a> Exchange<'a> {
         let endpoints = manager.provider_endpoints(attempt.state, attempt.issuer).await?;
 
         let mut calls = manager.provider_calls.0.lock();
-        if calls.iter().filter(|call| call.source == source).count() >= SOURCE_CALLS_MAX
-            || calls.iter().filter(|call| call.issuer == issuer).count() >= PROVIDER_CALLS_MAX
-        {
+        let from_source = calls.iter().filter(|call| call.source == source).count();
+        let to_issuer = calls.iter().filter(|call| call.issuer == issuer).count();
+        if from_source >= SOURCE_CALLS_MAX || to_issuer >= PROVIDER_CALLS_MAX {
             let text = format!("too many logins are waiting for {issuer}. Try again later");
             return Err(CallError::from(RefusalKind::Full.with_message(text)).into());
         }
 
         let pending = PendingCall { issuer, source, key: attempt.key };
         calls.push(pending.clone());
-        Ok(Self {
-            manager,
-            attempt,
-            endpoints,
-            pending,
-            deadline: Instant::now() + PROVIDER_TIMEOUT,
-        })
+        let deadline = Instant::now() + PROVIDER_TIMEOUT;
+        Ok(Self { manager, attempt, endpoints, pending, deadline })
     }
 
     async fn redeem(&self, grant: &OidcGrant) -> Result<Tokens, JwtLoginError> {

@@ -175,8 +175,9 @@ impl Manager {
         let membership = self.membership;
         let (channel, key) = self.dialer.connect_any(addr).await.ok()?;
 
-        let members = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
-        let members = members.chain([(membership.node, membership.raft_id)]).collect();
+        let local = (membership.node, membership.raft_id);
+        let others = self.peers().into_iter().map(|peer| (peer.id, peer.raft_id));
+        let members = others.chain([local]).collect();
         let announced = self.probed_address();
         let rollovers = self.probes.rollovers();
         let tip = self.consensus.view().tip();
@@ -193,9 +194,8 @@ impl Manager {
 
         let has_later_epoch = response.recovery_epoch > membership.recovery_epoch;
         let has_other_history = !has_later_epoch && self.has_other_history(&response);
-        let mut members = response.membership.members.iter();
-        let reports_membership = members
-            .any(|member| (member.id, member.raft_id) == (membership.node, membership.raft_id));
+        let reports_membership =
+            response.membership.members.iter().any(|member| (member.id, member.raft_id) == local);
 
         // What happened in another history did not happen in this one. Only a manager that has
         // stopped listens, because the others' history replaces its own when it is demoted.

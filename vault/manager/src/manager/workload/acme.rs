@@ -137,18 +137,16 @@ impl Manager {
             }
             // A certificate can be revoked only once, so the cluster need not record the nonce.
             AcmePlan::Revoke(serial, reason) => {
-                let by_key = || format!("the certificate's key at {address}");
-                let client = sender.account.as_ref().map_or_else(by_key, |_| client);
-                let id = ObjectId::from_entropy(
-                    *serial.bytes().last_chunk().expect("a serial number has 20 bytes"),
-                );
-                self.charge_rate_limit(RateLimitKind::AcmeFinal, LimitKey::Identity(id))?;
-                self.propose_with_queue_slot(
-                    &state,
-                    LimitKey::AcmeClients,
-                    AcmeAction::Revoke(serial, reason, client),
-                )
-                .await?;
+                let client = match sender.account {
+                    Some(_) => client,
+                    None => format!("the certificate's key at {address}"),
+                };
+                let suffix = *serial.bytes().last_chunk().expect("a serial number has 20 bytes");
+                let limit_key = LimitKey::Identity(ObjectId::from_entropy(suffix));
+                self.charge_rate_limit(RateLimitKind::AcmeFinal, limit_key)?;
+
+                let action = AcmeAction::Revoke(serial, reason, client);
+                self.propose_with_queue_slot(&state, LimitKey::AcmeClients, action).await?;
                 return Ok(AcmeReply::Revoked);
             }
         };
@@ -182,10 +180,8 @@ impl Manager {
             ClientStep::Finalize { .. } => {}
             // A thief who uses up the account's allowance must not be able to block this.
             ClientStep::Deactivate => {
-                self.charge_rate_limit(
-                    RateLimitKind::AcmeFinal,
-                    LimitKey::Identity(change.account),
-                )?;
+                let limit_key = LimitKey::Identity(change.account);
+                self.charge_rate_limit(RateLimitKind::AcmeFinal, limit_key)?;
             }
             _ => self.count_acme_change(state, key.id, change.account)?,
         }
@@ -220,10 +216,10 @@ impl Manager {
             self.charge_rate_limit(RateLimitKind::AcmeAccount, LimitKey::Identity(account))?;
         }
         self.charge_rate_limit(RateLimitKind::AcmeKey, LimitKey::Identity(key))?;
-        let creator = state.acme().key(key).and_then(|key| key.creator.as_ref());
-        let creator = creator.map(|creator| LimitKey::Identity(creator.id));
-        creator
-            .map_or(Ok(()), |creator| self.charge_rate_limit(RateLimitKind::AcmeCreator, creator))
+        if let Some(creator) = state.acme().key(key).and_then(|key| key.creator.as_ref()) {
+            self.charge_rate_limit(RateLimitKind::AcmeCreator, LimitKey::Identity(creator.id))?;
+        }
+        Ok(())
     }
 }
 

@@ -162,23 +162,11 @@ impl Manager {
                 (check(self.open_workload_key(state, id)?.expose())?, id, Vec::new())
             }
             (None, None) => {
-                return Err(invalid(
-                    "pass the signing CA's key, or first run: coffer cert ca request",
-                )
-                .into());
+                let text = "pass the signing CA's key, or first run: coffer cert ca request";
+                return Err(invalid(text).into());
             }
         };
-
-        let key_of = |pem: &str| Summary::from_pem(pem).map(|summary| summary.key);
-        let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
-        let next = cluster.roots.change.iter().map(|change| &change.certificate);
-        if next.chain([&cluster.root_certificate]).any(|pem| key_of(pem) == key_of(&imported.root))
-        {
-            return Err(invalid(
-                "this chain ends in the nodes' root CA, which must not sign for workloads",
-            )
-            .into());
-        }
+        require_separate_root(state, &imported.root)?;
 
         let current = state.workload().authority.as_deref().map(Authority::root);
         let (root_id, root) = match current.filter(|root| root.certificate == imported.root) {
@@ -231,17 +219,19 @@ impl Manager {
 
         let stamp =
             [authority.version, state.workload().revocation_index, now.secs() / CRL_REUSE_SECS];
-        if let Some((_, crls)) = cached.as_ref().filter(|(cached_stamp, _)| *cached_stamp == stamp)
+        if let Some((cached_stamp, crls)) = &*cached
+            && *cached_stamp == stamp
         {
             return Ok(Arc::clone(crls));
         }
 
-        let open_signer =
-            |ca: &Ca| Ok((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
         // A CA that seems to have expired still signs its list, because the clocks may be wrong.
-        let has_key = |ca: &&Ca| state.workload().keys.contains_key(&ca.id);
-        let signers = authority.cas.iter().filter(has_key).map(open_signer);
-        let signers = signers.collect::<Result<Vec<_>, CertError>>()?;
+        let mut signers = Vec::new();
+        for ca in &authority.cas {
+            if state.workload().keys.contains_key(&ca.id) {
+                signers.push((ca.id, authority.path(ca), self.open_workload_key(&state, ca.id)?));
+            }
+        }
 
         blocking_or_never(move || {
             let mut crls = Vec::new();
@@ -252,10 +242,25 @@ impl Manager {
                 let sign = |ca: &Signer<'_>| ca.sign_crl(now.secs(), now.nanos(), &revoked);
                 crls.push((id, sign_with(&path, key.expose(), sign)?));
             }
-            Ok(Arc::clone(&cached.insert((stamp, Arc::new(crls))).1))
+
+            let crls = Arc::new(crls);
+            *cached = Some((stamp, Arc::clone(&crls)));
+            Ok(crls)
         })
         .await
     }
+}
+
+/// Rejects a root that has the same key as the nodes' current or next root CA.
+fn require_separate_root(state: &State, root: &str) -> Result<(), CertError> {
+    let key_of = |pem: &str| Summary::from_pem(pem).map(|summary| summary.key);
+    let cluster = state.cluster().ok_or(Refusal::NoCluster)?;
+    let next = cluster.roots.change.iter().map(|change| &change.certificate);
+    if next.chain([&cluster.root_certificate]).any(|pem| key_of(pem) == key_of(root)) {
+        let text = "this chain ends in the nodes' root CA, which must not sign for workloads";
+        return Err(invalid(text).into());
+    }
+    Ok(())
 }
 
 /// Rejects a CA whose constraints exclude a certificate that a service uses. The rotation would
