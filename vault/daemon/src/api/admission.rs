@@ -71,29 +71,14 @@ pub(super) async fn admit(
         Admission { refused: require(&rights, rule).or_status().err(), rights, newest }
     };
 
-    // These calls can be allowed based on local state, because they read nothing and are
-    // authorized again when they are applied.
-    if matches!(
-        call,
-        Call::KvPut
-            | Call::ConsulKvPut
-            | Call::ConsulKvDelete
-            | Call::SecretsCreate
-            | Call::ConfigsCreate
-            | Call::CertsSign
-    ) {
+    if is_authorized_when_applied(call) {
         let admission = check_rights(None);
         if admission.refused.is_none() {
             return Ok(admission);
         }
     }
 
-    let allows_stale =
-        matches!(call, Call::SwarmStatus | Call::MonitorHeartbeats | Call::MonitorOverview)
-            || call == Call::ConsulStatusDescribe
-            || can_block(call) && freshness == Freshness::Own
-            || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
-    let newest = if allows_stale {
+    let newest = if allows_stale(call, freshness, is_remote) {
         // Box this rare path, so that it does not enlarge every call's future.
         let caught_up =
             Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
@@ -109,6 +94,32 @@ pub(super) async fn admit(
     };
 
     Ok(check_rights(newest))
+}
+
+/// Returns whether a call can be allowed based on local state, because it reads nothing and is
+/// authorized again when it is applied.
+fn is_authorized_when_applied(call: Call) -> bool {
+    matches!(
+        call,
+        Call::KvPut
+            | Call::ConsulKvPut
+            | Call::ConsulKvDelete
+            | Call::SecretsCreate
+            | Call::ConfigsCreate
+            | Call::CertsSign
+    )
+}
+
+/// Returns whether a call may use this manager's own permissions if there is no majority.
+fn allows_stale(call: Call, freshness: Freshness, is_remote: bool) -> bool {
+    match call {
+        Call::SwarmStatus
+        | Call::MonitorHeartbeats
+        | Call::MonitorOverview
+        | Call::ConsulStatusDescribe => true,
+        _ if is_remote => can_block(call) && freshness == Freshness::Own,
+        _ => freshness != Freshness::Newest || is_node_local(call),
+    }
 }
 
 /// Returns whether workers and locked managers also serve this call.

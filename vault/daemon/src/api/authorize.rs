@@ -168,8 +168,8 @@ where
                 }
             };
 
-            let protection = audit.call.filter(|call| !is_cancellable(*call));
-            let protection = protection.map(|_| gate.daemon.completions.clone());
+            let must_complete = audit.call.is_some_and(|call| !is_cancellable(call));
+            let protection = must_complete.then(|| gate.daemon.completions.clone());
             // The deadline, audit record and quota still apply if the client disconnects.
             let future = async move {
                 let response = with_deadline(inner.call(request), is_one_change).await?;
@@ -187,9 +187,9 @@ where
 
         let Some([call_share, body_share]) = cpu_shares else { return future };
         if let Some(runtime) = main_runtime {
-            let on_canceled = |_| Ok(Status::internal("the call was canceled").into_http());
             return Box::pin(async move {
-                runtime.spawn(call_share.run(future)).await.unwrap_or_else(on_canceled)
+                let joined = runtime.spawn(call_share.run(future)).await;
+                joined.unwrap_or_else(|_| Ok(Status::internal("the call was canceled").into_http()))
             });
         }
         Box::pin(
@@ -211,15 +211,7 @@ impl GateLayer {
 
         // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may_call(caller, call)) {
-            return Err(Status::permission_denied(match (call.rule(), actor.caller) {
-                (CallRule::Root(reason), Some(Caller::Operator)) => {
-                    format!("only root may do this: {reason}. Retry as root")
-                }
-                (CallRule::Root(_) | CallRule::Socket, Some(Caller::Remote)) => {
-                    "this cannot be done from another machine: run it on the node itself".to_owned()
-                }
-                _ => "this caller may not make this call".to_owned(),
-            }));
+            return Err(wrong_caller_status(call, actor.caller));
         }
 
         // A connection that was opened without a session may only log in, even after the login
@@ -236,14 +228,13 @@ impl GateLayer {
         if let Some(key) = audit.key {
             let (metered, new_reservation) = self.quotas.meter(key, limits_for(call), body)?;
             (body, reservation) = (metered, Some(new_reservation));
-            let Admission { rights, newest: newest_index, refused: denial } =
+
+            let Admission { rights, newest, refused } =
                 admit(&self.daemon, &self.read_groups, actor, call, freshness).await?;
             audit.rights = rights;
-            match denial {
-                Some(status)
-                    if (call == Call::SecretsRead || CALLS_BY_PATH.contains(&call))
-                        && status.code() == Code::PermissionDenied =>
-                {
+            let names_secrets = call == Call::SecretsRead || CALLS_BY_PATH.contains(&call);
+            match refused {
+                Some(status) if names_secrets && status.code() == Code::PermissionDenied => {
                     let secrets = Box::pin(requested_secrets(&self.daemon, call, body)).await;
                     *audit.admitted.audited.objects.lock() = secrets.unwrap_or_default();
                     return Err(status);
@@ -251,7 +242,8 @@ impl GateLayer {
                 Some(status) => return Err(status),
                 None => {}
             }
-            if let (Freshness::Newest, Some(index)) = (freshness, newest_index) {
+
+            if let (Freshness::Newest, Some(index)) = (freshness, newest) {
                 freshness = Freshness::AtLeast(index);
             }
         }
@@ -268,6 +260,19 @@ impl GateLayer {
         head.extensions.insert(audit.admitted.clone());
         Ok((Request::from_parts(head, body), reservation))
     }
+}
+
+/// Explains why this kind of caller may never make a call.
+fn wrong_caller_status(call: Call, caller: Option<Caller>) -> Status {
+    Status::permission_denied(match (call.rule(), caller) {
+        (CallRule::Root(reason), Some(Caller::Operator)) => {
+            format!("only root may do this: {reason}. Retry as root")
+        }
+        (CallRule::Root(_) | CallRule::Socket, Some(Caller::Remote)) => {
+            "this cannot be done from another machine: run it on the node itself".to_owned()
+        }
+        _ => "this caller may not make this call".to_owned(),
+    })
 }
 
 /// The key-value calls that read or change a secret. Each request starts like a `KvPath`.
@@ -336,7 +341,6 @@ impl CallAudit {
     /// log.
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let code = code_of(response);
-        let touched = response.extensions().get::<TouchedObjects>();
         daemon.metrics().calls.increment(code.into());
 
         // These calls return public information, and clients poll them.
@@ -350,10 +354,10 @@ impl CallAudit {
 
         let attribution = self.attribution(daemon, response);
         let key = self.key.map(|key| audit_key(key, self.call, code));
-        let touched: Vec<ObjectId> = touched.map_or_else(
-            || self.admitted.audited.objects.lock().clone(),
-            |touched| touched.objects.clone(),
-        );
+        let touched = match response.extensions().get::<TouchedObjects>() {
+            Some(touched) => touched.objects.clone(),
+            None => self.admitted.audited.objects.lock().clone(),
+        };
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
 
@@ -374,14 +378,11 @@ impl CallAudit {
         let current_rights = manager.map(|manager| manager.rights_now(Some(&self.admitted.actor)));
         let rights = current_rights.as_ref().unwrap_or(&self.rights);
 
-        let right = self
-            .call
-            .and_then(|call| call.rule().right())
-            .filter(|_| code_of(response) == Code::Ok);
-        let name = response
-            .extensions()
-            .get::<TouchedObjects>()
-            .and_then(|touched| touched.name.as_deref());
+        // Only a successful call was allowed by a binding.
+        let allowed_call = self.call.filter(|_| code_of(response) == Code::Ok);
+        let right = allowed_call.and_then(|call| call.rule().right());
+        let touched = response.extensions().get::<TouchedObjects>();
+        let name = touched.and_then(|touched| touched.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
             Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
             None => rights.binding_for_some(verb, kind),

@@ -28,7 +28,7 @@ use tower::{Layer, Service};
 
 use super::errors;
 use super::node_connection::NodePeer;
-use super::quota::{self, CallLimits, Quotas};
+use super::quota::{self, CallLimits, Quotas, Reservation};
 use crate::node::Daemon;
 
 /// A tower layer that wraps services in the node gate.
@@ -48,6 +48,40 @@ impl NodeGateLayer {
     /// appeared since it connected. It guards the server that only offers unauthenticated calls.
     pub(super) fn for_strangers(daemon: Arc<Daemon>) -> Self {
         Self { daemon, is_for_strangers: true, quotas: Quotas::default() }
+    }
+
+    /// Authorizes a request, and counts it against the caller's quota if there is one.
+    fn authorize(
+        &self,
+        request: Request<Body>,
+    ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
+        let call = Call::from_path(request.uri().path()).ok_or_else(errors::no_such_call)?;
+        let identity =
+            request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
+        let manager = self.daemon.manager().ok();
+        let authorizer = manager.as_ref().filter(|_| !self.is_for_strangers);
+        let caller = authorizer.map_or(Caller::Stranger, |manager| {
+            let now_secs = manager.wall_time().secs();
+            manager
+                .consensus()
+                .with_state(|state| classify_peer(identity, manager, state, now_secs).0)
+        });
+
+        // A starting manager rejects calls from other managers, except probes, until it has had
+        // time to learn whether any of them were removed.
+        let is_starting = authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
+        if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
+            return Err(Status::unavailable("this manager is starting"));
+        }
+        if !may_call(caller, call) {
+            return Err(refusal(identity, manager.as_deref()));
+        }
+
+        let quota = authorizer.and_then(|_| quota_for(caller, call, identity.node()));
+        let Some((key, limits)) = quota else { return Ok((request, None)) };
+        let (head, body) = request.into_parts();
+        let (body, reservation) = self.quotas.meter(key, limits, body)?;
+        Ok((Request::from_parts(head, body), Some(reservation)))
     }
 }
 
@@ -90,49 +124,12 @@ where
             request.extensions_mut().insert(peer.proven);
         }
 
-        let identity =
-            request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
-        let claim = identity.node();
-        let decision = match Call::from_path(request.uri().path()) {
-            None => Err(errors::no_such_call()),
-            Some(call) => {
-                let manager = self.gate.daemon.manager().ok();
-                let authorizer = manager.as_ref().filter(|_| !self.gate.is_for_strangers);
-                let caller = authorizer.map_or(Caller::Stranger, |manager| {
-                    let now_secs = manager.wall_time().secs();
-                    manager
-                        .consensus()
-                        .with_state(|state| classify_peer(identity, manager, state, now_secs).0)
-                });
-                let refusal = || refusal(identity, manager.as_deref());
-                let find_quota = || authorizer.and_then(|_| quota_for(caller, call, claim));
-
-                // A starting manager rejects calls from other managers, except probes, until it has
-                // had time to learn whether any of them were removed.
-                let is_starting =
-                    authorizer.is_some_and(|manager| !manager.dialer().is_raft_started());
-                if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
-                    Err(Status::unavailable("this manager is starting"))
-                } else {
-                    may_call(caller, call).then(find_quota).ok_or_else(refusal)
-                }
-            }
-        };
-
-        let (head, body) = request.into_parts();
-        let metered = decision.and_then(|quota| match quota {
-            Some((key, limits)) => {
-                let (body, reservation) = self.gate.quotas.meter(key, limits, body)?;
-                Ok((body, Some(reservation)))
-            }
-            None => Ok((body, None)),
-        });
-        let (body, reservation) = match metered {
-            Ok(metered) => metered,
+        let (request, reservation) = match self.gate.authorize(request) {
+            Ok(admitted) => admitted,
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
 
-        let future = self.inner.call(Request::from_parts(head, body));
+        let future = self.inner.call(request);
         match reservation {
             Some(reservation) => {
                 Box::pin(async move { Ok(quota::meter_response(future.await?, reservation).await) })
@@ -159,10 +156,8 @@ fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Limit
         // A caller can only be a `Stranger` here if it has lost privileges since it connected.
         Caller::Certified | Caller::Stranger => {
             let max_bytes = STRANGER_MESSAGE_BYTES_MAX;
-            Some((
-                LimitKey::Certified,
-                CallLimits { max_bytes, min_kib: CALL_KIB, is_prompt: true },
-            ))
+            let limits = CallLimits { max_bytes, min_kib: CALL_KIB, is_prompt: true };
+            Some((LimitKey::Certified, limits))
         }
         Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => None,
     }

@@ -56,6 +56,22 @@ struct OpenConnection {
     close_tx: oneshot::Sender<()>,
 }
 
+impl OpenConnection {
+    /// Records the peer's current privilege, or the time at which it dropped.
+    fn update_privilege(&mut self, privilege: PeerPrivilege) {
+        // Limit the lifetime of connections that have a certificate but no node record, because
+        // anyone with the root key can open any number of them.
+        let is_expired =
+            privilege == PeerPrivilege::Certified && self.since.elapsed() > STRANGER_CONNECTION_TTL;
+        if privilege >= self.privilege && !is_expired {
+            self.privilege = privilege;
+            self.revoked_at = None;
+        } else {
+            self.revoked_at.get_or_insert_with(Instant::now);
+        }
+    }
+}
+
 impl OpenConnections {
     /// Registers a connection, and returns the signal that closes it. A connection from an unknown
     /// peer is left open, so that its calls fail with an error message.
@@ -85,39 +101,36 @@ impl OpenConnections {
     ) -> (Duration, BTreeSet<(NodeId, KeyPin)>) {
         let mut first_uses = BTreeSet::new();
         let mut connections = self.connections.lock();
-        let remaining = std::mem::take(&mut *connections).into_iter().filter_map(|mut connection| {
+        for mut connection in std::mem::take(&mut *connections) {
             if connection.close_tx.is_closed() {
-                return None;
+                continue;
             }
 
-            let privilege = privilege_of(classify_peer(&connection.proven, manager, state, now_secs).0);
+            let (caller, _) = classify_peer(&connection.proven, manager, state, now_secs);
+            let privilege = privilege_of(caller);
             if connection.is_unauthenticated && privilege > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
                 connection.close_tx.send(()).ok();
-                return None;
-            }
-            if privilege > PeerPrivilege::Certified {
-                first_uses.extend(connection.proven.node().and_then(|claim| first_use(state, claim)));
+                continue;
             }
 
-            // Limit the lifetime of connections that have a certificate but no node record, because
-            // anyone with the root key can open any number of them.
-            let is_expired =
-                privilege == PeerPrivilege::Certified && connection.since.elapsed() > STRANGER_CONNECTION_TTL;
-            if privilege >= connection.privilege && !is_expired {
-                (connection.privilege, connection.revoked_at) = (privilege, None);
-            } else if connection.revoked_at.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
+            let claim = connection.proven.node();
+            if privilege > PeerPrivilege::Certified {
+                first_uses.extend(claim.and_then(|claim| first_use(state, claim)));
+            }
+
+            connection.update_privilege(privilege);
+            if connection.revoked_at.is_some_and(|time| time.elapsed() >= RESPONSE_GRACE) {
                 let node = connection.proven.node().map(|claim| claim.node.as_str());
                 tracing::info!(
                     node,
                     "connection closed: the node was removed or demoted, or its key was replaced"
                 );
                 connection.close_tx.send(()).ok();
-                return None;
+                continue;
             }
-            Some(connection)
-        });
-        *connections = remaining.collect();
+            connections.push(connection);
+        }
 
         let has_revoked = connections.iter().any(|connection| connection.revoked_at.is_some());
         (if has_revoked { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
@@ -153,20 +166,8 @@ impl OpenConnections {
                 revocation = tokio::spawn(revoke_previous_keys(Arc::clone(&manager), keys));
             }
 
-            let forged = if self.suspects.are_due() {
-                // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a
-                // newly issued certificate for a forged one.
-                let latest = manager.read().await;
-                latest.map_or_else(|_| Vec::new(), |view| self.suspects.take_forged(&view.state))
-            } else {
-                Vec::new()
-            };
-            for node in forged {
-                tracing::error!(
-                    node,
-                    "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
-                );
-                manager.metrics().forged.count(node);
+            if self.suspects.are_due() {
+                self.report_forgeries(&manager).await;
             }
 
             let seen_index = view.state.workload_index();
@@ -177,6 +178,19 @@ impl OpenConnections {
                 changed = changed => if changed.is_err() { return },
                 () = sleep(pause) => {}
             }
+        }
+    }
+
+    async fn report_forgeries(&self, manager: &Manager) {
+        // Use a linearizable read. Otherwise, a manager with a slow disk could mistake a newly
+        // issued certificate for a forged one.
+        let Ok(view) = manager.read().await else { return };
+        for node in self.suspects.take_forged(&view.state) {
+            tracing::error!(
+                node,
+                "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer cluster ca --rotate --compromised"
+            );
+            manager.metrics().forged.count(node);
         }
     }
 }
