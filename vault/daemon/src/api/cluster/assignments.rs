@@ -81,24 +81,22 @@ pub(in crate::api) async fn stream_assignments(
 /// others as fit in one message.
 fn possibly_known_tasks(manager: &Manager, current: &Assignments) -> Assignments {
     let view = manager.consensus().view();
-    let task_size = |task: &Assignment| {
-        let value_size = |key: ValueKey| {
-            let object = view.state.of_class(key.class).get(key.object)?;
-            object.version(key.version).map(|version| version.sealed.text.len())
-        };
-        task.values().filter_map(value_size).fold(0, usize::saturating_add)
+    let value_size = |key: ValueKey| {
+        let object = view.state.of_class(key.class).get(key.object)?;
+        object.version(key.version).map(|version| version.sealed.text.len())
     };
+
     let mut budget = ENGINE_BYTES;
-    let mut is_known = |task: &Assignment| {
-        if task.reached > TaskState::Assigned {
-            return true;
+    let mut known_tasks = Assignments::new();
+    for (id, task) in current {
+        if task.reached <= TaskState::Assigned {
+            let size = task.values().filter_map(value_size).fold(0, usize::saturating_add);
+            let Some(rest) = budget.checked_sub(size) else { continue };
+            budget = rest;
         }
-        let rest = budget.checked_sub(task_size(task));
-        budget = rest.unwrap_or(budget);
-        rest.is_some()
-    };
-    let known_tasks = current.iter().filter(|(_, task)| is_known(task));
-    known_tasks.map(|(id, task)| (*id, task.clone())).collect()
+        known_tasks.insert(*id, task.clone());
+    }
+    known_tasks
 }
 
 /// An error indicating that the node is no longer listening.
@@ -147,8 +145,10 @@ impl AssignmentStream {
         self.add_values(manager, &new_keys - &old_keys).await?;
 
         for (id, task) in current {
+            if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) {
+                continue;
+            }
             let task = match self.engine {
-                _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
                 Some(node) => self.prepare_engine_task(manager, *id, node, task).await?,
                 None => Some(task_to(*id, task)),
             };
@@ -162,16 +162,15 @@ impl AssignmentStream {
             self.add(AssignmentAction::Remove, Item::Task(task), 0).await?;
         }
 
+        // Withdraw unused values, and the rendered templates of tasks that are no longer starting.
+        let mut unused: Vec<_> =
+            old_keys.difference(&new_keys).map(|key| (key.class, wire_id(*key))).collect();
         let is_starting =
             |id: &TaskId| current.get(id).is_some_and(|task| task.reached < TaskState::Running);
-        let rendered_ids: Vec<_> = self
-            .rendered
-            .extract_if(.., |id, _| !is_starting(id))
-            .flat_map(|(_, ids)| ids)
-            .collect();
-        for (class, id) in
-            old_keys.difference(&new_keys).map(|key| (key.class, wire_id(*key))).chain(rendered_ids)
-        {
+        for (_, ids) in self.rendered.extract_if(.., |id, _| !is_starting(id)) {
+            unused.extend(ids);
+        }
+        for (class, id) in unused {
             let value = AssignedValue { id, ..Default::default() };
             self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
@@ -225,14 +224,7 @@ impl AssignmentStream {
             // its desired state.
             Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
-                let state = TaskState::Rejected;
-                let now = clock::now();
-                let status = TaskStatus { state, at: now, error, exit_code: None, container: None };
-                let report = TaskReport { task: id, status, held: None, seen: 0 };
-                manager
-                    .act(Action::Service(ServiceAction::ReportTasks(node, vec![report])))
-                    .await
-                    .map_err(|_| Disconnected)?;
+                reject_task(manager, node, id, error).await?;
                 return Ok(None);
             }
         };
@@ -245,12 +237,8 @@ impl AssignmentStream {
                 created_at: Some(nanos_to_period(value.created_at.nanos())),
             });
             let spec = Some(swarmkit::SecretSpec { data, templating: None });
-            self.add(
-                AssignmentAction::Update,
-                value_item(class, AssignedValue { id, meta, spec }),
-                bytes,
-            )
-            .await?;
+            let item = value_item(class, AssignedValue { id, meta, spec });
+            self.add(AssignmentAction::Update, item, bytes).await?;
         }
         Ok(Some(outgoing))
     }
@@ -292,6 +280,20 @@ impl AssignmentStream {
     }
 }
 
+/// Reports a task as rejected on its node's behalf.
+async fn reject_task(
+    manager: &Manager,
+    node: NodeId,
+    task: TaskId,
+    error: String,
+) -> Result<(), Disconnected> {
+    let state = TaskState::Rejected;
+    let status = TaskStatus { state, at: clock::now(), error, exit_code: None, container: None };
+    let report = TaskReport { task, status, held: None, seen: 0 };
+    let action = Action::Service(ServiceAction::ReportTasks(node, vec![report]));
+    manager.act(action).await.map(drop).map_err(|_| Disconnected)
+}
+
 fn value_item(class: Class, value: AssignedValue) -> Item {
     match class {
         Class::Secret => Item::Secret(value),
@@ -302,9 +304,12 @@ fn value_item(class: Class, value: AssignedValue) -> Item {
 /// Decrypts a version or field for the node that needs it, and returns it with its length.
 fn decrypt_value(reader: &mut ValueReader<'_>, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let opened = reader.get(key).inspect_err(|error| {
-        let object = key.object;
-let version = key.version;
-        tracing::error!(%object, version, %error, "cannot decrypt a secret or config for a node's task");
+        tracing::error!(
+            object = %key.object,
+            version = key.version,
+            %error,
+            "cannot decrypt a secret or config for a node's task"
+        );
     });
     let decrypted = opened.ok()??;
     // This buffer, and the transport's, are wiped when they are freed.
@@ -354,9 +359,9 @@ pub(in crate::api) fn reports(
         let task = state.tasks().get(id).filter(|task| task.node == node);
         let Some(task) = task.filter(|task| !task.status.state.has_ended()) else { continue };
         // Skip updates that change nothing, so that repeated reports cause no writes.
-        newest.extend(
-            state.filter_report(task, parse_task_report(id, update)?).map(|report| (id, report)),
-        );
+        if let Some(report) = state.filter_report(task, parse_task_report(id, update)?) {
+            newest.insert(id, report);
+        }
     }
     Ok(newest.into_values().collect())
 }
@@ -369,12 +374,17 @@ fn parse_task_report(
     let state = TaskState::from_number(status.state).filter(|state| *state <= TaskState::Rejected);
     let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
 
-    let held = update.coffer_held.into_iter().map(|held| {
-        let object = ObjectId::parse(&held.object);
-        let object = object.map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
-        Ok(HeldVersion { object, version: held.version, is_standby: held.is_standby })
-    });
-    let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
+    let mut held = BTreeSet::new();
+    for reported in update.coffer_held {
+        let object = ObjectId::parse(&reported.object)
+            .map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
+        held.insert(HeldVersion {
+            object,
+            version: reported.version,
+            is_standby: reported.is_standby,
+        });
+    }
+    let is_active = (TaskState::Starting..=TaskState::Running).contains(&state);
 
     let exit_code = status.container.as_ref().map(|container| container.exit_code);
     let exit_code = exit_code.filter(|_| state.has_ended());
@@ -390,9 +400,7 @@ fn parse_task_report(
     Ok(TaskReport {
         task,
         status: TaskStatus { state, at: clock::now(), error, exit_code, container },
-        held: (TaskState::Starting..=TaskState::Running)
-            .contains(&state)
-            .then(|| held.into_iter().collect()),
+        held: is_active.then(|| held.into_iter().collect()),
         seen: update.coffer_seen,
     })
 }

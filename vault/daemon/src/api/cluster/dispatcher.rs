@@ -14,6 +14,7 @@ use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
 use coffer_core::node::{Availability, Machine, Role, WorkerDescription};
 use coffer_core::state::command::{Action, ServiceAction};
 use coffer_core::time::Timestamp;
+use coffer_manager::Manager;
 use coffer_manager::node_sessions::{NewSession, NodeSessionInfo, SessionError};
 use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
@@ -191,11 +192,8 @@ impl Dispatcher for Daemon {
         } else if !heartbeat.coffer_trusts.is_empty() {
             manager.update_trust(id, session, &heartbeat.coffer_trusts).await
         } else if heartbeat.coffer_description.is_some() {
-            let description = parse_description(
-                heartbeat.coffer_description,
-                origin,
-                &manager.announced_address(),
-            )?;
+            let local_addr = manager.announced_address();
+            let description = parse_description(heartbeat.coffer_description, origin, &local_addr)?;
             manager.update_description(id, session, description).await
         } else {
             manager.sessions().record_heartbeat(id, session)
@@ -216,20 +214,7 @@ impl Dispatcher for Daemon {
         manager.sessions().record_heartbeat(id, session).map_err(|error| session_status(&error))?;
 
         if let Some(bytes) = request.coffer_holders {
-            let report = holder_report_from_bytes(&bytes);
-            let report = report.map_err(|_| Status::invalid_argument("invalid holder report"))?;
-            let changes = manager.filter_holder_report(id, report).await?;
-            if changes.is_some() {
-                let permission = manager.sessions().wait_for_write_permit(id, session).await;
-                permission.map_err(|error| session_status(&error))?;
-            }
-            let receipt = manager.store_holder_report(id, changes).await?;
-            return Ok(Response::new(swarmkit::UpdateTaskStatusResponse {
-                coffer_restart_turns: receipt.restart_turns,
-                coffer_skipped: receipt.skipped,
-                coffer_dismissed: receipt.dismissed,
-                coffer_is_deferred: receipt.is_deferred,
-            }));
+            return update_holders(&manager, id, session, &bytes).await.map(Response::new);
         }
 
         if request.updates.is_empty() {
@@ -294,4 +279,28 @@ impl Dispatcher for Daemon {
         manager.sessions().set_stream_task(id, session, task.abort_handle());
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
+}
+
+/// Stores a node's report on its volumes' holders.
+async fn update_holders(
+    manager: &Manager,
+    id: NodeId,
+    session: ObjectId,
+    bytes: &[u8],
+) -> Result<swarmkit::UpdateTaskStatusResponse, Status> {
+    let report = holder_report_from_bytes(bytes);
+    let report = report.map_err(|_| Status::invalid_argument("invalid holder report"))?;
+    let changes = manager.filter_holder_report(id, report).await?;
+    if changes.is_some() {
+        let permission = manager.sessions().wait_for_write_permit(id, session).await;
+        permission.map_err(|error| session_status(&error))?;
+    }
+
+    let receipt = manager.store_holder_report(id, changes).await?;
+    Ok(swarmkit::UpdateTaskStatusResponse {
+        coffer_restart_turns: receipt.restart_turns,
+        coffer_skipped: receipt.skipped,
+        coffer_dismissed: receipt.dismissed,
+        coffer_is_deferred: receipt.is_deferred,
+    })
 }

@@ -257,13 +257,11 @@ async fn require_admissible(
         )));
     }
 
-    let other = view.state.manager_at(node.id, &description.addr);
-    if let Some(other) = other.and_then(|id| view.state.node(id))
+    if let Some(id) = view.state.manager_at(node.id, &description.addr)
+        && let Some(other) = view.state.node(id)
         && other.raft_peer.peer_key.is_some()
-        && manager
-            .key_at(&description.addr)
-            .await
-            .is_some_and(|key| other.raft_peer.keys().contains(&key))
+        && let Some(key) = manager.key_at(&description.addr).await
+        && other.raft_peer.keys().contains(&key)
     {
         return Err(Status::failed_precondition(format!(
             "{} is the address of manager {}. Give each manager its own --advertise-addr",

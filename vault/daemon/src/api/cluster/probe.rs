@@ -5,9 +5,11 @@
 //! removed. Only members and admitted nodes learn more.
 
 use coffer_core::id::NodeId;
-use coffer_core::limits::MANAGERS_LISTED_MAX;
-use coffer_core::limits::PROBE_TIMEOUT;
+use coffer_core::limits::{MANAGERS_LISTED_MAX, PROBE_TIMEOUT};
+use coffer_core::node::KeyPin;
+use coffer_core::state::State;
 use coffer_core::time::Timestamp;
+use coffer_manager::Manager;
 use coffer_manager::client::peers::{encode_members, rollovers_from};
 use coffer_os::address;
 use coffer_os::clock;
@@ -28,13 +30,13 @@ impl Peers for Daemon {
         let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         let manager = self.manager()?;
-        let request = request.into_inner();
+        let mut request = request.into_inner();
 
         let local = manager.membership();
         if request.cluster_id != local.cluster.as_str() {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
-        let tip = request.tip.map(decode_tip).transpose();
+        let tip = request.tip.take().map(decode_tip).transpose();
         let tip = tip.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
         let view = manager.consensus().view();
@@ -44,21 +46,10 @@ impl Peers for Daemon {
         let (removed, present): (Vec<_>, Vec<_>) =
             members.partition(|(id, raft_id)| view.state.has_removed(*id, *raft_id));
 
-        let is_admitted = |(id, raft_id): &(NodeId, u64)| {
-            let node = view.state.node(*id).filter(|node| node.raft_id == Some(*raft_id));
-            node.is_some_and(|node| node.raft_peer.peer_key == Some(key))
-        };
         let member = manager.dialer().peer_by_key(key);
-        // If this manager is not a voter, it may have missed both the caller's new key and its new
-        // address. Authenticate the caller by its key rollovers instead.
-        let successor = || {
-            let is_voter = manager.consensus().raft_status().is_confirmed_voter(local.raft_id);
-            let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
-            let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
-            (!manager.dialer().is_reported_removed(raft_id)).then_some((id, raft_id))
-        };
-        let admitted = || present.into_iter().find(is_admitted);
-        let caller = member.or_else(admitted).or_else(successor);
+        let caller = member
+            .or_else(|| find_admitted(&view.state, present, key))
+            .or_else(|| authenticate_by_rollovers(&manager, &request, key));
 
         // A probe precedes every election after an outage, so the new leader knows these clocks.
         if let Some((_, raft_id)) = member {
@@ -66,15 +57,10 @@ impl Peers for Daemon {
             manager.consensus().stamps().record_peer(raft_id, time, PROBE_TIMEOUT / 2);
         }
 
-        let is_key_old = caller.is_none()
-            && NodeId::parse(&request.node_id).is_ok_and(|id| {
-                let rollovers = rollovers_from(&request.rollovers);
-                let raft_id = manager.dialer().known_member(id).map(|member| member.raft_id);
-                request.members.iter().any(|listed| Some(listed.raft_id) == raft_id)
-                    && manager.authenticate(id, &rollovers, key).is_none()
-            });
-
-        if let Some((caller, addr)) = caller.zip(address::parse(&request.addr, 0).ok()) {
+        let is_key_old = caller.is_none() && is_key_old(&manager, &request, key);
+        if let Some(caller) = caller
+            && let Ok(addr) = address::parse(&request.addr, 0)
+        {
             manager.verify_address(caller, key, addr.to_string());
         }
 
@@ -98,4 +84,37 @@ impl Peers for Daemon {
             membership: caller.map(|_| encode_members(&membership)),
         }))
     }
+}
+
+/// Returns the listed manager that was admitted with this peer key.
+fn find_admitted(state: &State, listed: Vec<(NodeId, u64)>, key: KeyPin) -> Option<(NodeId, u64)> {
+    listed.into_iter().find(|(id, raft_id)| {
+        state.node(*id).is_some_and(|node| {
+            node.raft_id == Some(*raft_id) && node.raft_peer.peer_key == Some(key)
+        })
+    })
+}
+
+/// Authenticates the caller by its key rollovers if this manager is not a voter, because it may
+/// then have missed both the caller's new key and its new address.
+fn authenticate_by_rollovers(
+    manager: &Manager,
+    request: &v1::ProbeRequest,
+    key: KeyPin,
+) -> Option<(NodeId, u64)> {
+    if manager.consensus().raft_status().is_confirmed_voter(manager.membership().raft_id) {
+        return None;
+    }
+
+    let id = NodeId::parse(&request.node_id).ok()?;
+    let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
+    (!manager.dialer().is_reported_removed(raft_id)).then_some((id, raft_id))
+}
+
+/// Returns whether the caller claims to be a known member, but has neither its key nor a successor.
+fn is_key_old(manager: &Manager, request: &v1::ProbeRequest, key: KeyPin) -> bool {
+    let Ok(id) = NodeId::parse(&request.node_id) else { return false };
+    let Some(member) = manager.dialer().known_member(id) else { return false };
+    request.members.iter().any(|listed| listed.raft_id == member.raft_id)
+        && manager.authenticate(id, &rollovers_from(&request.rollovers), key).is_none()
 }

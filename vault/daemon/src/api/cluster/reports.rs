@@ -35,9 +35,7 @@ pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
         digests: digests.collect(),
         election_timeout_ms: raft_status.election_timeout.millis(),
         term: raft_status.term,
-        leader_id: raft_status
-            .leader_member()
-            .map_or_else(String::new, |member| member.node_id.clone()),
+        leader_id: raft_status.leader_member().map_or_default(|member| member.node_id.clone()),
         last_index: raft_status.last_index,
         followers: followers.collect(),
         warnings: warnings.collect(),

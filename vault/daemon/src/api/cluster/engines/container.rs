@@ -45,15 +45,6 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         is_stdin_open,
     } = options;
 
-    let ulimit = |ulimit: &service::Ulimit| {
-        let service::Ulimit { name, soft, hard } = ulimit.clone();
-        EngineUlimit { name, soft, hard }
-    };
-    // An engine expects the address before the name.
-    let host = |host: &String| {
-        let (name, address) = host.split_once(':').unwrap_or((host, ""));
-        format!("{address} {name}")
-    };
     let dns_config = DnsConfig {
         nameservers: dns.servers.clone(),
         search: dns.search.clone(),
@@ -65,7 +56,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         mounts: mounts.iter().map(mount).collect(),
         groups: privileges.groups.clone(),
         dns_config: Some(dns_config).filter(|config| *config != DnsConfig::default()),
-        hosts: dns.hosts.iter().map(host).collect(),
+        hosts: dns.hosts.iter().map(|entry| host(entry)).collect(),
         read_only: *is_read_only,
         init: init.map(|value| Flag { value }),
         pids_limit: saturating_i64(limits.pids),
@@ -147,4 +138,14 @@ pub(super) fn networks(options: &ContainerOptions) -> Vec<NetworkAttachment> {
 pub(super) fn endpoint(options: &ContainerOptions) -> Option<Endpoint> {
     let ports: Vec<_> = options.ports.iter().copied().map(encode_port).collect();
     (!ports.is_empty()).then_some(Endpoint { ports })
+}
+
+fn ulimit(ulimit: &service::Ulimit) -> EngineUlimit {
+    EngineUlimit { name: ulimit.name.clone(), soft: ulimit.soft, hard: ulimit.hard }
+}
+
+/// Converts `NAME:ADDRESS` to an engine's format, which has the address first.
+fn host(entry: &str) -> String {
+    let (name, address) = entry.split_once(':').unwrap_or((entry, ""));
+    format!("{address} {name}")
 }
